@@ -140,11 +140,15 @@ impl Outcome {
         require("data writes acknowledged", stats.data_writes.0, self.runs * 80);
         require("data reads answered", stats.data_reads, self.runs * 80);
         require("data operations checked", stats.judged, self.runs * 150);
+        require("stale data reads answered", stats.stale_reads, self.runs * 10);
+        require("outages with checked availability", stats.checked_outages, self.runs);
         require("terms with a leader", stats.elections, self.runs * 2);
         require("states checked", stats.states, self.runs * 100);
         if self.runs >= MANY {
             require("snapshots installed", stats.snapshots_installed, self.runs / 10);
             require("clusters restored", stats.restores, self.runs / 20);
+            require("requests served without a lease", stats.served_without_lease, self.runs * 20);
+            require("failovers before a lease expired", stats.failovers.prompt, self.runs / 2);
             require("messages lost", stats.net.lost, self.runs);
             require("messages repeated", stats.net.repeated, self.runs);
             require("messages cut off", stats.net.cut, self.runs);
@@ -172,8 +176,14 @@ impl Outcome {
             stats.writes.0, stats.writes.1, stats.reads
         );
         println!(
-            "data                  {} writes acknowledged, {} unknown; {} reads",
-            stats.data_writes.0, stats.data_writes.1, stats.data_reads
+            "data                  {} writes acknowledged, {} unknown; {} reads, {} stale reads",
+            stats.data_writes.0, stats.data_writes.1, stats.data_reads, stats.stale_reads
+        );
+        println!("outages checked       {}", stats.checked_outages);
+        println!("served without lease  {}", stats.served_without_lease);
+        println!(
+            "failovers             {}, {} before the lease expired",
+            stats.failovers.all, stats.failovers.prompt
         );
         println!("terms with a leader   {}", stats.elections);
         println!("snapshots installed   {}", stats.snapshots_installed);

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ruvector_cluster::metadata::Metadata;
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::time::Instant;
 
 use crate::api::NetWay;
@@ -15,6 +16,7 @@ use crate::data::failures::Failures;
 use crate::data::node::{AgentState, DataMachine, DataNode};
 use crate::data::store::DataDisk;
 use crate::plan::Plan;
+use crate::serving::Served;
 use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
 
 /// Maximum number of control nodes that may be replaced in a run.
@@ -30,6 +32,8 @@ pub struct Cluster {
     pub late: Arc<Mutex<Vec<String>>>,
     /// Records the panics and unexpected exits of data nodes.
     pub failures: Failures,
+    /// Checks the requests that the data nodes serve.
+    pub served: Served,
     control: Mutex<Vec<Arc<ControlNode>>>,
     data: Mutex<Vec<DataNode>>,
     operator: Api<NetWay>,
@@ -72,6 +76,7 @@ impl Cluster {
             addrs,
             late: Arc::default(),
             failures: Failures::default(),
+            served: Served::default(),
             control: Mutex::new(control),
             data: Mutex::new(Vec::new()),
             numbers: Mutex::new(plan.control_nodes),
@@ -103,6 +108,8 @@ impl Cluster {
             zone: None,
             rack: Some(format!("r{}", number % 3)),
             net: self.world.net.clone(),
+            transport: self.world.plan.transport(number),
+            served: self.served.clone(),
             disk: DataDisk::new(chance.fork()),
             clock: Arc::new(clock),
             control: control_addresses(&self.world.plan),
@@ -286,6 +293,43 @@ impl Cluster {
         self.world.net.end();
     }
 
+    /// Stops the processes of `nodes`, as an operator must before giving up their copies while `without_quorum` is `serve`. Starts
+    /// new processes in their place, which lead nothing until they have registered.
+    pub fn restart_old_nodes(&self, nodes: &[NodeId]) {
+        if self.world.plan.without_quorum != WithoutQuorum::Serve {
+            return;
+        }
+        let is_old = |node: &&mut DataNode| node.is_running() && nodes.contains(&node.machine().node);
+        for node in lock(&self.data).iter_mut().filter(is_old) {
+            *node = node.restart();
+        }
+    }
+
+    /// Returns the running nodes other than `next` that hold a copy of `shard`.
+    #[must_use]
+    pub fn other_holders(&self, shard: ShardId, next: &NodeId) -> Vec<NodeId> {
+        let holds = |node: &&DataNode| node.statuses().get(&shard).is_some_and(|status| status.held);
+        let data = lock(&self.data);
+        data.iter()
+            .filter(holds)
+            .map(|node| node.machine().node.clone())
+            .filter(|node| node != next)
+            .collect()
+    }
+
+    /// Returns the nodes that must be stopped before the nodes that lost a last copy register with `accept_data_loss`.
+    fn holders_of_lost_copies(&self) -> Vec<NodeId> {
+        let Some(state) = self.newest_state() else { return Vec::new() };
+        let is_refused = |node: &&DataNode| node.agent() == AgentState::RefusedLastCopy;
+        let refused: Vec<NodeId> =
+            lock(&self.data).iter().filter(is_refused).map(|node| node.machine().node.clone()).collect();
+        let last_copies = state.shards().filter_map(|row| match &row.in_sync[..] {
+            [last] if refused.contains(last) => Some((row.id, last)),
+            _ => None,
+        });
+        last_copies.flat_map(|(shard, last)| self.other_holders(shard, last)).collect()
+    }
+
     /// Heals all disks and links, and resumes or restarts all nodes. A data node that lost a last copy registers with
     /// `accept_data_loss`.
     pub fn heal(&self) {
@@ -298,6 +342,7 @@ impl Cluster {
                 node.start();
             }
         }
+        self.restart_old_nodes(&self.holders_of_lost_copies());
         for node in lock(&self.data).iter_mut() {
             let machine = node.machine().clone();
             machine.disk.set_full(false);

@@ -24,6 +24,10 @@ kinds! {
     ControlCrashAtDiskOp,
     /// Every machine loses power at once.
     PowerLossOfAll,
+    /// All control nodes are killed, paused or cut off for several leases.
+    ControlOutage,
+    /// The same, while a data node is killed or paused, or a migration is in flight.
+    ControlOutageWithDataFault,
     /// A control node is paused.
     ControlPause,
     /// The leader is paused for longer than a lease.

@@ -3,6 +3,7 @@
 mod data;
 mod network;
 mod operator;
+pub(crate) mod outage;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -58,6 +59,8 @@ impl Faults {
             FaultKind::ControlPowerLoss => self.control_ends(End::PowerLoss).await,
             FaultKind::ControlCrashAtDiskOp => self.crash_at_disk_op().await,
             FaultKind::PowerLossOfAll => self.power_loss_of_all().await,
+            FaultKind::ControlOutage => self.control_outage().await,
+            FaultKind::ControlOutageWithDataFault => self.control_outage_with_data_fault().await,
             FaultKind::ControlPause => self.control_pause(self.any_control(), (50, 4_000)).await,
             FaultKind::LeaderPause => self.control_pause(self.cluster.leader(), BEYOND_LEASES_MS).await,
             FaultKind::ControlSlowDisk

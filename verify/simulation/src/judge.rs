@@ -26,7 +26,9 @@ pub fn judge(
     found.extend(wgl::check_metadata(&history.metadata, Bounds::default()));
     let kept: Vec<Record> =
         records.iter().filter(|record| !lost.contains(&record.key.shard)).cloned().collect();
-    let ops: Vec<DataOp> = kept.iter().filter_map(data_op).collect();
+    // Own keys are checked separately, because they can be deleted.
+    let ops: Vec<DataOp> =
+        kept.iter().filter(|record| record.key.owner.is_none()).filter_map(data_op).collect();
     found.extend(data::check(&ops));
     found.extend(data::check_read_back(&ops));
     found.extend(wgl::check_data(&ops, Bounds::default()));
@@ -41,11 +43,15 @@ pub fn judge(
     found
 }
 
-/// Converts a record for the checkers. Returns `None` for own keys, which are checked separately because they can be deleted.
+/// Returns the violations by stale reads. Their rule also holds for own keys, and for shards that lost their last in-sync copy.
+#[must_use]
+pub fn judge_stale_reads(records: &[Record], stale_reads: &[Record]) -> Vec<Violation> {
+    let ops = |records: &[Record]| records.iter().filter_map(data_op).collect::<Vec<_>>();
+    data::check_stale_reads(&ops(records), &ops(stale_reads))
+}
+
+/// Converts a record for the checkers. Returns `None` for a delete.
 fn data_op(record: &Record) -> Option<DataOp> {
-    if record.key.owner.is_some() {
-        return None;
-    }
     let act = match &record.act {
         Recorded::Write { value, outcome } => DataAct::Write {
             value: value.clone()?,

@@ -10,17 +10,19 @@
 //! The faults include:
 //!
 //! - Processes are killed or paused, machines lose power, and clocks jump.
+//! - All control nodes are killed, paused or cut off for several leases, alone or together with a fault of a data node.
 //! - Disks stall, fail or fill up.
 //! - The network is partitioned. Messages are dropped, delayed, duplicated and reordered.
 //! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.
 //! - Operators drain nodes, rebalance, and start and cancel migrations.
 //!
-//! Every run checks the state's invariants. A run also fails if two nodes serve a shard at once, if the rows on disk are ahead of
-//! the log, or if a task panics.
+//! Every run checks the state's invariants. A run also fails if a replaced primary serves a request that it must not
+//! ([`serving`]), if the rows on disk are ahead of the log, or if a task panics.
 //!
-//! scripts/simulate.sh exits with 3 if its runs had too few faults, elections, snapshots or restores.
+//! scripts/simulate.sh exits with 3 if its runs had too few faults, elections, failovers, snapshots or restores.
 //!
-//! Once all faults are healed, the cluster must become healthy, accept writes on every control node, and return every key.
+//! Once all faults are healed, the cluster must become healthy, accept writes on every control node, and return every key. Each
+//! run also checks which requests the healthy cluster serves during one more outage of all control nodes.
 //!
 //! Invariants: the simulation neither makes decisions for the cluster nor duplicates its logic. `select!` is biased, and no map
 //! with an unspecified order is iterated.

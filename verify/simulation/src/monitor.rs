@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind};
 use crate::cluster::Cluster;
 use crate::control::{ControlNode, Live, World};
 use crate::reference::{hash_of_rows, hash_of_state};
-use crate::serving::Twice;
+use crate::serving::ReplacedPrimaries;
 use ruvector_cluster_check::history::{Seen, Standing};
 use ruvector_cluster_check::racks::{self, Site, Sites};
 use ruvector_cluster_witness::TakesDown;
@@ -37,7 +37,7 @@ pub struct Monitor {
     /// By node: the number of consecutive polls in which its applied index was above its commit index.
     ahead: BTreeMap<u64, u32>,
     primaries: BTreeMap<(ShardId, Epoch), NodeId>,
-    twice: Twice,
+    replaced: ReplacedPrimaries,
     /// The ids of the restored clusters so far.
     restores: BTreeSet<String>,
     newest: Option<Arc<Metadata>>,
@@ -60,7 +60,7 @@ impl Monitor {
             seen: BTreeMap::new(),
             ahead: BTreeMap::new(),
             primaries: BTreeMap::new(),
-            twice: Twice::default(),
+            replaced: ReplacedPrimaries::default(),
             restores: BTreeSet::new(),
             newest: None,
             recent: VecDeque::new(),
@@ -118,22 +118,27 @@ impl Monitor {
         }
     }
 
-    /// Checks that at most one node serves each shard, according to each node's own clock and state.
+    /// Checks which nodes serve each shard, according to each node's own clock and state. [`crate::serving`] has the rules.
     pub fn look_at_data(&mut self, cluster: &Cluster) {
-        let mut serving = Vec::new();
+        let (state, mut replaced) = (cluster.newest_state(), Vec::new());
         for at in 0..cluster.data_nodes() {
             cluster.with_data(at, |node| {
-                // A paused node serves nothing, and checks its lease before it serves again.
-                if node.host().is_paused() || !node.lease_runs() {
-                    return;
-                }
                 let name = &node.machine().node;
-                let statuses = node.statuses().into_iter().filter(|(_, status)| status.serving);
-                serving.extend(statuses.map(|(shard, status)| (shard, status.epoch, name.clone())));
+                let row = state.as_ref().and_then(|state| state.node(name));
+                let is_down = row.is_some_and(|row| row.is_down() && row.incarnation == node.incarnation());
+                for (shard, status) in node.statuses().into_iter().filter(|(_, status)| status.serving) {
+                    cluster.served.observe_primary(shard, status.epoch, name);
+                    let row = state.as_ref().and_then(|state| state.shard(shard));
+                    // A paused node serves nothing, and its status may be outdated.
+                    let has_lease = node.lease_runs() && !node.host().is_paused();
+                    if is_down && has_lease && row.is_some_and(|row| row.epoch > status.epoch) {
+                        replaced.push((shard, status.epoch, name.clone()));
+                    }
+                }
             });
         }
-        for detail in self.twice.look(&serving) {
-            self.world.recorder.violation("one-primary-serves", detail);
+        for detail in self.replaced.look(replaced) {
+            self.world.recorder.violation("down-waits-for-the-lease", detail);
         }
     }
 

@@ -5,8 +5,10 @@
 use std::time::Duration;
 
 use ruvector_cluster::metadata::Settings;
+use ruvector_cluster_protocol::wire::WithoutQuorum;
 use ruvector_cluster_raft::Compaction;
 
+use crate::data::service::Transport;
 use crate::fault_kind::FaultKind;
 use crate::net::Quality;
 use ruvector_cluster_witness::{Chance, hash_of};
@@ -27,6 +29,10 @@ pub struct Plan {
     pub data_nodes: usize,
     /// The cluster's bootstrap settings.
     pub settings: Settings,
+    /// What data nodes do once their leases have expired.
+    pub without_quorum: WithoutQuorum,
+    /// Whether about half of the data nodes have a [minimal](Transport::Minimal) transport.
+    pub mixes_transports: bool,
     /// How often snapshots are made.
     pub compaction: Compaction,
     /// The numbers of metadata clients, data clients and watchers.
@@ -53,6 +59,12 @@ impl Plan {
         let comes = |name: &str, per_mille: u32| comes(seed, name, per_mille);
         let some = |kind: &FaultKind| comes(&format!("{kind:?}"), 600);
         let mut faults: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(some).collect();
+        let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
+        let mixes_transports = comes("mixed-transports", 300);
+        if mixes_transports && without_quorum == WithoutQuorum::Serve {
+            // A minimal transport does not protect a primary without a lease from a copy on an older disk.
+            faults.retain(|kind| *kind != FaultKind::DataSetBack);
+        }
         if faults.is_empty() {
             faults.push(FaultKind::ControlPowerLoss);
         }
@@ -73,6 +85,8 @@ impl Plan {
                 lease_ms: 1_600,
                 heartbeat_interval_ms: 300,
             },
+            without_quorum,
+            mixes_transports,
             compaction: Compaction {
                 snapshot_every_entries: chance.between(60, 300),
                 keep_entries: chance.between(10, 100),
@@ -91,6 +105,20 @@ impl Plan {
     #[must_use]
     pub fn is_secure(&self) -> bool {
         comes(self.seed, "secure", 400)
+    }
+
+    /// Returns the transport of the data node with this number.
+    #[must_use]
+    pub fn transport(&self, number: usize) -> Transport {
+        let is_minimal = self.mixes_transports && comes(self.seed, &format!("minimal-{number}"), 500);
+        if is_minimal { Transport::Minimal } else { Transport::Full }
+    }
+
+    /// Whether a client keeps working while backups are restored. A minimal transport does not deliver the sender's generation, so
+    /// it can't refuse a primary from before a restore.
+    #[must_use]
+    pub fn works_during_restores(&self) -> bool {
+        !self.mixes_transports && comes(self.seed, "works-during-restores", 700)
     }
 
     /// Returns the number of restores in a run that has any: 1 to 3.

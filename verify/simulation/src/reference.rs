@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster::metadata::{Changed, Entry, Metadata, apply_entry};
+use ruvector_cluster::metadata::{Changed, Entry, EventRow, Metadata, apply_entry};
 use ruvector_cluster::state_machine::decode;
 use ruvector_cluster_protocol::ids::Revision;
 
@@ -23,7 +23,17 @@ struct State {
     metadata: Metadata,
     index: u64,
     watchable: Vec<Revision>,
+    failovers: Failovers,
     onlooker: Option<Onlooker>,
+}
+
+/// Counts of committed failovers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Failovers {
+    /// All failovers.
+    pub all: u64,
+    /// Those that replaced a primary whose node was not declared down yet.
+    pub prompt: u64,
 }
 
 impl Reference {
@@ -42,6 +52,11 @@ impl Reference {
         state.index = index;
         let before = state.metadata.revision();
         let applied = apply_entry(&mut state.metadata, index, time_ms, &entry);
+        let State { metadata, failovers, .. } = &mut *state;
+        for event in metadata.events(before, usize::MAX).filter(|event| event.kind == "failover") {
+            failovers.all += 1;
+            failovers.prompt += u64::from(is_prompt(event));
+        }
         let is_watched = |changed: &Changed| match changed {
             Changed::Node(_)
             | Changed::NodeRemoved(_)
@@ -79,11 +94,22 @@ impl Reference {
         self.state().watchable.clone()
     }
 
+    /// Counts the failovers so far.
+    #[must_use]
+    pub fn failovers(&self) -> Failovers {
+        self.state().failovers
+    }
+
     /// Returns the hash of all rows after the last entry, including the stored idempotency keys and the log time.
     #[must_use]
     pub fn rows(&self) -> u64 {
         hash_of_rows(&self.state().metadata)
     }
+}
+
+/// Whether the event is the failover of a primary whose node was not declared down yet.
+pub(crate) fn is_prompt(event: &EventRow) -> bool {
+    event.kind == "failover" && event.detail.contains("does not respond")
 }
 
 /// Hashes the revisioned part of the state. The hash is equal on all nodes at the same revision.

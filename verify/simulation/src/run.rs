@@ -1,5 +1,6 @@
 //! One run: starts a cluster, injects faults while clients work, heals everything, and checks the history.
 
+mod outage;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use http::Method;
 use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::RebalancePolicy;
+use ruvector_cluster_protocol::wire::{RebalancePolicy, WithoutQuorum};
 use serde_json::{Value, json};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
@@ -96,6 +97,7 @@ struct Run {
     watches: Vec<Arc<Mutex<WatchRecord>>>,
     watchers: JoinSet<()>,
     restored: u64,
+    checked_outages: u64,
     keys: Vec<PlacedKey>,
     monitor: Monitor,
 }
@@ -107,6 +109,7 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     if plan.restores {
         trace.note(&[&format!("planned restores: {}, secure: {}", plan.restore_count(), plan.is_secure())]);
     }
+    trace.note(&[&format!("{:?}, mixed transports: {}", plan.without_quorum, plan.mixes_transports)]);
     let net = Net::new(chance.fork(), trace.clone());
     let world = World {
         net,
@@ -127,17 +130,23 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     let (hash, events) = trace.hash();
     let history = recorder.take();
     let lost = run.monitor.lost.clone();
-    let data = run.data.recorder.records();
+    let (data, stale_reads) = (run.data.recorder.records(), run.data.recorder.stale_reads());
     let watches: Vec<WatchRecord> = run.watches.iter().map(|record| locked(record).clone()).collect();
     let mut stats =
         Stats::of(&history, &data, &run.monitor, run.faults.counts(), run.cluster.world.net.counts());
     stats.events = events;
     stats.restores = run.restored;
+    stats.checked_outages = run.checked_outages;
+    stats.served_without_lease = run.cluster.served.without_lease();
+    stats.stale_reads = stale_reads.len() as u64;
+    stats.failovers = run.cluster.world.reference.failovers();
     stats.simulated = began.elapsed();
     stats.snapshots_installed = run.cluster.world.installs();
     stats.judged = data.iter().filter(|record| !lost.contains(&record.key.shard)).count() as u64;
     let watchable = run.cluster.world.reference.watchable();
     let mut violations = judge::judge(&history, &data, &watches, &lost, &watchable);
+    violations.extend(judge::judge_stale_reads(&data, &stale_reads));
+    violations.extend(run.cluster.served.violations(run.world().plan.without_quorum));
     let failures = run.cluster.failures.seen().into_iter();
     violations.extend(failures.map(|detail| Violation { rule: "data-node-failed", detail }));
     run.cluster.end();
@@ -198,6 +207,7 @@ impl Run {
             watches: Vec::new(),
             watchers: JoinSet::new(),
             restored: 0,
+            checked_outages: 0,
             keys,
             monitor,
         }
@@ -249,6 +259,20 @@ impl Run {
         if self.watching(set).await.is_none() {
             self.stuck("the policy could not be set").await;
         }
+        if self.world().plan.without_quorum == WithoutQuorum::Stop {
+            self.stop_without_quorum().await;
+        }
+    }
+
+    /// Changes `without_quorum` from the default `serve` to `stop`, and waits until heartbeats have delivered the change.
+    async fn stop_without_quorum(&mut self) {
+        let ask = Ask::write(Method::PATCH, "/v1/settings", Some(json!({ "without_quorum": "stop" })));
+        let cluster = self.cluster.clone();
+        if self.watching(cluster.insist(&ask, 50, |reply| reply.status == 200)).await.is_none() {
+            self.stuck("the setting without_quorum could not be changed").await;
+        }
+        let lease = Duration::from_millis(self.world().plan.settings.lease_ms);
+        self.watching(tokio::time::sleep(lease)).await;
     }
 
     /// Cuts the power of control nodes during the bootstrap, while they discover each other and exchange promises.
@@ -336,18 +360,16 @@ impl Run {
             .await;
         }
         self.registers.stop.store(true, Ordering::Relaxed);
-        let (clients, data_clients) =
-            (std::mem::take(&mut self.clients), std::mem::take(&mut self.data_clients));
-        let ending = async move {
-            for client in clients {
-                // A client's panic is reported elsewhere.
-                drop(client.await);
-            }
-            for client in data_clients {
-                client.stop().await;
-            }
-        };
-        self.watching(ending).await;
+        for client in std::mem::take(&mut self.clients) {
+            // A client's panic is reported elsewhere.
+            drop(self.watching(client).await);
+        }
+        if !self.world().recorder.is_broken() {
+            self.outage(bound).await;
+        }
+        for client in std::mem::take(&mut self.data_clients) {
+            self.watching(client.stop()).await;
+        }
         self.watchers.abort_all();
         self.read_back(bound).await;
         if self.world().plan.restores && !self.world().recorder.is_broken() {
@@ -436,7 +458,8 @@ async fn force_lost(cluster: &Cluster) {
     for row in state.shards().filter(|row| lost.contains(&row.id)) {
         nodes.extend(row.primary.clone().map(|primary| (row.id, primary)));
     }
-    for (shard, node) in nodes {
+    for (shard, node) in nodes.into_iter().filter(|(_, node)| state.is_alive(node)) {
+        cluster.restart_old_nodes(&cluster.other_holders(shard, &node));
         let body = json!({ "node": node, "accept_data_loss": true });
         let path = format!("/v1/shards/{shard}/force-primary");
         drop(cluster.operate(&Ask::write(Method::POST, path, Some(body))).await);

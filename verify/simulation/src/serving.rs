@@ -1,38 +1,117 @@
-//! Checks that at most one node serves a shard at a time.
+//! Checks which data nodes serve a shard, from inside the nodes.
+//!
+//! A replaced primary may still consider itself primary, and may finish a request that arrived before its successor served. So
+//! two nodes may serve a shard at once. These rules hold nevertheless:
+//!
+//! 1. No request that arrives after a newer epoch has begun to serve is served under an older epoch. Stale reads are exempt.
+//! 2. Only one node serves under each epoch.
+//! 3. With `without_quorum=stop`, a node serves no request without a lease.
+//! 4. A node that is declared down has no lease under which it could act as a replaced primary.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use ruvector_cluster_check::Violation;
+use ruvector_cluster_check::data::{OLD_EPOCH, TWO_PRIMARIES};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::WithoutQuorum;
 
-/// The number of polls within which a copy must stop serving. A replica checks its lease only on each tick.
+/// Rule 3.
+const STOPS: &str = "with without_quorum=stop, no request is served without a lease";
+
+/// The number of polls within which a copy must stop serving. A replica updates its status only on each tick.
 const TICK_LOOKS: u32 = 4;
 
-/// Counts the consecutive polls in which a node served a shard under an epoch while another node served it too.
-#[derive(Debug, Default)]
-pub struct Twice(BTreeMap<(ShardId, Epoch, NodeId), u32>);
+/// Checks rules 1 to 3. All data nodes share it.
+#[derive(Clone, Debug, Default)]
+pub struct Served(Arc<Mutex<State>>);
 
-impl Twice {
-    /// Records which nodes currently serve which shards, under which epochs. Reports a shard once if two nodes serve it for too
-    /// long.
-    pub fn look(&mut self, serving: &[(ShardId, Epoch, NodeId)]) -> Vec<String> {
-        let mut by_shard: BTreeMap<ShardId, BTreeSet<(Epoch, &NodeId)>> = BTreeMap::new();
-        for (shard, epoch, node) in serving {
-            by_shard.entry(*shard).or_default().insert((*epoch, node));
+#[derive(Debug, Default)]
+struct State {
+    /// By shard: the node that served under each epoch.
+    primaries: BTreeMap<ShardId, BTreeMap<Epoch, NodeId>>,
+    without_lease: u64,
+    violations: Vec<Violation>,
+}
+
+/// A request's shard, and the newest epoch that had served when the request arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival(ShardId, Epoch);
+
+impl Served {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Call this when a request arrives at a node.
+    pub(crate) fn arrival(&self, shard: ShardId) -> Arrival {
+        let newest = self.state().primaries.get(&shard).and_then(|epochs| epochs.keys().next_back().copied());
+        Arrival(shard, newest.unwrap_or_default())
+    }
+
+    /// Records that `node` served a request under `epoch`.
+    pub(crate) fn observe_response(&self, Arrival(shard, newest): Arrival, epoch: Epoch, node: &NodeId) {
+        if epoch < newest {
+            let detail =
+                format!("{node} served shard {shard} under epoch {epoch}, after epoch {newest} had served");
+            self.state().violations.push(Violation { rule: OLD_EPOCH, detail });
         }
-        let mut looks = BTreeMap::new();
-        let mut found = Vec::new();
-        for (shard, nodes) in by_shard.iter().filter(|(_, nodes)| nodes.len() > 1) {
-            // The highest epoch is valid, so the node with the lower one must stop.
-            let Some(((epoch, node), _)) = nodes.iter().zip(nodes.iter().skip(1)).next() else { continue };
-            let key = (*shard, *epoch, (*node).clone());
-            let count = self.0.get(&key).copied().unwrap_or(0) + 1;
-            if count == TICK_LOOKS {
-                found.push(format!("shard {shard} is served by {nodes:?}"));
-            }
-            looks.insert(key, count);
+        self.observe_primary(shard, epoch, node);
+    }
+
+    /// Records that `node` is ready to serve as primary under `epoch`.
+    pub(crate) fn observe_primary(&self, shard: ShardId, epoch: Epoch, node: &NodeId) {
+        let mut state = self.state();
+        let before = state.primaries.entry(shard).or_default().insert(epoch, node.clone());
+        if let Some(other) = before.filter(|other| other != node) {
+            let detail = format!("{other} and {node} served shard {shard} under epoch {epoch}");
+            state.violations.push(Violation { rule: TWO_PRIMARIES, detail });
         }
-        self.0 = looks;
-        found
+    }
+
+    /// Counts a request whose node had no lease from the arrival until the response.
+    pub(crate) fn count_without_lease(&self) {
+        self.state().without_lease += 1;
+    }
+
+    /// Returns the number of requests that were served without a lease.
+    #[must_use]
+    pub fn without_lease(&self) -> u64 {
+        self.state().without_lease
+    }
+
+    /// Returns the violations so far. All requests must have been sent under the setting `without_quorum`.
+    #[must_use]
+    pub fn violations(&self, without_quorum: WithoutQuorum) -> Vec<Violation> {
+        let state = self.state();
+        let detail = format!("requests served without a lease: {}", state.without_lease);
+        let has_served = without_quorum == WithoutQuorum::Stop && state.without_lease > 0;
+        state
+            .violations
+            .iter()
+            .cloned()
+            .chain(has_served.then_some(Violation { rule: STOPS, detail }))
+            .collect()
+    }
+}
+
+/// Checks rule 4. Counts the consecutive polls in which a replaced primary on a down node served under a valid lease.
+#[derive(Debug, Default)]
+pub struct ReplacedPrimaries(BTreeMap<(ShardId, Epoch, NodeId), u32>);
+
+impl ReplacedPrimaries {
+    /// Records the current set of such primaries. Reports a primary once if it stays in the set for too long.
+    pub fn look(&mut self, primaries: Vec<(ShardId, Epoch, NodeId)>) -> Vec<String> {
+        let count = |primary| {
+            let looks = self.0.get(&primary).copied().unwrap_or(0) + 1;
+            (primary, looks)
+        };
+        self.0 = primaries.into_iter().map(count).collect();
+        let late = self.0.iter().filter(|(_, looks)| **looks == TICK_LOOKS);
+        late.map(|((shard, epoch, node), _)| {
+            format!("{node} is down, but has a lease and serves shard {shard} under the old epoch {epoch}")
+        })
+        .collect()
     }
 }
 
@@ -40,23 +119,54 @@ impl Twice {
 mod tests {
     use super::*;
 
-    fn serves(node: &str, epoch: u64) -> (ShardId, Epoch, NodeId) {
-        (ShardId(1), Epoch(epoch), NodeId::new(node).unwrap())
+    const SHARD: ShardId = ShardId(1);
+
+    fn node(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
     }
 
-    fn found(looks: &[&[(ShardId, Epoch, NodeId)]]) -> usize {
-        let mut twice = Twice::default();
-        looks.iter().map(|serving| twice.look(serving).len()).sum()
+    fn rules(served: &Served, without_quorum: WithoutQuorum) -> Vec<&'static str> {
+        served.violations(without_quorum).into_iter().map(|violation| violation.rule).collect()
     }
 
     #[test]
-    fn lasting_overlap_is_reported_once() {
-        for other in [serves("d2", 4), serves("d2", 3)] {
-            let both = [serves("d1", 3), other];
-            assert_eq!(found(&[&both, &both, &both]), 0, "a tick may be due");
-            assert_eq!(found(&[&both, &both, &both, &both, &both]), 1);
-            assert_eq!(found(&[&both, &both, &[], &both, &both]), 0, "not one after the other");
-        }
-        assert_eq!(found(&[&[serves("d1", 3)][..]; 9]), 0);
+    fn old_primary_may_finish_only_requests_that_arrived_before_its_successor_served() {
+        let served = Served::default();
+        let early = served.arrival(SHARD);
+        served.observe_primary(SHARD, Epoch(4), &node("d2"));
+        served.observe_response(early, Epoch(3), &node("d1"));
+        served.observe_response(served.arrival(ShardId(2)), Epoch(3), &node("d1"));
+        assert_eq!(served.violations(WithoutQuorum::Serve), []);
+        served.observe_response(served.arrival(SHARD), Epoch(3), &node("d1"));
+        assert_eq!(rules(&served, WithoutQuorum::Serve), [OLD_EPOCH]);
+    }
+
+    #[test]
+    fn two_primaries_of_one_epoch_are_reported() {
+        let served = Served::default();
+        served.observe_primary(SHARD, Epoch(3), &node("d1"));
+        served.observe_response(served.arrival(SHARD), Epoch(3), &node("d2"));
+        assert_eq!(rules(&served, WithoutQuorum::Serve), [TWO_PRIMARIES]);
+    }
+
+    #[test]
+    fn request_without_lease_is_reported_only_with_stop() {
+        let served = Served::default();
+        assert_eq!(served.violations(WithoutQuorum::Stop), []);
+        served.count_without_lease();
+        assert_eq!(served.violations(WithoutQuorum::Serve), []);
+        assert_eq!(rules(&served, WithoutQuorum::Stop), [STOPS]);
+    }
+
+    #[test]
+    fn lasting_lease_of_down_primary_is_reported_once() {
+        let found = |looks: &[bool]| {
+            let mut replaced = ReplacedPrimaries::default();
+            let primaries = |serves: bool| Vec::from_iter(serves.then(|| (SHARD, Epoch(3), node("d1"))));
+            looks.iter().map(|serves| replaced.look(primaries(*serves)).len()).sum::<usize>()
+        };
+        assert_eq!(found(&[true; 3]), 0, "a tick may be due");
+        assert_eq!(found(&[true; 9]), 1);
+        assert_eq!(found(&[true, true, false, true, true]), 0, "the polls are not consecutive");
     }
 }

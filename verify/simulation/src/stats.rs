@@ -9,6 +9,7 @@ use crate::fault_kind::FaultKind;
 use crate::monitor::Monitor;
 use crate::net::NetCounts;
 use crate::record::History;
+use crate::reference::Failovers;
 use ruvector_cluster_check::history::{MetadataAct, WriteOutcome};
 
 /// Counts of one run, or summed over many.
@@ -26,6 +27,14 @@ pub struct Stats {
     pub data_writes: (u64, u64),
     /// Successful data reads.
     pub data_reads: u64,
+    /// Successful stale data reads.
+    pub stale_reads: u64,
+    /// Data requests that a node served without a lease.
+    pub served_without_lease: u64,
+    /// Outages of all control nodes during which availability was checked. `faults` counts the other outages.
+    pub checked_outages: u64,
+    /// Committed failovers.
+    pub failovers: Failovers,
     /// Data operations that were checked. Excludes those on shards that lost their last copy.
     pub judged: u64,
     /// Terms that had a leader.
@@ -95,6 +104,11 @@ impl AddAssign<&Self> for Stats {
         self.data_writes.0 += other.data_writes.0;
         self.data_writes.1 += other.data_writes.1;
         self.data_reads += other.data_reads;
+        self.stale_reads += other.stale_reads;
+        self.served_without_lease += other.served_without_lease;
+        self.checked_outages += other.checked_outages;
+        self.failovers.all += other.failovers.all;
+        self.failovers.prompt += other.failovers.prompt;
         self.judged += other.judged;
         self.elections += other.elections;
         self.snapshots_installed += other.snapshots_installed;

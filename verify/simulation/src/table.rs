@@ -169,6 +169,17 @@ pub struct Cell {
     pub fault: Fault,
 }
 
+/// The outcomes of races between a fault and its detection, before the migration ended. The valid results depend on them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Races {
+    /// The target was declared down.
+    pub target_was_down: bool,
+    /// The target of a queued promotion left the in-sync set.
+    pub target_was_dropped: bool,
+    /// The leader suspected the primary, and replaced it before declaring it down.
+    pub primary_was_suspected: bool,
+}
+
 /// The result of a cell.
 #[derive(Clone, Debug)]
 pub struct CellReport {
@@ -176,8 +187,8 @@ pub struct CellReport {
     pub cell: Cell,
     /// How the migration ended, or `None` if it never ended or never started.
     pub end: Option<End>,
-    /// Whether the target was declared down before the migration ended.
-    pub target_was_down: bool,
+    /// What the cluster noticed of the fault before the migration ended.
+    pub races: Races,
     /// The migration's `error` field.
     pub error: Option<String>,
     /// How often the migration was reset to `preparing`.

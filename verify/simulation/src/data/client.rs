@@ -1,4 +1,4 @@
-//! A client of the data nodes. It runs one put, get or delete at a time, and records the replies.
+//! A client of the data nodes. It runs one put, get, delete or stale read at a time, and records the replies.
 //!
 //! It routes by a cached map, which it fetches from any control node with a stale read, and refreshes after a rejection or a
 //! timeout. Some requests go to a random node, some omit the epoch, and some follow the hint in a rejection.
@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::chance::seeded;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId};
 use ruvector_cluster_protocol::map::{MapCache, shard_of};
-use ruvector_cluster_protocol::wire::ShardMap;
+use ruvector_cluster_protocol::wire::{NodeAddr, ShardMap};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -40,6 +40,8 @@ pub struct Mix {
     pub puts_per_mille: u32,
     /// Deletes of the client's own keys.
     pub deletes_per_mille: u32,
+    /// How many operations are followed by a stale read at a random node.
+    pub stale_reads_per_mille: u32,
     /// Requests that go to a random node.
     pub astray_per_mille: u32,
     /// Requests that omit the epoch.
@@ -53,6 +55,7 @@ impl Default for Mix {
         Self {
             puts_per_mille: 500,
             deletes_per_mille: 50,
+            stale_reads_per_mille: 150,
             astray_per_mille: 50,
             without_epoch_per_mille: 100,
             pause_ms: (0, 40),
@@ -95,6 +98,9 @@ impl DataClient {
             let mut client = Client::new(number, parts, at, chance);
             while !stopped.load(Ordering::Relaxed) {
                 client.operate_once(&keys).await;
+                if client.chance.per_mille(client.parts.mix.stale_reads_per_mille) {
+                    client.read_stale_anywhere(&keys).await;
+                }
             }
             // There is no receiver if the client was dropped rather than stopped.
             end.send(()).unwrap_or_default();
@@ -156,6 +162,37 @@ pub async fn read_all(
     }
 }
 
+/// A client that sends requests for one key to the nodes that its caller names. It never contacts a control node.
+pub struct DirectClient {
+    client: Client,
+    key: PlacedKey,
+}
+
+impl DirectClient {
+    /// Creates client `number`.
+    #[must_use]
+    pub fn new(number: u32, parts: &ClientParts, key: PlacedKey, chance: Chance) -> Self {
+        let host = Host::new(&format!("c{number}"));
+        Self { client: Client::without_control(number, parts.clone(), host, chance), key }
+    }
+
+    /// Writes the key at a node. Returns whether the write was acknowledged.
+    pub async fn write(&mut self, at: &NodeAddr) -> bool {
+        let value = self.client.next_value();
+        self.client.write_at(&self.key, Some(value), &Target::from(at)).await
+    }
+
+    /// Reads the key at a node. Returns whether the read succeeded.
+    pub async fn read(&mut self, at: &NodeAddr) -> bool {
+        self.client.read_at(&self.key, &Target::from(at)).await
+    }
+
+    /// Like [`DirectClient::read`], but the read may be stale.
+    pub async fn read_stale(&mut self, at: &NodeAddr) -> bool {
+        self.client.read_stale_at(&self.key, &Target::from(at)).await
+    }
+}
+
 struct Client {
     number: u32,
     parts: ClientParts,
@@ -176,12 +213,26 @@ struct Target {
     epoch: Option<Epoch>,
 }
 
+impl From<&NodeAddr> for Target {
+    fn from(at: &NodeAddr) -> Self {
+        Self { node: at.node.clone(), addr: at.addr.clone(), epoch: None }
+    }
+}
+
 impl Client {
     fn new(number: u32, parts: ClientParts, host: Host, chance: Chance) -> Self {
         let options = ControlOptions::new(parts.control.clone());
         let control = ControlClient::over(options, parts.net.exchange(&host)).ok();
-        let map = MapCache::new();
-        Self { number, parts, host, chance, control, map, hint: None, written: 0 }
+        Self { control, ..Self::without_control(number, parts, host, chance) }
+    }
+
+    fn without_control(number: u32, parts: ClientParts, host: Host, chance: Chance) -> Self {
+        Self { number, parts, host, chance, control: None, map: MapCache::new(), hint: None, written: 0 }
+    }
+
+    fn next_value(&mut self) -> String {
+        self.written += 1;
+        format!("{}.{}", self.number, self.written)
     }
 
     async fn operate_once(&mut self, keys: &[PlacedKey]) {
@@ -202,8 +253,7 @@ impl Client {
         };
         let Some(key) = picked else { return };
         if draw < puts {
-            self.written += 1;
-            let value = format!("{}.{}", self.number, self.written);
+            let value = self.next_value();
             self.write(&key, Some(value)).await;
         } else if draw < puts + u64::from(mix.deletes_per_mille) {
             self.write(&key, None).await;
@@ -213,41 +263,63 @@ impl Client {
     }
 
     async fn write(&mut self, key: &PlacedKey, value: Option<String>) {
-        let act = value.clone().map_or(Act::Delete, Act::Put);
         let Some(target) = self.target(key).await else { return };
+        self.write_at(key, value, &target).await;
+    }
+
+    /// Writes a key and records the outcome. Returns whether the write was acknowledged.
+    async fn write_at(&mut self, key: &PlacedKey, value: Option<String>, target: &Target) -> bool {
+        let act = value.clone().map_or(Act::Delete, Act::Put);
         let call = self.parts.recorder.call();
-        let (reply, by) = self.ask(key, act, &target).await;
+        let (reply, by) = (self.ask(key, act, target).await, target.node.clone());
+        self.learn(key, &reply).await;
         let outcome = match reply {
             Ok(Reply::Written(position)) => WriteOutcome::Acknowledged { by, position },
             Ok(Reply::Refused { .. }) | Err(CallError::Refused) => WriteOutcome::NotDone,
             Ok(Reply::Unknown) | Err(CallError::Broken) => WriteOutcome::Unknown,
             Ok(other) => panic!("{by} answered a write with {other:?}"),
         };
+        let is_acknowledged = matches!(outcome, WriteOutcome::Acknowledged { .. });
         self.parts.recorder.returned(self.number, call, key, Recorded::Write { value, outcome });
+        is_acknowledged
     }
 
     /// Reads a key and records the result. Returns whether the read succeeded.
     async fn read(&mut self, key: &PlacedKey) -> bool {
         let Some(target) = self.target(key).await else { return false };
+        self.read_at(key, &target).await
+    }
+
+    async fn read_at(&mut self, key: &PlacedKey, target: &Target) -> bool {
         let call = self.parts.recorder.call();
-        let (reply, by) = self.ask(key, Act::Get, &target).await;
-        let found = match reply {
-            Ok(Reply::Read { epoch, position, value }) => Some(Found { by, epoch, position, value }),
-            Ok(Reply::Refused { .. } | Reply::Unknown) | Err(_) => None,
-            Ok(other) => panic!("{by} answered a read with {other:?}"),
-        };
+        let reply = self.ask(key, Act::Get, target).await;
+        self.learn(key, &reply).await;
+        let found = found(reply, target.node.clone());
         let answered = found.is_some();
         self.parts.recorder.returned(self.number, call, key, Recorded::Read(found));
         answered
     }
 
+    /// Sends a stale read of a random key to a random node, which need not have a copy.
+    async fn read_stale_anywhere(&self, keys: &[PlacedKey]) {
+        let Some(map) = self.map.get() else { return };
+        let nodes = map.nodes().filter_map(|node| Some((node.id.clone(), node.addr()?.to_owned())));
+        let targets: Vec<Target> = nodes.map(|(node, addr)| Target { node, addr, epoch: None }).collect();
+        if let (Some(key), Some(target)) = (self.chance.pick(keys), self.chance.pick(&targets)) {
+            self.read_stale_at(key, target).await;
+        }
+    }
+
+    async fn read_stale_at(&self, key: &PlacedKey, target: &Target) -> bool {
+        let call = self.parts.recorder.call();
+        let reply = self.ask(key, Act::GetStale, target).await;
+        let Some(found) = found(reply, target.node.clone()) else { return false };
+        self.parts.recorder.stale_read_returned(self.number, call, key, found);
+        true
+    }
+
     /// Sends one request. A timeout counts as a broken connection.
-    async fn ask(
-        &mut self,
-        key: &PlacedKey,
-        act: Act,
-        target: &Target,
-    ) -> (Result<Reply, CallError>, NodeId) {
+    async fn ask(&self, key: &PlacedKey, act: Act, target: &Target) -> Result<Reply, CallError> {
         let message = encode(&Message::Client {
             to: target.node.clone(),
             shard: key.shard,
@@ -258,11 +330,9 @@ impl Client {
         });
         let asked = self.parts.net.ask_data(&self.host, &target.addr, Repeatable::No, message);
         let answered = tokio::time::timeout(Duration::from_millis(BOUND_MS), asked).await;
-        let reply = answered
+        answered
             .unwrap_or(Err(CallError::Broken))
-            .map(|bytes| decode::<Reply>(&bytes).expect("what nodes answer can be read"));
-        self.learn(key, &reply).await;
-        (reply, target.node.clone())
+            .map(|bytes| decode::<Reply>(&bytes).expect("what nodes answer can be read"))
     }
 
     /// Updates the routing after a rejection or a timeout.
@@ -313,5 +383,14 @@ impl Client {
         if let Ok(answered) = control.send::<ShardMap>(&call).await {
             self.map.install(answered.body);
         }
+    }
+}
+
+/// Returns the result of a read at the node `by`, or `None` if the read failed.
+fn found(reply: Result<Reply, CallError>, by: NodeId) -> Option<Found> {
+    match reply {
+        Ok(Reply::Read { epoch, position, value }) => Some(Found { by, epoch, position, value }),
+        Ok(Reply::Refused { .. } | Reply::Unknown) | Err(_) => None,
+        Ok(other) => panic!("{by} answered a read with {other:?}"),
     }
 }

@@ -1,7 +1,8 @@
 //! The JSON messages to and between simulated data nodes.
 
 use bytes::Bytes;
-use ruvector_cluster_data_node::copies::Outcome;
+use ruvector_cluster_data_node::copies::{Addressee, ConfirmCall, Outcome};
+use ruvector_cluster_data_node::replica::fencing::Confirmation;
 use ruvector_cluster_data_node::replica::wire::{Answer, Request};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use serde::de::DeserializeOwned;
@@ -14,6 +15,8 @@ pub enum Message {
     Peer {
         /// The intended recipient.
         to: NodeId,
+        /// What the sender knows about the recipient, if the sender's transport delivers that.
+        addressee: Option<Addressee>,
         /// The shard.
         shard: ShardId,
         /// The sender's node.
@@ -21,7 +24,19 @@ pub enum Message {
         /// The request.
         request: Request,
     },
-    /// From a client, to the primary.
+    /// From the node of some primaries, which asks for confirmations of their epochs.
+    Confirm {
+        /// The intended recipient.
+        to: NodeId,
+        /// The request.
+        call: ConfirmCall,
+    },
+    /// From another node's failure detector.
+    Probe {
+        /// The intended recipient.
+        to: NodeId,
+    },
+    /// From a client.
     Client {
         /// The intended recipient.
         to: NodeId,
@@ -47,6 +62,8 @@ pub enum Act {
     Delete,
     /// Returns the value.
     Get,
+    /// Returns the value at any in-sync copy.
+    GetStale,
 }
 
 /// A data node's reply.
@@ -54,6 +71,12 @@ pub enum Act {
 pub enum Reply {
     /// To a node.
     Peer(Answer),
+    /// To a request for confirmations.
+    Confirmations(Vec<Confirmation>),
+    /// To a request for confirmations, if the node's transport doesn't know that request.
+    Unsupported,
+    /// To a probe.
+    Alive,
     /// To a put or a delete.
     Written(Position),
     /// To a get.

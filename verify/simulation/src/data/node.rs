@@ -16,10 +16,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::clock::SimClock;
 use super::failures::Failures;
-use super::service::{HostSpawn, Service, Shards, Wire};
+use super::service::{HostSpawn, Service, Shards, Transport, Wire};
 use super::store::{DataDisk, OpenDisk};
 use crate::host::Host;
 use crate::net::Net;
+use crate::serving::Served;
 use ruvector_cluster_witness::Chance;
 
 /// A machine, with the configuration of the data node that runs on it.
@@ -35,6 +36,10 @@ pub struct DataMachine {
     pub rack: Option<String>,
     /// The network.
     pub net: Net,
+    /// The node's transport to other data nodes.
+    pub transport: Transport,
+    /// Checks the requests that all data nodes serve.
+    pub served: Served,
     /// Its disk.
     pub disk: DataDisk,
     /// Its clocks.
@@ -80,7 +85,10 @@ impl DataNode {
         let service = Service {
             node: machine.node.clone(),
             who: format!("{}: answering", machine.node),
+            transport: machine.transport,
             shards: shards.clone(),
+            lease: lease.clone(),
+            served: machine.served.clone(),
             failures: machine.failures.clone(),
         };
         machine.net.listen_data(&machine.addr, &host, Arc::new(service));
@@ -174,7 +182,7 @@ impl DataMachine {
             clock: self.clock.clone(),
             lease,
             reporter,
-            messenger: Arc::new(Wire { net: self.net.clone(), host: host.clone() }),
+            messenger: Wire { net: self.net.clone(), host: host.clone() }.into_messenger(self.transport),
             spawn: Arc::new(HostSpawn { host: host.clone(), failures: self.failures.clone() }),
         };
         // A simulated disk opens instantly, so this needs no task that a kill would have to abort.

@@ -71,7 +71,7 @@ pub enum WriteOutcome {
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The primary that served the read.
+    /// The node that served the read.
     pub by: NodeId,
     /// The epoch under which it served the read.
     pub epoch: Epoch,
@@ -101,13 +101,14 @@ pub struct RecordCounts {
 pub struct Recorder {
     events: Events,
     all: Arc<Mutex<Vec<Record>>>,
+    stale_reads: Arc<Mutex<Vec<Record>>>,
 }
 
 impl Recorder {
     /// Creates an empty recorder that takes its event numbers from `events`.
     #[must_use]
     pub fn new(events: Events) -> Self {
-        Self { events, all: Arc::default() }
+        Self { events, ..Self::default() }
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Record>> {
@@ -125,8 +126,21 @@ impl Recorder {
         self.all().push(Record { client, call, returned, key: key.clone(), act });
     }
 
-    /// Returns all completed operations, in the order of their returns. In-flight operations are missing, so stop the clients
-    /// first: see [`super::client::DataClient::stop`].
+    /// Records the return of a successful stale read that was called at event `call`.
+    pub(crate) fn stale_read_returned(&self, client: u32, call: u64, key: &PlacedKey, found: Found) {
+        let (returned, act) = (self.events.next(), Recorded::Read(Some(found)));
+        let record = Record { client, call, returned, key: key.clone(), act };
+        self.stale_reads.lock().unwrap_or_else(PoisonError::into_inner).push(record);
+    }
+
+    /// Returns the successful stale reads.
+    #[must_use]
+    pub fn stale_reads(&self) -> Vec<Record> {
+        self.stale_reads.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns all completed operations except stale reads, in the order of their returns. In-flight operations are missing, so
+    /// stop the clients first: see [`super::client::DataClient::stop`].
     #[must_use]
     pub fn records(&self) -> Vec<Record> {
         self.all().clone()

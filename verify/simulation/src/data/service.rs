@@ -7,8 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use ruvector_cluster_data_node::copies::{Copies, Messenger, Outcome, Spawn};
+use ruvector_cluster_data_node::agent::LeaseWatch;
+use ruvector_cluster_data_node::copies::{
+    Addressee, ConfirmCall, ConfirmError, Copies, Messenger, Outcome, Spawn,
+};
 use ruvector_cluster_data_node::replica::Value;
+use ruvector_cluster_data_node::replica::fencing::Confirmation;
 use ruvector_cluster_data_node::replica::wire::{Answer, Request, Write};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
@@ -18,6 +22,7 @@ use super::message::{Act, Message, Reply, decode, encode};
 use super::store::{DiskCopy, OpenDisk};
 use crate::host::Host;
 use crate::net::{DataService, Net, Repeatable};
+use crate::serving::Served;
 
 /// The timeout of a message to another data node.
 const CALL_BOUND: Duration = Duration::from_secs(2);
@@ -25,12 +30,24 @@ const CALL_BOUND: Duration = Duration::from_secs(2);
 /// The node's copies.
 pub(crate) type Shards = Copies<OpenDisk>;
 
+/// The methods of [`Messenger`] that a node's transport implements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// All methods.
+    Full,
+    /// Only `message`. The other methods keep the trait's defaults.
+    Minimal,
+}
+
 /// Handles messages from nodes and clients.
 pub(crate) struct Service {
     pub(crate) node: NodeId,
     /// The label for panic reports, such as `d1: answering`.
     pub(crate) who: String,
+    pub(crate) transport: Transport,
     pub(crate) shards: Arc<Shards>,
+    pub(crate) lease: LeaseWatch,
+    pub(crate) served: Served,
     pub(crate) failures: Failures,
 }
 
@@ -38,14 +55,25 @@ impl Service {
     async fn answer(&self, message: Message) -> Reply {
         match message {
             // The production HTTP transport responds with 421 here.
-            Message::Peer { to, .. } | Message::Client { to, .. } if to != self.node => {
+            Message::Peer { to, .. }
+            | Message::Confirm { to, .. }
+            | Message::Probe { to }
+            | Message::Client { to, .. }
+                if to != self.node =>
+            {
                 Reply::Refused { epoch: None, primary: None }
             }
-            Message::Peer { shard, from, request, .. } => {
-                Reply::Peer(self.shards.message(shard, from, request).await)
-            }
+            Message::Peer { addressee, shard, from, request, .. } => Reply::Peer(match self.transport {
+                Transport::Full => self.shards.message_for(addressee, shard, from, request).await,
+                Transport::Minimal => self.shards.message(shard, from, request).await,
+            }),
+            Message::Confirm { call, .. } => match self.transport {
+                Transport::Full => Reply::Confirmations(self.shards.confirm(call).await),
+                Transport::Minimal => Reply::Unsupported,
+            },
+            Message::Probe { .. } => Reply::Alive,
             Message::Client { shard, epoch, key, act, patience_ms, .. } => {
-                let acting = self.act(shard, epoch, &key, act);
+                let acting = self.act_and_record(shard, epoch, &key, act);
                 // Cancel the request when the client would have disconnected.
                 let acted = tokio::time::timeout(Duration::from_millis(patience_ms), acting).await;
                 acted.unwrap_or(Reply::Unknown)
@@ -53,9 +81,27 @@ impl Service {
         }
     }
 
+    async fn act_and_record(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act) -> Reply {
+        let (is_stale, arrival) = (act == Act::GetStale, self.served.arrival(shard));
+        let (had_lease, until_ms) = (self.lease.runs(), self.lease.until_ms());
+        let reply = self.act(shard, epoch, key, act).await;
+        let (Reply::Written(Position { epoch, .. }) | Reply::Read { epoch, .. }) = &reply else {
+            return reply;
+        };
+        if !is_stale {
+            self.served.observe_response(arrival, *epoch, &self.node);
+        }
+        if !had_lease && self.lease.until_ms() == until_ms {
+            self.served.count_without_lease();
+        }
+        reply
+    }
+
     async fn act(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act) -> Reply {
+        let read = |copy: Arc<DiskCopy>| async move { copy.read(&key.into()).await };
         let value = match act {
-            Act::Get => return self.read(shard, epoch, key).await,
+            Act::Get => return read_reply(self.shards.read_with(shard, epoch, read).await),
+            Act::GetStale => return read_reply(self.shards.read_stale_with(shard, read).await),
             Act::Put(value) => Some(Value::from(value)),
             Act::Delete => None,
         };
@@ -63,16 +109,14 @@ impl Service {
         let outcome = self.shards.write(shard, epoch, vec![write]).await.pop();
         Reply::of(outcome.expect("a write has an outcome"), |_, position| Reply::Written(position))
     }
+}
 
-    async fn read(&self, shard: ShardId, epoch: Option<Epoch>, key: &str) -> Reply {
-        let read = |copy: Arc<DiskCopy>| async move { copy.read(&key.into()).await };
-        let outcome: Outcome<Write> = self.shards.read_with(shard, epoch, read).await;
-        Reply::of(outcome, |epoch, write| {
-            let there = write.position > Position::default();
-            let value = write.value.map(|value| String::from_utf8_lossy(&value).into_owned());
-            Reply::Read { epoch, position: there.then_some(write.position), value }
-        })
-    }
+fn read_reply(outcome: Outcome<Write>) -> Reply {
+    Reply::of(outcome, |epoch, write| {
+        let there = write.position > Position::default();
+        let value = write.value.map(|value| String::from_utf8_lossy(&value).into_owned());
+        Reply::Read { epoch, position: there.then_some(write.position), value }
+    })
 }
 
 #[async_trait]
@@ -93,6 +137,28 @@ pub(crate) struct Wire {
     pub(crate) host: Host,
 }
 
+impl Wire {
+    /// Returns a messenger with the methods that `transport` selects.
+    pub(crate) fn into_messenger(self, transport: Transport) -> Arc<dyn Messenger> {
+        match transport {
+            Transport::Full => Arc::new(self),
+            Transport::Minimal => Arc::new(MinimalWire(self)),
+        }
+    }
+
+    /// Returns the reply of the node `to`, or `None` if that node did not reply. A refused connection fails after one round trip.
+    async fn ask(&self, to: &NodeAddr, message: &Message) -> Option<Reply> {
+        // The protocol makes duplicates of all these requests harmless.
+        let asked = self.net.ask_data(&self.host, &to.addr, Repeatable::Yes, encode(message));
+        let bytes = tokio::time::timeout(CALL_BOUND, asked).await.ok()?.ok()?;
+        match decode(&bytes) {
+            Ok(Reply::Refused { .. }) => None,
+            Ok(reply) => Some(reply),
+            Err(error) => panic!("cannot decode the reply of {}: {error}", to.node),
+        }
+    }
+}
+
 #[async_trait]
 impl Messenger for Wire {
     async fn message(
@@ -102,16 +168,51 @@ impl Messenger for Wire {
         from: &NodeId,
         request: Request,
     ) -> Option<Answer> {
-        let message = encode(&Message::Peer { to: to.node.clone(), shard, from: from.clone(), request });
-        // The protocol makes duplicates of all these requests harmless.
-        let asked = self.net.ask_data(&self.host, &to.addr, Repeatable::Yes, message);
-        let bytes = tokio::time::timeout(CALL_BOUND, asked).await.ok()?.ok()?;
-        match decode(&bytes) {
-            Ok(Reply::Peer(answer)) => Some(answer),
-            Ok(Reply::Refused { .. }) => None,
-            Ok(other) => panic!("{} answered a node with {other:?}", to.node),
-            Err(error) => panic!("{} answered what can't be read: {error}", to.node),
+        self.message_to(to, None, shard, from, request).await
+    }
+
+    async fn message_to(
+        &self,
+        to: &NodeAddr,
+        addressee: Option<Addressee>,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        let message = Message::Peer { to: to.node.clone(), addressee, shard, from: from.clone(), request };
+        match self.ask(to, &message).await? {
+            Reply::Peer(answer) => Some(answer),
+            other => panic!("{} replied to a replication message with {other:?}", to.node),
         }
+    }
+
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
+        match self.ask(to, &Message::Confirm { to: to.node.clone(), call }).await {
+            Some(Reply::Confirmations(confirmations)) => Ok(confirmations),
+            Some(Reply::Unsupported) => Err(ConfirmError::Unsupported),
+            Some(other) => panic!("{} replied to a request for confirmations with {other:?}", to.node),
+            None => Err(ConfirmError::NoResponse),
+        }
+    }
+
+    async fn probe(&self, to: &NodeAddr) -> bool {
+        self.ask(to, &Message::Probe { to: to.node.clone() }).await.is_some()
+    }
+}
+
+/// A transport that implements only the required method.
+struct MinimalWire(Wire);
+
+#[async_trait]
+impl Messenger for MinimalWire {
+    async fn message(
+        &self,
+        to: &NodeAddr,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        self.0.message(to, shard, from, request).await
     }
 }
 

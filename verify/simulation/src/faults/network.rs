@@ -25,8 +25,8 @@ impl Faults {
         self.without(&links, (50, 5_000)).await
     }
 
-    /// Partitions the leader and some data nodes from the rest. Clients reach both sides, so a node on the leader's side must
-    /// stop serving when its lease expires.
+    /// Partitions the leader and some data nodes from the rest. Clients reach both sides, so a primary on the leader's side
+    /// gets requests after it was replaced.
     pub(super) async fn depose_leader(&self) -> bool {
         let Some(leader) = self.cluster.leader() else { return false };
         let chance = &self.cluster.world.chance;

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::BodyExt;
 use ruvector_cluster_protocol::control::{Body, Exchange, ExchangeError};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::stream::{Pipe, pump};
-use super::{CallError, Net, Repeatable, Service, address_of};
+use super::{CallError, Net, Repeatable, Service, address_of, wait_for};
 use crate::host::Host;
 
 /// One process's transport to the client APIs.
@@ -39,12 +40,28 @@ impl Exchange for NetExchange {
         let repeatable = if keyed || beats { Repeatable::Yes } else { Repeatable::No };
         let to = self.net.name_at(&addr).unwrap_or_default();
         let (net, own) = (self.net.clone(), self.host.name().to_owned());
+        // If the sender dies or gives up, its connection closes, and the server drops the request. Only for a poll of assignments
+        // does that matter: the leader takes it as a sign that the data node has failed.
+        let closed = CancellationToken::new();
+        let connection = request.uri().path().ends_with("/assignments").then(|| closed.clone().drop_guard());
         let answer = self.net.call(&self.host, &addr, repeatable, &what, move |service, at| {
-            let (request, net) = (request.clone(), net.clone());
+            let (request, net, closed) = (request.clone(), net.clone(), closed.clone());
             let link = (to.clone(), own.clone());
-            async move { act(service, request, &net, &at, link).await }
+            async move {
+                let reset = async {
+                    closed.cancelled().await;
+                    wait_for(net.arrival(&link.1, &link.0)).await;
+                };
+                tokio::select! {
+                    biased;
+                    response = act(service, request, &net, &at, link.clone()) => response,
+                    () = reset => None,
+                }
+            }
         });
-        match answer.await {
+        let answer = answer.await;
+        drop(connection.map(DropGuard::disarm));
+        match answer {
             Ok(Some(response)) => Ok(response),
             Ok(None) | Err(CallError::Refused) => Err(ExchangeError(format!("{addr} refuses connections"))),
             Err(CallError::Broken) => Err(ExchangeError(format!("the connection to {addr} broke"))),

@@ -1,7 +1,8 @@
 //! The final phase of some runs: all control nodes lose their disks, and a backup that is older than the data is restored.
 //!
 //! Most of these runs restore up to three times: the same backup again, a newer one, or an older one after a newer one. Some
-//! restored clusters are destroyed before they are resumed, and data nodes restart in between.
+//! restored clusters are destroyed before they are resumed, and data nodes restart in between. In many runs a client
+//! keeps working meanwhile, and no write that the old primaries acknowledge may be lost.
 //!
 //! In half of the runs, the control nodes first bootstrap a different cluster, as they do when started on empty disks. The data
 //! nodes still hold the old cluster's copies. They must reject the new cluster, and keep their copies until the backup is
@@ -31,12 +32,13 @@ use crate::reference::Reference;
 use ruvector_cluster_check::consensus;
 use ruvector_cluster_witness::{Ask, Reply, TakesDown};
 
-/// After this long without control nodes, all leases have expired and no message between data nodes is in flight, so copies no
-/// longer change.
+/// After this long without control nodes and clients, no write is in flight between data nodes, so copies no longer change.
 const COPIES_REST: Duration = Duration::from_secs(5);
 /// How long the data nodes keep contacting the other cluster: once before some of them restart, and again after its health lists
 /// them all.
 const ASKS_ON: Duration = Duration::from_secs(3);
+/// A new client fetches its first map within this time.
+const FETCHES_MAP: Duration = Duration::from_millis(200);
 /// The wall-clock time at which the restores begin, in microseconds since the Unix epoch.
 const RESTORES_BEGIN_US: u64 = 1_800_000_000_000_000;
 /// The rule that is violated if another cluster gets access to the copies.
@@ -65,12 +67,18 @@ impl Run {
         for more in (0..self.world().plan.restore_count()).rev() {
             let backup = &backups[chance.bits() as usize % backups.len()];
             let now_us = RESTORES_BEGIN_US + u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
+            let client = self.world().plan.works_during_restores().then(|| self.start_client(3));
+            // The monitor must not run here, since the control nodes may be those of the other cluster.
+            sleep(FETCHES_MAP).await;
             self.lose_and_restore(backup, now_us).await?;
             let is_resumed = more == 0 || chance.per_mille(700);
             if is_resumed {
                 self.resume(bound).await?;
             } else {
                 self.watching(sleep(ASKS_ON)).await;
+            }
+            if let Some(client) = client {
+                self.watching(client.stop()).await;
             }
             self.restored += 1;
             if more > 0 && chance.per_mille(600) {
@@ -111,7 +119,7 @@ impl Run {
         let cluster = self.cluster.clone();
         let resuming = timeout(bound, async move {
             let ask = |body| Ask::write(Method::POST, "/v1/cluster/resume", Some(body));
-            let mut without = Vec::new();
+            let mut without: Vec<NodeId> = Vec::new();
             while cluster
                 .insist(&ask(json!({ "without": without })), 10, |reply| reply.status == 200)
                 .await
@@ -125,20 +133,28 @@ impl Run {
                     .unwrap_or_default();
                 let refusals = trial["refusals"].as_array().into_iter().flatten();
                 let wrong = refusals.filter(|finding| finding["code"] == "wrong_disks");
-                without = wrong
-                    .flat_map(|finding| finding["nodes"].as_array().cloned().unwrap_or_default())
-                    .collect();
+                let nodes = wrong.flat_map(|finding| finding["nodes"].as_array().into_iter().flatten());
+                let nodes: Vec<NodeId> = nodes.filter_map(|node| NodeId::new(node.as_str()?).ok()).collect();
+                if nodes != without {
+                    cluster.restart_old_nodes(&nodes);
+                }
+                without = nodes;
             }
             mend(cluster).await;
         });
         self.watching(resuming).await.map_err(|_| "a restored cluster did not become healthy".to_owned())
     }
 
+    /// Starts a client of the shared keys. `index` is below 10, and tells apart the clients between two restores.
+    fn start_client(&self, index: u32) -> DataClient {
+        let number = LAST_CLIENT + index + 10 * u32::try_from(self.restored).unwrap_or(0);
+        let shared = self.keys.iter().filter(|key| key.owner.is_none()).cloned().collect();
+        DataClient::start(number, &self.data, shared, self.world().chance.fork())
+    }
+
     /// Writes data that is newer than the backups.
     async fn write_more(&mut self) {
-        let number = LAST_CLIENT + 2 + 10 * u32::try_from(self.restored).unwrap_or(0);
-        let shared = self.keys.iter().filter(|key| key.owner.is_none()).cloned().collect();
-        let client = DataClient::start(number, &self.data, shared, self.world().chance.fork());
+        let client = self.start_client(2);
         self.watching(tokio::time::sleep(Duration::from_secs(2))).await;
         self.watching(client.stop()).await;
     }

@@ -3,6 +3,7 @@
 //! The rules are from docs/concepts/migration.md, "Faults":
 //! - Faults of control nodes, and duplicate or late reports, don't change the result.
 //! - A participant that restarts in time resets the migration to `preparing`.
+//! - The leader may suspect a restarting primary and replace it. The restart then counts as the primary's death.
 //! - A participant that is declared down aborts the migration. From `handing_over` on, the migration aborts only if the target is
 //!   unfit.
 //!
@@ -12,16 +13,43 @@
 //! A wiped target can register as soon as its old lease expires, which is also when the leader declares it down. Either may
 //! happen first. The migration completes only if the target was never declared down.
 
-use super::{Cell, End, Fault, Kind, Stage};
+use super::{Cell, End, Fault, Kind, Races, Stage};
 
 const DONE: &[End] = &[End::Done];
 const ABORTED: &[End] = &[End::Aborted];
 const EITHER: &[End] = &[End::Done, End::Aborted];
 
-/// Returns the valid results of a cell. `target_was_down` is whether the target was declared down before the migration ended.
+/// Returns the valid results of a cell.
 #[must_use]
-pub fn expected(cell: Cell, target_was_down: bool) -> &'static [End] {
-    let Cell { kind, stage, fault } = cell;
+pub fn expected(cell: Cell, races: Races) -> &'static [End] {
+    after_prompt_detection(cell, races).unwrap_or_else(|| by_fault(cell, races.target_was_down))
+}
+
+/// Returns the valid results if the cluster reacted to a killed node before its lease expired, and that changes the results.
+fn after_prompt_detection(Cell { kind, stage, fault }: Cell, races: Races) -> Option<&'static [End]> {
+    let as_if = |fault| Some(by_fault(Cell { kind, stage, fault }, races.target_was_down));
+    match fault {
+        _ if stage.is_cleaning() => None,
+        // The failover picks the copy with the highest reported position. So soon after the last write, the latest heartbeats may
+        // show the other replica ahead of the target.
+        Fault::PrimaryRestarts | Fault::PrimaryGone | Fault::PrimaryPaused | Fault::ReportOfOldRun
+            if races.primary_was_suspected && kind == Kind::Promote =>
+        {
+            Some(EITHER)
+        }
+        // With `ReportOfOldRun`, the primary restarts if it sent the phase's report.
+        Fault::PrimaryRestarts | Fault::ReportOfOldRun if races.primary_was_suspected => {
+            as_if(Fault::PrimaryGone)
+        }
+        Fault::BothRestart if races.primary_was_suspected => as_if(Fault::BothGone),
+        // The promotion starts only if the target is back in sync when a slot becomes free.
+        Fault::TargetRestarts | Fault::BothRestart if races.target_was_dropped => Some(EITHER),
+        _ => None,
+    }
+}
+
+/// Returns the valid results otherwise. `target_was_down` is whether the target was declared down before the migration ended.
+fn by_fault(Cell { kind, stage, fault }: Cell, target_was_down: bool) -> &'static [End] {
     match (stage, fault) {
         (Stage::CleaningDone, _) => DONE,
         (Stage::CleaningAborted, _) => ABORTED,

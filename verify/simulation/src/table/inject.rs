@@ -15,8 +15,8 @@ use super::{Fault, Stage};
 use crate::control::{ControlNode, End};
 use ruvector_cluster_witness::Ask;
 
-/// The downtime of a process that restarts within its lease.
-const RESTART_MS: u64 = 200;
+/// The downtimes of a process that restarts within its lease. Other nodes rarely notice the first, and usually report the second.
+const RESTART_MS: [u64; 2] = [5, 200];
 /// How long a paused node stays paused after it was declared down.
 const AWAY_MS: u64 = 300;
 /// The duration of a control node outage: longer than a lease or an election.
@@ -101,7 +101,8 @@ impl Rig {
         let before: Vec<(NodeId, Incarnation)> =
             nodes.iter().map(|node| (node.clone(), self.run_of(node))).collect();
         self.kill(nodes);
-        self.sleep_ms(RESTART_MS).await;
+        let downtime_ms = self.cluster.world.chance.pick(&RESTART_MS).copied().unwrap_or_default();
+        self.sleep_ms(downtime_ms).await;
         for node in nodes {
             self.cluster.with_data(self.at(node), |node| *node = node.restart());
         }

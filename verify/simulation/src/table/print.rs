@@ -43,14 +43,16 @@ impl CellReport {
     /// Whether the migration had a valid result and there were no violations.
     #[must_use]
     pub fn is_right(&self) -> bool {
-        let expected = expected(self.cell, self.target_was_down);
+        let expected = expected(self.cell, self.races);
         // A restarted primary that finds a longer log on another copy yields to it. Like any failover, that ends the migration.
         let has_yielded =
             matches!(self.cell.fault, Fault::PrimaryRestarts | Fault::BothRestart | Fault::ReportOfOldRun)
                 && self.error.as_deref() == Some("the primary yielded to a longer log");
-        // An in-sync target without space for a write leaves the in-sync set. During a hand-over, that ends the migration.
-        let was_dropped = self.cell.fault == Fault::TargetDiskFull
-            && self.error.as_deref() == Some("the primary dropped the target");
+        // The primary drops an in-sync target that has no space for a write, or that refuses connections while it restarts.
+        // During a hand-over, that ends the migration.
+        let was_dropped =
+            matches!(self.cell.fault, Fault::TargetDiskFull | Fault::TargetRestarts | Fault::BothRestart)
+                && self.error.as_deref() == Some("the primary dropped the target");
         self.violations.is_empty()
             && self.end.is_some_and(|end| expected.contains(&end) || has_yielded || was_dropped)
     }

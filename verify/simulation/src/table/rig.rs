@@ -11,7 +11,7 @@ use ruvector_cluster::metadata::{
 use ruvector_cluster::proposer::propose;
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Report};
+use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Report, WithoutQuorum};
 use ruvector_cluster_raft::Compaction;
 use serde_json::to_value;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ use crate::control::World;
 use crate::data::client::{ClientParts, DataClient, Mix, read_all};
 use crate::data::keys::{self, PlacedKey};
 use crate::data::record::{Events, Recorder as DataRecorder};
-use crate::judge::judge;
+use crate::judge::{judge, judge_stale_reads};
 use crate::monitor::Monitor;
 use crate::net::{Net, Quality, Withheld};
 use crate::panics;
@@ -118,6 +118,8 @@ fn plan(cell: Cell, seed: u64) -> Plan {
             lease_ms: 800,
             heartbeat_interval_ms: 150,
         },
+        without_quorum: WithoutQuorum::Serve,
+        mixes_transports: false,
         compaction: Compaction { snapshot_every_entries: 100, keep_entries: 50 },
         clients: (0, 0, 0),
         unsafe_time: Duration::ZERO,
@@ -143,6 +145,8 @@ async fn inside(cell: Cell, plan: Plan, printed: bool) -> CellReport {
     let lost = rig.monitor.lost.clone();
     let records = rig.data.recorder.records();
     violations.extend(judge(&recorder.take(), &records, &[], &lost, &[]));
+    violations.extend(judge_stale_reads(&records, &rig.data.recorder.stale_reads()));
+    violations.extend(rig.cluster.served.violations(rig.cluster.world.plan.without_quorum));
     let failures = rig.cluster.failures.seen().into_iter();
     violations.extend(failures.map(|detail| Violation { rule: "data-node-failed", detail }));
     rig.cluster.end();
@@ -150,7 +154,7 @@ async fn inside(cell: Cell, plan: Plan, printed: bool) -> CellReport {
     CellReport {
         cell,
         end: rig.witness.end(),
-        target_was_down: rig.witness.target_was_down(),
+        races: rig.witness.races(),
         error: row.as_ref().and_then(|row| row.error.clone()),
         attempts: row.map_or(0, |row| row.attempts),
         violations,

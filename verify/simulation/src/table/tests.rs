@@ -58,9 +58,19 @@ fn table_is_complete() {
             assert!(of_stage.count() >= 13, "{kind:?} {stage:?}");
         }
     }
-    assert!(cells.iter().all(|cell| !expected(*cell, false).is_empty() && !expected(*cell, true).is_empty()));
+    let all = Races { target_was_down: true, target_was_dropped: true, primary_was_suspected: true };
+    for races in [Races::default(), all] {
+        assert!(cells.iter().all(|cell| !expected(*cell, races).is_empty()));
+    }
     let names: std::collections::BTreeSet<String> = cells.iter().map(Cell::to_string).collect();
     assert_eq!(names.len(), cells.len());
+}
+
+#[test]
+fn restart_of_primary_aborts_a_move_only_after_a_failover() {
+    let cell = Cell { kind: Kind::MoveReplica, stage: Stage::Copying, fault: Fault::PrimaryRestarts };
+    assert_eq!(expected(cell, Races::default()), [End::Done]);
+    assert_eq!(expected(cell, Races { primary_was_suspected: true, ..Races::default() }), [End::Aborted]);
 }
 
 #[test]

@@ -9,11 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use ruvector_cluster::metadata::{Metadata, MigrationRow, ShardRow};
 use ruvector_cluster_check::Violation;
-use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Phase, Role};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
-use super::{End, Kind};
+use super::{End, Kind, Races};
 use crate::cluster::Cluster;
+use crate::reference::is_prompt;
 
 /// The migration of a cell.
 #[derive(Clone, Debug)]
@@ -29,7 +30,7 @@ struct Seen {
     watched: Option<Watched>,
     row: Option<MigrationRow>,
     end: Option<End>,
-    target_was_down: bool,
+    races: Races,
     newest: Option<Metadata>,
     held: BTreeSet<(NodeId, ShardId)>,
     excused: BTreeSet<NodeId>,
@@ -72,9 +73,9 @@ impl Witness {
         self.seen().end
     }
 
-    /// Whether its target was declared down before it ended.
-    pub(super) fn target_was_down(&self) -> bool {
-        self.seen().target_was_down
+    /// Returns what the cluster noticed of the fault before the migration ended.
+    pub(super) fn races(&self) -> Races {
+        self.seen().races
     }
 
     /// Returns the migration's last known row.
@@ -106,8 +107,10 @@ impl Witness {
             if let (Some(before), Some(row)) = (&seen.row, &row) {
                 found.extend(wrong_step(before, row));
             }
-            let target = row.as_ref().and_then(|row| state.node(row.to.as_ref()?));
-            seen.target_was_down |= seen.end.is_none() && target.is_some_and(|node| node.is_down());
+            if let Some(row) = row.as_ref().filter(|_| seen.end.is_none()) {
+                let since = seen.newest.as_ref().map(Metadata::revision).unwrap_or_default();
+                observe_races(&mut seen.races, row, state, since);
+            }
             let is_ended = row.as_ref().is_some_and(|row| row.phase.is_ended());
             if let Some(row) = row.as_ref().filter(|_| is_ended && seen.end.is_none()) {
                 seen.end = Some(if row.phase == Phase::Done { End::Done } else { End::Aborted });
@@ -138,6 +141,16 @@ impl Witness {
         }
         seen.held = held;
     }
+}
+
+/// Adds what `state` shows about the migration `row`. `since` is the revision of the previous state.
+fn observe_races(races: &mut Races, row: &MigrationRow, state: &Metadata, since: Revision) {
+    let mut events = state.events(since, usize::MAX);
+    races.primary_was_suspected |= events.any(|event| event.shard == Some(row.shard) && is_prompt(event));
+    let (Some(target), Some(shard)) = (&row.to, state.shard(row.shard)) else { return };
+    races.target_was_down |= state.node(target).is_some_and(|node| node.is_down());
+    races.target_was_dropped |=
+        row.kind == MigrationKind::Promote && row.phase == Phase::Queued && !shard.in_sync.contains(target);
 }
 
 /// Checks a shard: its epoch increases with each change of primary, the primary is in sync and not lost, and only an active

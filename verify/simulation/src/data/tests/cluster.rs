@@ -10,7 +10,7 @@ use ruvector_cluster::config::{Config, LogFormat};
 use ruvector_cluster::metadata::Settings;
 use ruvector_cluster::server::{self, Parts};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::Role;
+use ruvector_cluster_protocol::wire::{Role, WithoutQuorum};
 use ruvector_cluster_raft::{Compaction, Timing};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
 
@@ -20,9 +20,11 @@ use crate::data::failures::Failures;
 use crate::data::keys::{self, PlacedKey};
 use crate::data::node::{DataMachine, DataNode};
 use crate::data::record::{Events, Record, Recorded, Recorder, WriteOutcome, wrong_reads_of_own_keys};
+use crate::data::service::Transport;
 use crate::data::store::DataDisk;
 use crate::host::Host;
 use crate::net::Net;
+use crate::serving::Served;
 use crate::trace::Trace;
 use ruvector_cluster_witness::Chance;
 
@@ -102,13 +104,20 @@ impl Control {
 
 impl Cluster {
     pub(super) async fn start(seed: u64, mix: Mix) -> Self {
+        Self::start_with(seed, mix, Transport::Full).await
+    }
+
+    pub(super) async fn start_with(seed: u64, mix: Mix, transport: Transport) -> Self {
         let (trace, chance) = (Trace::new(std::env::var_os("SIMULATION_TRACE").is_some()), Chance::new(seed));
         let net = Net::new(chance.fork(), trace.clone());
         let clock = Arc::new(SimClock::new(1_000, 77));
         let control = Control { host: Host::new("n1"), disk: SimDisk::new(), rows: MemRows::new(), clock };
         control.start(&net, chance.bits()).await;
         let (failures, recorder) = (Failures::default(), Recorder::new(Events::default()));
-        let nodes = (1..=3).map(|n| DataNode::start(&machine(n, &net, &chance, &failures))).collect();
+        let served = Served::default();
+        let machine =
+            |n| DataMachine { transport, served: served.clone(), ..machine(n, &net, &chance, &failures) };
+        let nodes = (1..=3).map(|n| DataNode::start(&machine(n))).collect();
         let parts = ClientParts {
             net: net.clone(),
             control: vec![CONTROL.to_owned()],
@@ -202,6 +211,7 @@ impl Cluster {
         reading.await.unwrap();
         self.until("all copies are equal", 240, Self::is_whole).await;
         assert_eq!(self.failures.seen(), Vec::<String>::new());
+        assert_eq!(self.nodes[0].machine().served.violations(WithoutQuorum::Serve), []);
         let records = self.records();
         assert_epochs_never_fall(&records);
         assert_eq!(wrong_reads_of_own_keys(&records), Vec::<String>::new());
@@ -236,6 +246,8 @@ fn machine(n: u64, net: &Net, chance: &Chance, failures: &Failures) -> DataMachi
         zone: None,
         rack: Some(format!("r{n}")),
         net: net.clone(),
+        transport: Transport::Full,
+        served: Served::default(),
         disk: DataDisk::new(chance.fork()),
         clock: Arc::new(SimClock::new(chance.between(976, 1_024), chance.between(0, 1_000_000))),
         control: vec![CONTROL.to_owned()],

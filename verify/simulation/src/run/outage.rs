@@ -1,0 +1,227 @@
+//! A phase of each run: all control nodes of a healthy cluster fail for several leases, alone or together with one data node fault.
+//!
+//! No other fault is active, so the phase can check availability. During the outage, each shard gets requests at each of its copies:
+//!
+//! - With `without_quorum=serve`, the primary must serve reads and writes if all in-sync copies run, and must not otherwise. Each
+//!   running copy must serve stale reads. A restarted process responds to its primaries, but serves no client.
+//! - With `without_quorum=stop`, no node may serve any request once the leases have expired.
+//!
+//! Unless a data node was restarted, no shard may fail over when the control nodes return.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use http::Method;
+use ruvector_cluster::metadata::{Metadata, ShardRow};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{NodeAddr, Phase, WithoutQuorum};
+use ruvector_cluster_witness::{Ask, TakesDown};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::{Run, mend};
+use crate::cluster::Cluster;
+use crate::data::client::DirectClient;
+use crate::data::node::DataNode;
+use crate::faults::outage::Outage;
+
+/// The rule that requests during an outage succeed or fail as the module describes.
+const DURING: &str = "serving-during-an-outage";
+/// The rule that an outage causes no failover.
+const AFTERWARDS: &str = "no-failover-after-an-outage";
+/// The client number for the requests to shard 0.
+const FIRST_CLIENT: u32 = 2_000;
+/// The polling interval.
+const POLL: Duration = Duration::from_millis(50);
+/// A cluster counts as settled after this many consecutive polls. They span more than a heartbeat interval.
+const SETTLED_POLLS: u32 = 10;
+/// The timeout for a migration to reach its hand-over.
+const HANDS_OVER_WITHIN: Duration = Duration::from_secs(2);
+/// A primary resumes 3 s after a hand-over began, by a clock that may be slow.
+const RESUMES_WITHIN: Duration = Duration::from_millis(3_300);
+/// Promises expire within this time, and primaries notice that a copy is back.
+const REACTS_WITHIN: Duration = Duration::from_millis(500);
+/// The number of leases for which failovers are counted after the outage.
+const WATCHED_LEASES: u32 = 3;
+
+/// The fault that accompanies the outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DataFault {
+    Nothing,
+    /// A data node is killed and started again at once.
+    Restart,
+    /// A data node is killed, and started again later in the outage.
+    Kill,
+    /// A data node is paused, and resumed later in the outage.
+    Pause,
+    /// The outage begins after a primary has stopped for a hand-over.
+    HandOver,
+}
+
+/// The state of the data node that the fault hits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Victim {
+    Running,
+    /// It is dead or paused.
+    Away,
+    /// Its new process has not registered.
+    Restarted,
+}
+
+/// The requests to one shard.
+struct Requests {
+    shard: ShardId,
+    primary: NodeAddr,
+    in_sync: Vec<NodeAddr>,
+    client: DirectClient,
+}
+
+impl Requests {
+    /// Sends each kind of request, and describes those that succeeded or failed unexpectedly.
+    async fn check(
+        &mut self,
+        without_quorum: WithoutQuorum,
+        (node, victim): (&NodeId, Victim),
+    ) -> Vec<String> {
+        let serves_clients = |at: &NodeAddr| {
+            without_quorum == WithoutQuorum::Serve && (at.node != *node || victim == Victim::Running)
+        };
+        let lacks_copy = victim == Victim::Away && self.in_sync.iter().any(|at| at.node == *node);
+        let must_serve = serves_clients(&self.primary) && !lacks_copy;
+        let mut results = vec![
+            ("read", &self.primary, self.client.read(&self.primary).await, must_serve),
+            ("write", &self.primary, self.client.write(&self.primary).await, must_serve),
+        ];
+        for at in self.in_sync.iter().filter(|at| at.node != *node || victim != Victim::Away) {
+            results.push(("stale read", at, self.client.read_stale(at).await, serves_clients(at)));
+        }
+        let wrong = results.into_iter().filter(|(_, _, is_served, must_serve)| is_served != must_serve);
+        wrong
+            .map(|(request, at, is_served, _)| {
+                let result = if is_served { "succeeded" } else { "failed" };
+                format!("a {request} of shard {} at {} {result}, with {node} {victim:?}", self.shard, at.node)
+            })
+            .collect()
+    }
+}
+
+impl Run {
+    /// Runs the phase, and waits up to `bound` for the cluster to become healthy again.
+    pub(super) async fn outage(&mut self, bound: Duration) {
+        let (cluster, world) = (self.cluster.clone(), self.world().clone());
+        let Ok(state) = self.watching(timeout(bound, settled(&cluster))).await else {
+            return self.stuck("the cluster did not settle before an outage").await;
+        };
+        let fault = {
+            use DataFault::{HandOver, Kill, Nothing, Pause, Restart};
+            *world.chance.pick(&[Nothing, Nothing, Restart, Kill, Pause, HandOver]).unwrap_or(&Nothing)
+        };
+        world.trace.note(&["outage of a healthy cluster", &format!("{fault:?}")]);
+        if fault == DataFault::HandOver {
+            self.watching(begin_hand_over(&cluster, &state)).await;
+        }
+        let state = cluster.newest_state().unwrap_or(state);
+        let (outage, failovers) = (Outage::begin(&cluster), world.reference.failovers().all);
+        world.net.withhold(None);
+        let mut requests: Vec<Requests> =
+            state.shards().filter_map(|row| self.requests(&state, row)).collect();
+        for detail in self.watching(check_requests(&cluster, fault, &mut requests)).await {
+            world.recorder.violation(DURING, format!("{fault:?}, {:?}: {detail}", world.plan.without_quorum));
+        }
+        outage.end();
+        self.checked_outages += 1;
+        let lease = Duration::from_millis(world.plan.settings.lease_ms);
+        self.watching(sleep(lease * WATCHED_LEASES)).await;
+        if self.watching(timeout(bound, mend(cluster))).await.is_err() {
+            self.stuck("the cluster did not become healthy after an outage").await;
+        }
+        let failovers = world.reference.failovers().all - failovers;
+        if failovers > 0 && !matches!(fault, DataFault::Restart | DataFault::Kill) {
+            world.recorder.violation(AFTERWARDS, format!("{fault:?}, failovers: {failovers}"));
+        }
+    }
+
+    fn requests(&self, state: &Metadata, row: &ShardRow) -> Option<Requests> {
+        let at = |node: &NodeId| Some(NodeAddr { node: node.clone(), addr: state.node(node)?.addr.clone() });
+        let key = self.keys.iter().find(|key| key.shard == row.id && key.owner.is_none())?.clone();
+        Some(Requests {
+            shard: row.id,
+            primary: at(row.primary.as_ref()?)?,
+            in_sync: row.in_sync.iter().filter_map(at).collect(),
+            client: DirectClient::new(FIRST_CLIENT + row.id.0, &self.data, key, self.world().chance.fork()),
+        })
+    }
+}
+
+/// Waits until no migration has been active for a while, and every shard has been served with all its copies in sync.
+async fn settled(cluster: &Cluster) -> Arc<Metadata> {
+    let mut polls = 0;
+    loop {
+        sleep(POLL).await;
+        let state = cluster.newest_state().filter(|state| is_settled(cluster, state));
+        polls = if state.is_some() { polls + 1 } else { 0 };
+        if let Some(state) = state.filter(|_| polls >= SETTLED_POLLS) {
+            return state;
+        }
+    }
+}
+
+fn is_settled(cluster: &Cluster, state: &Metadata) -> bool {
+    let is_served = |row: &ShardRow| {
+        let at = row.primary.as_ref().and_then(|primary| cluster.data_at(primary));
+        let status = at.and_then(|at| cluster.with_data(at, |node| node.statuses().remove(&row.id))?);
+        status.is_some_and(|status| status.serving && status.epoch == row.epoch)
+    };
+    let is_whole = |row: &ShardRow| row.full_copies().all(|copy| row.in_sync.contains(copy));
+    let has_lease = |at| cluster.with_data(at, |node| node.lease_runs()) == Some(true);
+    state.active_migrations().next().is_none()
+        && state.shards().all(|row| is_served(row) && is_whole(row))
+        && (0..cluster.data_nodes()).all(has_lease)
+}
+
+/// Asks for a replica's promotion, and holds back the report that would complete it. Returns once the primary has sent that
+/// report, or after a timeout.
+async fn begin_hand_over(cluster: &Cluster, state: &Metadata) {
+    let (net, chance) = (&cluster.world.net, &cluster.world.chance);
+    let replicas: Vec<_> =
+        state.shards().flat_map(|row| row.replicas.iter().map(|to| (row.id, to))).collect();
+    let Some((shard, to)) = chance.pick(&replicas) else { return };
+    net.withhold(Some(Arc::new(|report| report.done && report.phase == Some(Phase::HandingOver))));
+    let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
+    drop(cluster.operate(&ask).await);
+    let reported = async {
+        while net.kept_reports().is_empty() {
+            sleep(POLL).await;
+        }
+    };
+    if timeout(HANDS_OVER_WITHIN, reported).await.is_err() {
+        cluster.world.trace.note(&["the hand-over did not begin"]);
+    }
+}
+
+/// Injects `fault`, and sends requests in each of its stages. Describes the requests that succeeded or failed unexpectedly.
+async fn check_requests(cluster: &Cluster, fault: DataFault, requests: &mut [Requests]) -> Vec<String> {
+    let (plan, chance) = (&cluster.world.plan, &cluster.world.chance);
+    let at = usize::try_from(chance.between(1, cluster.data_nodes() as u64)).unwrap_or(1) - 1;
+    let Some(node) = cluster.with_data(at, |node| node.machine().node.clone()) else { return Vec::new() };
+    let restart: fn(&mut DataNode) = |node| *node = node.restart();
+    let stages: &[(fn(&mut DataNode), Victim)] = match fault {
+        DataFault::Nothing | DataFault::HandOver => &[(|_| {}, Victim::Running), (|_| {}, Victim::Running)],
+        DataFault::Restart => &[(restart, Victim::Restarted)],
+        DataFault::Kill => &[(|node| node.kill(), Victim::Away), (restart, Victim::Restarted)],
+        DataFault::Pause => {
+            &[(|node| node.set_paused(true), Victim::Away), (|node| node.set_paused(false), Victim::Running)]
+        }
+    };
+    // The wait also covers a hand-over that the balancer began just before the outage.
+    sleep(RESUMES_WITHIN.max(Duration::from_millis(2 * plan.settings.lease_ms))).await;
+    let mut wrong = Vec::new();
+    for (change, victim) in stages {
+        cluster.with_data(at, change);
+        sleep(REACTS_WITHIN).await;
+        let checks = requests.iter_mut().map(|shard| shard.check(plan.without_quorum, (&node, *victim)));
+        wrong.extend(join_all(checks).await.into_iter().flatten());
+    }
+    wrong
+}
