@@ -49,7 +49,7 @@ impl Verb {
 
 fn meaning(value: WithoutQuorum) -> &'static str {
     if value == WithoutQuorum::Serve {
-        "data nodes that are fenced by copies keep serving while the control cluster has no quorum"
+        "data nodes keep serving while the control cluster has no quorum; older builds stop"
     } else {
         "data nodes stop serving while the control cluster has no quorum"
     }

@@ -192,8 +192,12 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
     let tracked = serde_path_to_error::Deserializer::new(&mut deserializer, &mut track);
     let value = serde_ignored::deserialize(tracked, |path| ignore(path.to_string())).map_err(
         |cause: serde_json::Error| {
-            let path = track.path().to_string();
-            if cause.is_syntax() || cause.is_eof() {
+            let field = track.path();
+            let path = field.to_string();
+            let expected = if cause.is_syntax() { expected_variants::<T>(bytes, &field) } else { None };
+            if let Some(expected) = expected {
+                ApiError::malformed(format!("field `{path}`: invalid type, {expected}"))
+            } else if cause.is_syntax() || cause.is_eof() {
                 let location = if path == "." { String::new() } else { format!(", in field `{path}`") };
                 ApiError::malformed(format!("the body is not JSON{location}: {cause}"))
             } else if path == "." {
@@ -205,6 +209,30 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
     )?;
     deserializer.end().map_err(|e| ApiError::malformed(format!("the body is not JSON: {e}")))?;
     Ok(value)
+}
+
+/// Returns "expected `a` or `b`" if the body is valid JSON, and `field` is an enum.
+///
+/// `serde_json` reports a boolean, number or array in place of an enum as a syntax error. It lists the variants only for an
+/// unknown name, so this parses the body again with an empty name in that field.
+fn expected_variants<T: DeserializeOwned>(bytes: &[u8], field: &serde_path_to_error::Path) -> Option<String> {
+    use serde_path_to_error::Segment;
+
+    if bytes.len() > MAX_REREAD_BYTES {
+        return None;
+    }
+    let mut json: Value = serde_json::from_slice(bytes).ok()?;
+    let mut value = &mut json;
+    for segment in field.iter() {
+        value = match segment {
+            Segment::Seq { index } => value.get_mut(*index)?,
+            Segment::Map { key } => value.get_mut(key.as_str())?,
+            _ => return None,
+        };
+    }
+    *value = Value::from("");
+    let error = serde_json::from_value::<T>(json).err()?.to_string();
+    error.strip_prefix("unknown variant ``, ").map(str::to_owned)
 }
 
 /// The JSON body of a read-only request.

@@ -43,20 +43,14 @@ pub(crate) fn for_new_store(state: &Metadata, node: &NodeRow) -> Option<String> 
     (state.serves_when_cut_off(node) && shards.any(is_last_copy)).then(|| node.addr.clone())
 }
 
-/// Returns the nodes to stop before a restored cluster resumes without the `absent` ones. The backup can't say which of them are
-/// fenced by copies now, or which setting each has received last.
-pub(crate) fn for_resume<'a>(state: &Metadata, absent: impl IntoIterator<Item = &'a NodeId>) -> Vec<NodeId> {
-    absent.into_iter().filter(|_| state.has_allowed_serving()).cloned().collect()
-}
-
 /// Returns two sentences that tell the operator to stop `nodes`, each ended by a full stop and the first preceded by a space.
 /// Returns an empty string if there are no nodes.
 pub(crate) fn warning(nodes: impl IntoIterator<Item = impl Display>) -> String {
     match some(nodes) {
         nodes if nodes.is_empty() => nodes,
         nodes => format!(
-            " Before you accept the loss of data, stop {nodes}. A data node that is only cut off from the control nodes may still \
-             acknowledge writes (without_quorum=serve), and those would be lost too."
+            " Before you accept the loss of data, stop {nodes}. If the setting without_quorum is or was serve, a data node that \
+             is only cut off from the control nodes may still acknowledge writes, and those would be lost too."
         ),
     }
 }

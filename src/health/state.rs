@@ -129,7 +129,7 @@ fn shards(state: &Metadata, targets: usize, blocker: Option<Blocker>) -> impl It
         }
         None => {
             let first = state.shard_statuses().find(|(_, status)| *status == ShardStatus::Degraded);
-            let advice = "Those that no other finding names are still serving. Copies catch up or are rebuilt automatically. To see when";
+            let advice = "A degraded shard still serves requests, unless this report lists another problem for it. Its copies catch up or are rebuilt automatically. To see when";
             finding.remedy(advice, &format!("shards explain {}", first.map_or(0, |(shard, _)| shard.0)))
         }
     });

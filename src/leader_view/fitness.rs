@@ -60,7 +60,7 @@ impl Fault<'_> {
             Self::Unreached(_) => "unreachable",
             Self::Failing(_) => "failing",
             Self::Suspected(suspicion) if suspicion.is_current() => "unreachable",
-            Self::Suspected(_) => "cooldown",
+            Self::Suspected(_) => "recently_failed",
         }
     }
 

@@ -55,11 +55,6 @@ impl Metadata {
         self.policy.settings.is_some()
     }
 
-    /// Returns whether `without_quorum` is `serve`, or ever was.
-    pub(crate) fn has_allowed_serving(&self) -> bool {
-        self.without_quorum() == WithoutQuorum::Serve || self.serve_ended_ms().is_some()
-    }
-
     /// Returns whether the node's current incarnation keeps serving if it is cut off from the control cluster.
     ///
     /// A node learns the setting from heartbeat responses. So a node that was cut off before the change to `stop` still serves.

@@ -126,6 +126,14 @@ pub(crate) async fn register(
     let Answer::Registered { node: row } = answer else {
         return Err(ApiError::unexpected("a registration"));
     };
+    if let Some(addr) = &must_stop_addr {
+        tracing::warn!(
+            node = %row.id,
+            %addr,
+            "a data node registered with a new store and accepted the loss of data; stop its previous process, which may \
+             still acknowledge writes that will be lost"
+        );
+    }
     let is_restored = app.state.borrow().restored().is_some();
     if is_restored {
         Box::pin(recovery::observe_registration(&app, &caller, &row.id, row.incarnation)).await?;

@@ -65,7 +65,7 @@ pub(crate) struct Resumed {
     /// In a dry run after the resume: the number of shards whose primary does not serve yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     not_serving: Option<u64>,
-    /// The missing and excluded data nodes, if they may still serve the original cluster. Stop them before you resume without
+    /// The missing and excluded data nodes, which may still serve the original cluster. Stop them before you resume without
     /// them: the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     must_stop: Vec<NodeId>,
@@ -180,14 +180,14 @@ fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOptions) -> Op
             plan.missing.len(),
             names.join(", ")
         );
-        (RejectionCode::NodesMissing, must_stop::with_warning(&detail, nodes_to_stop(state, plan)))
+        (RejectionCode::NodesMissing, must_stop::with_warning(&detail, nodes_to_stop(plan)))
     } else if !plan.unheld.is_empty() && !options.accept_data_loss {
         let shards = some(&plan.unheld);
         let detail = format!(
             "no data node has a complete, up-to-date copy of these shards: {shards}. Bring back the nodes that held these \
              shards, or set `accept_data_loss`"
         );
-        (RejectionCode::LastCopy, must_stop::with_warning(&detail, nodes_to_stop(state, plan)))
+        (RejectionCode::LastCopy, must_stop::with_warning(&detail, nodes_to_stop(plan)))
     } else if state.has_unconfirmed_tokens() && !options.keep_tokens {
         let detail = "tokens or keys changed after the backup, and the data nodes run a version that can't report the changes. \
                       Repeat each token revocation and each rekey that was done after the backup, then set `keep_tokens`";
@@ -198,8 +198,9 @@ fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOptions) -> Op
     Some(Rejection { code, detail })
 }
 
-fn nodes_to_stop(state: &Metadata, plan: &ResumePlan) -> Vec<NodeId> {
-    must_stop::for_resume(state, plan.without.iter().chain(&plan.missing))
+/// Returns all absent nodes. The backup can't say which of them still serve, because `without_quorum` may have changed since.
+fn nodes_to_stop(plan: &ResumePlan) -> Vec<NodeId> {
+    plan.without.iter().chain(&plan.missing).cloned().collect()
 }
 
 /// Counts the shards whose primary is silent, has not installed the assignments of the resume, or has not opened its copy.
@@ -242,6 +243,6 @@ fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<R
         tokens_unconfirmed,
         refusals: Vec::new(),
         not_serving: None,
-        must_stop: nodes_to_stop(state, plan),
+        must_stop: nodes_to_stop(plan),
     })
 }

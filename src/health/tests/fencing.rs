@@ -98,7 +98,7 @@ fn explain_shows_suspicion_then_cooldown_then_down() {
     change(&mut state, 4_200, Change::Failover { shard: SHARD, if_epoch, to: id("d2") });
     suspect(&state, &mut leader_view, &[]);
     let (_, copy) = explained(&state, &leader_view);
-    assert_eq!(copy.code, "cooldown");
+    assert_eq!(copy.code, "recently_failed");
     assert!(copy.detail.contains("10 s of its cooldown left, so it is not chosen as a primary"), "{copy:?}");
     assert_eq!(findings(&state, &leader_view), []);
 

@@ -18,7 +18,13 @@ impl Tx<'_> {
         let old = self.state.without_quorum();
         if value != old || !self.state.is_without_quorum_set() {
             self.store_without_quorum(value);
-            self.event("settings_changed", About::default(), format!("without_quorum was set to {value}"));
+            // The event's list of changes has the values, but only if they differ.
+            let detail = if value == old {
+                format!("without_quorum was confirmed as {value}")
+            } else {
+                "the cluster settings were changed".to_owned()
+            };
+            self.event("settings_changed", About::default(), detail);
             self.with_changes(Edit::of("without_quorum", Some(old), Some(value)));
         }
         Ok(Answer::Policy { revision: self.state.settings_revision() })

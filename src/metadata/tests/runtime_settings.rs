@@ -55,7 +55,8 @@ fn upgraded_and_restored_clusters_keep_stop() {
         assert_eq!((state.command_version(), state.without_quorum()), (6, Stop));
         assert!(!state.is_without_quorum_set());
         set(&mut state, "stop", None).outcome.result.unwrap();
-        assert!(state.is_without_quorum_set() && !state.has_allowed_serving());
+        assert!(state.is_without_quorum_set());
+        assert_eq!(state.policy.settings.map(|row| row.serve_ended_ms), Some(None));
     }
 }
 
@@ -72,6 +73,7 @@ fn change_has_an_event_and_disturbs_neither_policy_nor_planner() {
     assert_eq!(state.decisive_revision(), before.decisive_revision());
     let event = state.stored_events(before.revision()).next().unwrap();
     assert_eq!(event.row.kind, "settings_changed");
+    assert_eq!(event.row.detail, "the cluster settings were changed");
     assert_eq!(event.changes, [Edit("without_quorum".into(), "serve".into(), "stop".into())]);
 
     assert_eq!(set(&mut state, "stop", None).changes, []);
