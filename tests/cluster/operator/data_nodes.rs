@@ -16,7 +16,7 @@ async fn a_dead_data_node_is_named_logged_and_counted_and_its_remedies_end_in_he
         )
         .await;
     world.until("health --wait --timeout 3s", 3, &["nodes_down", "stopped waiting"]).await;
-    world.until(&format!("events --kind failover --node {name}"), 0, &[&format!("from {name} to")]).await;
+    world.until(&format!("events --kind failover --node {name}"), 0, &[&format!("primary {name} -> ")]).await;
     wait_for("the log and the metrics", DEADLINE, async || {
         let all =
             world.cluster.process(0).log() + &world.cluster.any().get("/metrics").await?.body.to_string();
@@ -113,7 +113,7 @@ async fn the_watermark_holds_for_a_disk_that_no_option_has_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_node_is_ready_only_while_it_has_a_lease() {
+async fn a_data_node_without_a_lease_is_ready_only_if_it_keeps_serving() {
     let mut world = World::start(1, 3).await;
     let api = world.nodes[0].api();
     let answers = async |status: u16| {
@@ -131,9 +131,31 @@ async fn a_data_node_is_ready_only_while_it_has_a_lease() {
             &["not the client port of a control node"],
         )
         .await;
+    let has_lease = async |value: u8| {
+        wait_for("the lease", DEADLINE, async || {
+            let metrics = api.get("/metrics").await?.body.to_string();
+            if metrics.contains(&format!("node_has_lease {value}")) { Ok(()) } else { Err(metrics) }
+        })
+        .await;
+    };
+    world.cluster.kill(0);
+    has_lease(0).await;
+    answers(200).await;
+    world.cluster.spawn(0);
+    world.until("settings set without_quorum=stop", 0, &[]).await;
+    has_lease(1).await;
+    // A node learns the setting from the response to its next heartbeat, and sends one heartbeat at a time.
+    for _ in 0..2 {
+        let last = world.json("nodes show d1").await["last_heartbeat"].clone();
+        wait_for("a heartbeat", DEADLINE, async || {
+            let now = world.json("nodes show d1").await["last_heartbeat"].clone();
+            if now == last { Err(now.to_string()) } else { Ok(()) }
+        })
+        .await;
+    }
     world.cluster.kill(0);
     answers(503).await;
-    assert!(api.get("/metrics").await.unwrap().body.to_string().contains("node_has_lease 0"));
+    has_lease(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
