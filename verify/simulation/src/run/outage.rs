@@ -69,6 +69,9 @@ enum Victim {
     Restarted,
 }
 
+/// A change to the data node that the fault hits, and the resulting state.
+type Stage = (fn(&mut DataNode), Victim);
+
 /// The requests to one shard.
 struct Requests {
     shard: ShardId,
@@ -206,7 +209,7 @@ async fn check_requests(cluster: &Cluster, fault: DataFault, requests: &mut [Req
     let at = usize::try_from(chance.between(1, cluster.data_nodes() as u64)).unwrap_or(1) - 1;
     let Some(node) = cluster.with_data(at, |node| node.machine().node.clone()) else { return Vec::new() };
     let restart: fn(&mut DataNode) = |node| *node = node.restart();
-    let stages: &[(fn(&mut DataNode), Victim)] = match fault {
+    let stages: &[Stage] = match fault {
         DataFault::Nothing | DataFault::HandOver => &[(|_| {}, Victim::Running), (|_| {}, Victim::Running)],
         DataFault::Restart => &[(restart, Victim::Restarted)],
         DataFault::Kill => &[(|node| node.kill(), Victim::Away), (restart, Victim::Restarted)],
