@@ -171,7 +171,10 @@ async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
 async fn ready(State(app): State<App>) -> (StatusCode, &'static str) {
     match app.node.is_ready() {
         true => (StatusCode::OK, "data node: ready"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "data node: without a lease, or catching up"),
+        false => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "data node: not serving without a lease, or a copy is catching up or failing",
+        ),
     }
 }
 

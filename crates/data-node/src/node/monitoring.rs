@@ -59,7 +59,8 @@ impl<S: ShardStore> DataNode<S> {
     }
 
     /// Whether the node may serve, and every copy that its map assigns to it is open, in sync and working. A node that serves
-    /// without the control cluster stays ready.
+    /// without the control cluster stays ready while all its primaries serve. Its map may be outdated, so a primary that has
+    /// stopped serving is the only sign that it was replaced.
     pub fn is_ready(&self) -> bool {
         let Some(map) = self.router().cache().get().filter(|_| self.inner.lease.may_serve()) else {
             return false;
@@ -71,8 +72,12 @@ impl<S: ShardStore> DataNode<S> {
         };
         let mut own =
             map.shards().filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own));
-        own.all(|shard| shard.in_sync().any(is_own) && works(shard.id))
-            && self.inner.for_agent.trouble().failing.is_empty()
+        let is_cut_off = self.inner.lease.expired_for_ms().is_some();
+        let serves = |shard| statuses.get(&shard).is_some_and(|copy| copy.serving);
+        own.all(|shard| {
+            let must_serve = is_cut_off && shard.primary().is_some_and(is_own);
+            shard.in_sync().any(is_own) && works(shard.id) && (!must_serve || serves(shard.id))
+        }) && self.inner.for_agent.trouble().failing.is_empty()
     }
 
     /// Returns the response to `GET /v1/debug`, with the last lines of the process's log. Serve it only to admins.
