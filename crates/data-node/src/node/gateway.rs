@@ -12,6 +12,7 @@
 mod forward;
 mod search;
 mod stale;
+mod unavailable;
 mod write;
 
 use std::io;
@@ -23,6 +24,7 @@ use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus};
 
+use crate::agent::LeaseWatch;
 use crate::copies::Outcome;
 use crate::replica::wire::Write;
 use crate::replica::{Key, Value};
@@ -69,6 +71,7 @@ pub(super) struct Gateway<S: ShardStore> {
     node: NodeId,
     router: Router,
     copies: Arc<NodeCopies<S>>,
+    lease: LeaseWatch,
     peers: Peers,
     threads: StoreThreads,
     server_state: ServerState,
@@ -164,12 +167,13 @@ impl<S: ShardStore> Gateway<S> {
         node: NodeId,
         router: Router,
         copies: Arc<NodeCopies<S>>,
+        lease: LeaseWatch,
         peers: Peers,
         server_state: ServerState,
     ) -> io::Result<Self> {
         let cores = limits::cores();
         let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
-        Ok(Self { node, router, copies, peers, threads, server_state, limits })
+        Ok(Self { node, router, copies, lease, peers, threads, server_state, limits })
     }
 
     /// Reads `key` at its shard's primary.
@@ -199,7 +203,7 @@ impl<S: ShardStore> Gateway<S> {
             }
             self.wait_for_map(&mut attempts).await;
         }
-        Err(unavailable(shard).into())
+        Err(self.unavailable(shard, Consistency::Linearizable).into())
     }
 
     /// Reads from this node's copy.
@@ -259,10 +263,6 @@ impl<S: ShardStore> Gateway<S> {
             self.router.newer_than(None, attempts.left_ms()).await;
         }
     }
-}
-
-fn unavailable(shard: ShardId) -> GatewayError {
-    GatewayError::Unavailable(format!("no primary of shard {shard} responded within {HOLD_MS} ms"))
 }
 
 #[cfg(test)]

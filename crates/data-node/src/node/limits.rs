@@ -6,7 +6,8 @@
 //! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
 //! Each kind of request has its own limit, and a running request holds one *permit* from that limit. Stale reads and searches
-//! are kinds of their own, so they continue while linearizable ones wait for a copy that has failed.
+//! are kinds of their own, so they continue while linearizable ones wait for a copy that has failed. This holds only on the node
+//! that received the request from the client. All forwarded requests share one limit, whether they are stale or linearizable.
 //!
 //! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
 //! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits

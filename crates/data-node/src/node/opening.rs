@@ -126,8 +126,14 @@ impl<S: ShardStore> DataNode<S> {
         let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
         let (node_id, reachability, server_state) =
             (config.node_id.clone(), Reachability::default(), ServerState::default());
-        let gateway =
-            Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, server_state.clone());
+        let gateway = Gateway::new(
+            node_id.clone(),
+            router.clone(),
+            copies.clone(),
+            lease.clone(),
+            for_clients,
+            server_state.clone(),
+        );
         let no_threads = |error| {
             NodeError::Copies(HostError(format!("cannot start the read and search threads: {error}")))
         };

@@ -2,7 +2,7 @@
 //! primary, and makes one call to each node that holds any of the primaries. A stale search chooses an in-sync copy of each shard
 //! instead, in the same order as a stale read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +13,7 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
-use super::stale::no_copy;
-use super::{Abandon, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, unavailable};
+use super::{Abandon, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
 use crate::node::limits::PERMIT_WAIT;
 use crate::node::node_store;
@@ -37,13 +36,42 @@ struct Routes {
     hints: BTreeMap<ShardId, Target>,
     /// For a stale search: the copies that it has not tried yet. The search backs off only after it has tried them all.
     untried: BTreeMap<ShardId, Vec<NodeAddr>>,
+    /// The shards that an overloaded node has rejected since the search last backed off.
+    overloaded: BTreeSet<ShardId>,
+}
+
+/// What a search does after a round of calls.
+#[derive(Debug, PartialEq, Eq)]
+enum NextStep {
+    /// No shard is pending, or a pending shard has an untried copy.
+    Continue,
+    BackOff,
+    /// All copies were tried, and an overloaded node has rejected a shard that is still pending.
+    Overloaded,
+}
+
+impl Routes {
+    /// Decides how to continue with the `pending` shards. Once all their copies were tried, each may be tried again.
+    fn next_step(&mut self, pending: &[ShardId]) -> NextStep {
+        let has_untried = |shard: &ShardId| self.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
+        if pending.is_empty() || pending.iter().any(has_untried) {
+            return NextStep::Continue;
+        }
+        self.untried.clear();
+        let overloaded = std::mem::take(&mut self.overloaded);
+        if pending.iter().any(|shard| overloaded.contains(shard)) {
+            NextStep::Overloaded
+        } else {
+            NextStep::BackOff
+        }
+    }
 }
 
 /// The result of a call to one node.
 enum NodeAnswer<F> {
     Searched(Vec<(Target, ShardId, Outcome<F>)>),
-    /// The node has too many searches.
-    Overloaded,
+    /// The node has too many searches, and has rejected these shards.
+    Overloaded(Vec<ShardId>),
 }
 
 impl<S: ShardStore> Gateway<S> {
@@ -75,11 +103,12 @@ impl<S: ShardStore> Gateway<S> {
             let answers = join_all(calls).await;
             drop(permit);
             for answer in answers {
-                let NodeAnswer::Searched(outcomes) = answer else {
-                    if attempts.have_lasted(PERMIT_WAIT) {
-                        return Err(RequestError::Overloaded("searches"));
+                let outcomes = match answer {
+                    NodeAnswer::Searched(outcomes) => outcomes,
+                    NodeAnswer::Overloaded(shards) => {
+                        routes.overloaded.extend(shards);
+                        continue;
                     }
-                    continue;
                 };
                 for (target, shard, outcome) in outcomes {
                     if let Some(next) =
@@ -94,16 +123,17 @@ impl<S: ShardStore> Gateway<S> {
                     }
                 }
             }
-            let has_untried = |shard| routes.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
-            if !pending.is_empty() && !pending.iter().any(has_untried) {
-                routes.untried.clear();
-                self.wait_for_map(&mut attempts).await;
+            match routes.next_step(&pending) {
+                NextStep::Continue => {}
+                NextStep::Overloaded if attempts.have_lasted(PERMIT_WAIT) => {
+                    return Err(RequestError::Overloaded("searches"));
+                }
+                NextStep::Overloaded | NextStep::BackOff => self.wait_for_map(&mut attempts).await,
             }
         }
-        match (pending.first(), consistency) {
-            (Some(shard), Consistency::Linearizable) => Err(unavailable(*shard).into()),
-            (Some(shard), Consistency::Stale) => Err(no_copy(*shard).into()),
-            (None, _) => Ok(found),
+        match pending.first() {
+            Some(shard) => Err(self.unavailable(*shard, consistency).into()),
+            None => Ok(found),
         }
     }
 
@@ -181,7 +211,9 @@ impl<S: ShardStore> Gateway<S> {
             };
             match self.forward(&at, &searched, abandon, search).await {
                 Some(Ok(outcomes)) => outcomes,
-                Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => return NodeAnswer::Overloaded,
+                Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
+                    return NodeAnswer::Overloaded(searched.iter().map(|(shard, _)| *shard).collect());
+                }
                 None | Some(Err(_)) => searched.iter().map(|_| Outcome::Unavailable).collect(),
             }
         };
@@ -190,5 +222,23 @@ impl<S: ShardStore> Gateway<S> {
         NodeAnswer::Searched(
             outcomes.map(|((shard, epoch), outcome)| (target(epoch), shard, outcome)).collect(),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_search_tries_every_copy_before_it_reports_overload() {
+        let (mut routes, shard) = (Routes::default(), ShardId(0));
+        let other = NodeAddr { node: NodeId::new("d2").unwrap(), addr: "h:1".to_owned() };
+        routes.overloaded.insert(shard);
+        routes.untried.insert(shard, vec![other]);
+        assert_eq!(routes.next_step(&[shard]), NextStep::Continue);
+        routes.untried.insert(shard, Vec::new());
+        assert_eq!(routes.next_step(&[shard]), NextStep::Overloaded);
+        routes.overloaded.insert(shard);
+        assert_eq!(routes.next_step(&[ShardId(1)]), NextStep::BackOff, "another copy has served the shard");
     }
 }

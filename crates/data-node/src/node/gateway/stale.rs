@@ -11,10 +11,10 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::timeout;
 
-use super::{Abandon, Attempts, Gateway, HOLD_MS, PointRead};
+use super::{Abandon, Attempts, Gateway, PointRead};
 use crate::copies::Outcome;
 use crate::node::peers::{Consistency, ReadCall};
-use crate::node::request_error::{GatewayError, RequestError};
+use crate::node::request_error::RequestError;
 use crate::node::store::ShardStore;
 use crate::replica::Key;
 
@@ -38,7 +38,7 @@ impl<S: ShardStore> Gateway<S> {
             }
             self.wait_for_map(&mut attempts).await;
         }
-        Err(no_copy(shard).into())
+        Err(self.unavailable(shard, Consistency::Stale).into())
     }
 
     /// Returns the nodes that can serve a stale read of `shard`. The one to try first comes last.
@@ -92,9 +92,4 @@ impl<S: ShardStore> Gateway<S> {
         let Outcome::Done { epoch, body } = outcome else { return None };
         Some(PointRead { value: body.value, epoch, served_by: at.node })
     }
-}
-
-/// Returns the error for a stale read or search that no copy has served.
-pub(super) fn no_copy(shard: ShardId) -> GatewayError {
-    GatewayError::Unavailable(format!("no in-sync copy of shard {shard} responded within {HOLD_MS} ms"))
 }

@@ -16,10 +16,10 @@ use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Abandon, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target, unavailable};
+use super::{Abandon, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
 use crate::node::peer_error::PeerError;
-use crate::node::peers::WriteCall;
+use crate::node::peers::{Consistency, WriteCall};
 use crate::node::request_error::{BatchError, GatewayError, RequestError};
 use crate::node::store::ShardStore;
 use crate::replica::wire::Write;
@@ -102,7 +102,7 @@ impl<S: ShardStore> Gateway<S> {
                 return Ok(last);
             }
             if attempts.is_over() {
-                break unavailable(shard);
+                break self.unavailable(shard, Consistency::Linearizable);
             }
             let target = match self.target(shard, &mut attempts, epoch) {
                 Ok(target) => target,

@@ -194,7 +194,9 @@ async fn requests_without_lease_share_one_deadline() {
     let keys: Vec<Key> = (0..1_000).map(|n| n.to_string().into()).collect();
     let (search, read) = tokio::join!(node.try_search(()), node.try_read(&keys[0], None));
     assert_eq!(search.unwrap_err().status(), StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(read.unwrap_err().status(), StatusCode::SERVICE_UNAVAILABLE);
+    let refused = read.unwrap_err();
+    assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert!(refused.to_string().contains("ms; this node has no lease"), "{refused}");
     assert_eq!(begun.elapsed().as_secs(), HOLD_MS / 1_000);
 
     let begun = tokio::time::Instant::now();

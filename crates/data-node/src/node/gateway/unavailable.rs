@@ -1,0 +1,65 @@
+//! Builds the error for a request that no copy has served before its deadline. If this node has no lease, the error also names
+//! the probable cause, since a failover can't be expected then.
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::WithoutQuorum;
+
+use super::{Gateway, HOLD_MS};
+use crate::node::peers::Consistency;
+use crate::node::request_error::GatewayError;
+use crate::node::store::ShardStore;
+
+impl<S: ShardStore> Gateway<S> {
+    /// Returns the error for a request that `shard` has not served in time.
+    pub(super) fn unavailable(&self, shard: ShardId, consistency: Consistency) -> GatewayError {
+        let copy = match consistency {
+            Consistency::Linearizable => "primary",
+            Consistency::Stale => "in-sync copy",
+        };
+        let text = format!("no {copy} of shard {shard} responded within {HOLD_MS} ms");
+        if self.lease.runs() {
+            return GatewayError::Unavailable(text);
+        }
+        let suspects = self.copies.suspects().subscribe().borrow().clone();
+        let in_sync = self.router.in_sync_copies(shard).into_iter();
+        let mut suspected: Vec<String> =
+            in_sync.filter(|node| suspects.contains(&node.id)).map(|node| node.id.to_string()).collect();
+        suspected.sort();
+        let (until_ms, without_quorum) = self.lease.terms();
+        // The node learns the setting together with its first lease.
+        let cause = cause((until_ms > 0).then_some(without_quorum), &suspected);
+        GatewayError::Unavailable(format!("{text}; {cause}"))
+    }
+}
+
+/// Describes the state of a node without a lease. `suspected` names the nodes of the shard's suspected in-sync copies.
+fn cause(without_quorum: Option<WithoutQuorum>, suspected: &[String]) -> String {
+    let no_lease = "this node has no lease (the control cluster is unreachable)";
+    if without_quorum == Some(WithoutQuorum::Stop) {
+        return format!(
+            "{no_lease}, and `without_quorum` is `stop`, so data nodes stop serving without a lease"
+        );
+    }
+    let (copies, pronoun) = match suspected {
+        [] => return no_lease.to_owned(),
+        [node] => (format!("copy on {node} does"), "it"),
+        nodes => (format!("copies on {} do", nodes.join(", ")), "they"),
+    };
+    format!(
+        "{no_lease}; the in-sync {copies} not respond, and {pronoun} can't be dropped without the control cluster"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_names_the_setting_or_the_suspected_copies() {
+        let (nodes, serve) = (["d2".to_owned(), "d3".to_owned()], Some(WithoutQuorum::Serve));
+        assert!(cause(Some(WithoutQuorum::Stop), &nodes).contains("`without_quorum` is `stop`"));
+        assert!(cause(serve, &nodes).contains("copies on d2, d3 do not respond, and they can't be dropped"));
+        assert!(cause(serve, &nodes[..1]).contains("copy on d2 does not respond, and it can't be dropped"));
+        assert_eq!(cause(None, &[]), "this node has no lease (the control cluster is unreachable)");
+    }
+}
