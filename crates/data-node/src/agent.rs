@@ -42,6 +42,7 @@ use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, RegisterRequest, Report, ReportResult, Trouble,
 };
@@ -214,6 +215,8 @@ struct Registered {
     revision: Revision,
     #[serde(default)]
     checkpoints: Checkpoints,
+    /// After an accepted data loss: the address of the node's previous process, if that process may still serve.
+    must_stop_addr: Option<String>,
 }
 
 /// Why a session ended.
@@ -234,6 +237,9 @@ pub struct Agent {
     lease: LeaseWatch,
     outbox: Outbox,
     memory: Memory,
+    /// The log says that the node has stopped serving because its lease expired. The node may serve again in a later session.
+    is_stop_logged: AtomicBool,
+    failed_heartbeats: Recurring,
 }
 
 /// The state that the loops of one session share.
@@ -261,7 +267,9 @@ impl Agent {
         lease: LeaseWatch,
         outbox: Outbox,
     ) -> Self {
-        Self { config, control, host, clock, lease, outbox, memory: Memory::default() }
+        let (memory, is_stop_logged, failed_heartbeats) =
+            (Memory::default(), AtomicBool::new(false), Recurring::default());
+        Self { config, control, host, clock, lease, outbox, memory, is_stop_logged, failed_heartbeats }
     }
 
     /// Persists the agent's knowledge in `cluster.json` in the existing directory `dir`: the control nodes that the node
@@ -346,6 +354,13 @@ impl Agent {
     /// returned, it knows which other nodes to wait for.
     async fn enter(&self, registration: &Call) -> Result<Registered, ControlError> {
         let mut registered = self.control.send::<Registered>(registration).await?.body;
+        if let Some(addr) = &registered.must_stop_addr {
+            tracing::warn!(
+                node = %self.config.node, %addr,
+                "stop this node's previous process, which had this address; if it still runs, cut off from the control \
+                 cluster, it acknowledges writes that are lost"
+            );
+        }
         if registered.generation > 1 {
             let mut history = self.memory.history().await;
             history.cluster_id = self.host.cluster_id().or(history.cluster_id);

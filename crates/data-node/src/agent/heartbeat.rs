@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard, WithoutQuorum};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{AgentError, Session, SessionEnd, is_unknown};
@@ -69,7 +69,7 @@ impl Session<'_> {
         std::future::pending().await
     }
 
-    /// Logs when the node begins and ends serving without a lease. Never returns.
+    /// Logs when the lease expires, whether the node keeps serving, and when that state ends. Never returns.
     pub(super) async fn log_outages(&self) -> Infallible {
         let (node, mut logged_ms) = (&self.agent.config.node, None);
         loop {
@@ -86,8 +86,33 @@ impl Session<'_> {
                 (None, None) | (Some(_), Some(_)) => {}
             }
             logged_ms = for_ms;
+            self.log_stop_or_resumption();
             tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
         }
+    }
+
+    /// Logs once that the node has stopped serving because its lease expired, and once that it serves again.
+    fn log_stop_or_resumption(&self) {
+        let (node, now_ms) = (&self.agent.config.node, self.agent.clock.boot_ms());
+        let (until_ms, without_quorum) = self.agent.lease.terms();
+        if until_ms == 0 {
+            // The session has had no lease yet.
+            return;
+        }
+        let has_stopped = now_ms >= until_ms && without_quorum != WithoutQuorum::Serve;
+        if self.agent.is_stop_logged.swap(has_stopped, Ordering::Relaxed) == has_stopped {
+            return;
+        }
+        if !has_stopped {
+            tracing::info!(%node, "the lease was renewed, and this node serves again");
+            return;
+        }
+        let reason = if self.agent.host.is_fenced_by_copies() {
+            "`without_quorum` is `stop`"
+        } else {
+            "this node is not fenced by copies"
+        };
+        tracing::warn!(%node, reason, "the lease has expired, and this node stops serving until the control cluster renews it");
     }
 
     async fn heartbeat(
@@ -127,10 +152,15 @@ impl Session<'_> {
             Ok(answered) => answered,
             Err(error) if is_unknown(&error) => return Ok(Err(SessionEnd::Unknown)),
             Err(error) => {
-                tracing::warn!(%node, %error, "heartbeat failed");
+                if let Some(times) = self.agent.failed_heartbeats.came(self.agent.clock.boot_ms()) {
+                    tracing::warn!(%node, %error, times, "heartbeat failed");
+                }
                 return Ok(Ok(Beat::Unanswered));
             }
         };
+        if let Some(times) = self.agent.failed_heartbeats.passed() {
+            tracing::info!(%node, times, "heartbeats succeed again");
+        }
         let FullHeartbeatResponse { lease: answer, without_quorum, suspected, .. } = answered.body;
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
         if !self.agent.generation_is_current(answer.generation).await {
