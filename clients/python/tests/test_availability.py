@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 from typing import Any
+from unittest import mock
 
-from ruvector_cluster import AsyncClient, Client, ConfigError, Point
+from ruvector_cluster import AsyncClient, Client, ConfigError, DataOutcomeUnknown, Forbidden, Point
 from support.clock import VirtualClock
 from support.scripted import HANG_UP, SILENCE, Asked, Reply, nobody, problem
 from support.waiting import DEADLINE_S, wait_for
@@ -106,7 +107,26 @@ class Availability(Scripted):
             client.vectors.put("a", [1])
             self.assertEqual((self.requests()["d1"], self.requests()["d2"]), (1, before + 1))
 
-    def test_data_requests_never_wait_for_a_control_node(self) -> None:
+    def test_old_map_is_reloaded_before_the_first_attempt(self) -> None:
+        clock, client = VirtualClock(self), self.user(max_map_age=1.0)
+        self.reply = self.map(8, "d2")
+        clock.advance(2)
+        with mock.patch("ruvector_cluster.router._RELOAD_WAIT_S", DEADLINE_S):
+            client.vectors.put("a", [1])
+        self.assertEqual(self.requests(), {"d2": 1})
+
+    def test_reload_error_is_raised_only_by_a_failed_call_without_effect(self) -> None:
+        clock, client = VirtualClock(self), self.user(max_map_age=1.0)
+        self.reply = problem(403, "forbidden")
+        with mock.patch("ruvector_cluster.router._RELOAD_WAIT_S", DEADLINE_S):
+            clock.advance(2)
+            client.vectors.put("a", [1])
+            self.faults.update(dict.fromkeys(self.data, HANG_UP))
+            self.assertRaises(Forbidden, client.vectors.get, "a")
+            clock.advance(2)
+            self.assertRaises(DataOutcomeUnknown, client.vectors.put, "a", [1])
+
+    def test_data_requests_continue_while_a_reload_hangs(self) -> None:
         client = self.user(max_map_age=1e-9)
         self.reply = SILENCE
         for _ in range(3):

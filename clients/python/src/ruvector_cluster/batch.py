@@ -140,6 +140,7 @@ class Batch:
         """Yields the input positions for each request. If a shard moves meanwhile, the node forwards its rows."""
         if not self._buffer:
             return
+        self._router.wait_for_reload()
         groups: dict[Optional[NodeAddr], list[int]] = {}
         for index, route in zip(self._buffer, self._router.cached_routes([row.id for row in self._buffer.values()])):
             groups.setdefault(route.primary, []).append(index)

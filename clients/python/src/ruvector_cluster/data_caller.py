@@ -1,7 +1,7 @@
 """Sends requests to `vector-node`: first to the key's primary, and if that fails to other nodes, which forward them.
 
 A stale read goes to a random in-sync copy instead. A node that has recently failed to respond is tried last. Once the client has a
-map, no request waits for a control node.
+map, a request waits at most 50 ms for a control node.
 
 Requests carry no epoch. A node that has lost the shard then forwards the request instead of rejecting it, so a stale map costs one hop
 and no retry. A response with a newer epoch, and any failure, makes the router reload the map. Requests do carry the node id and the
@@ -69,11 +69,13 @@ class DataCaller:
 
         `on_unknown` is called after each failed attempt that may have taken effect.
 
-        Raises Refused, DataUnavailable, DataUntrusted, DataOutcomeUnknown, and the errors of `Router.routes`.
+        Raises Refused, DataUnavailable, DataUntrusted, DataOutcomeUnknown, and the errors of `Router.routes`. The error of a
+        background reload is raised only after a round of attempts has failed, and only if the call can't have taken effect.
         """
         begun, within_s = time.monotonic(), self._caller.timeout_s
         until = begun + self._caller.deadline_s
         backoff, attempts, may_be_done = Backoff(self._caller.chance), dict[str, str](), False
+        self._router.wait_for_reload()
         while True:
             tried, failures = list[NodeAddr](), list[Elsewhere]()
             while len(tried) < _NODES_PER_ROUND:
@@ -105,6 +107,8 @@ class DataCaller:
                 self._router.doubt()
             elif not may_be_done and all(result.is_untrusted for result in failures):
                 raise DataUntrusted(time.monotonic() - begun, attempts)
+            if not may_be_done:
+                self._router.raise_reload_error()
             wait_s = max((result.retry_after_s for result in failures), default=0.0) + backoff.next_s()
             if time.monotonic() + wait_s >= until:
                 raise (DataOutcomeUnknown if may_be_done else DataUnavailable)(time.monotonic() - begun, attempts)

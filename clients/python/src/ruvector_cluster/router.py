@@ -8,7 +8,8 @@ don't reach that revision, it reloads the whole map linearizably. If that fails,
 until a control node has responded again.
 
 Two kinds of lookup use the cached map immediately, and leave the reload to a background thread: those for requests to data nodes, and
-all lookups while the control nodes are known to be unreachable.
+all lookups while the control nodes are known to be unreachable. Before its first attempt, a request to a data node waits briefly for
+the reload of a map that is too old, unless the control nodes are known to be unreachable.
 """
 
 from __future__ import annotations
@@ -39,6 +40,9 @@ _LAG_MS = 100
 #: Minimum interval between reloads that `doubt` triggers, in seconds. A dead data node would trigger one per request.
 _EARLY_RELOAD_EVERY_S = 0.25
 
+#: How long requests to data nodes wait for a background reload, in seconds from its start. A healthy control node needs less.
+_RELOAD_WAIT_S = 0.05
+
 
 class Router:
     """Routes keys with the cached map. Thread-safe."""
@@ -57,6 +61,7 @@ class Router:
         # Whether the last failure was that no control node served the request.
         self._was_unavailable = False
         self._reload: Optional[BackgroundReload] = None
+        self._reload_error: Optional[ClusterError] = None
         self._may_be_outdated = False
         self._next_early_reload_at = 0.0
         self._follower: Optional[Follower] = None
@@ -101,11 +106,37 @@ class Router:
         assert found is not None, "_keep_fresh returned without a map"
         return found
 
+    def wait_for_reload(self) -> None:
+        """Reloads a map that is older than `max_map_age`, and waits briefly for it unless the control nodes are unreachable."""
+        self._resume()
+        age_s = self.held.age_s()
+        if age_s is None or age_s <= self._max_age_s or self._is_fresh() or self._is_cut_off():
+            return
+        self._start_reload()
+        reload = self._reload
+        if reload is not None:
+            reload.join(max(0.0, reload.began_at + _RELOAD_WAIT_S - time.monotonic()))
+
+    def raise_reload_error(self) -> None:
+        """Raises the error of the last failed background reload once, unless the map has been updated since."""
+        with self._starting:
+            error, self._reload_error = self._reload_error, None
+        if error is not None and self.held.freshness().last_error is not None:
+            raise error
+
+    def _reload_in_background(self) -> None:
+        try:
+            self._keep_fresh()
+        except ClusterError as error:
+            if not isinstance(error, (Unavailable, ClientClosed)):
+                with self._starting:
+                    self._reload_error = error
+
     def _start_reload(self) -> None:
         with self._starting:
             if self._caller.closing.is_set() or (self._reload is not None and self._reload.is_alive()):
                 return
-            reload = BackgroundReload(self._keep_fresh)
+            reload = BackgroundReload(self._reload_in_background)
             # Python can't start a thread while the interpreter exits. The cached map still works.
             with suppress(RuntimeError):
                 reload.start()
@@ -169,6 +200,7 @@ class Router:
                 self._failed_at_answers = self._caller.revisions.answers
 
     def _note_failure(self, error: ClusterError) -> None:
+        self._reload_error = None
         self.held.note_error(str(error))
         self._failed_at_answers, self._was_unavailable = self._caller.revisions.answers, isinstance(error, Unavailable)
         self._next_reload_at = time.monotonic() + self._max_age_s
@@ -272,12 +304,12 @@ class BackgroundReload(threading.Thread):
 
     def __init__(self, reload: Callable[[], None]) -> None:
         super().__init__(name="ruvector-cluster-reload", daemon=True)
+        self.began_at = time.monotonic()
         self._work = reload
         self._cancellation = cancellation.Cancellation()
 
     def run(self) -> None:
-        # The router has recorded the error for `freshness`.
-        with suppress(ClusterError, cancellation.Cancelled):
+        with suppress(cancellation.Cancelled):
             self._cancellation.run(self._work)
 
     def stop(self) -> None:
