@@ -94,10 +94,13 @@ async fn paused_primary_serves_nothing_under_the_old_epoch() {
     };
     cluster.until("another primary", 120, succeeded).await;
     cluster.nodes[at].set_paused(false);
+    let mut replies: Vec<Reply> = Vec::new();
     for asked in asked {
-        let reply: Reply = decode(&asked.await.unwrap().unwrap()).unwrap();
-        assert!(matches!(reply, Reply::Refused { .. }), "{reply:?}");
+        replies.push(decode(&asked.await.unwrap().unwrap()).unwrap());
     }
+    // The old primary may forward the write before the other copies tell it of the new epoch. It then can't know the outcome.
+    let is_fenced = matches!(replies[..], [Reply::Refused { .. }, Reply::Refused { .. } | Reply::Unknown]);
+    assert!(is_fenced, "{replies:?}");
     cluster.until("it holds copies again", 60, |c| c.nodes[at].lease_runs()).await;
     cluster.finish().await;
 }
