@@ -15,7 +15,7 @@ mod world;
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase, ShardStatus};
 
-use crate::metadata::{Change, Command, Wish};
+use crate::metadata::{Change, Command, DayOffset, Wish};
 use world::{TICK_MS, World, id};
 
 /// Builds a stable cluster of 64 shards on six nodes in three racks.
@@ -91,6 +91,21 @@ fn a_dead_node_fails_over_by_its_lease_and_is_rebuilt_after_the_grace() {
     world.assert_whole();
     assert_eq!(world.copies()[0], 0);
     assert_eq!(world.copies()[3], 64, "the other node of its rack holds its copies");
+}
+
+#[test]
+fn outage_of_the_control_nodes_does_not_shorten_a_later_grace_period() {
+    let mut world = settled();
+    world.apply(Command::SetDay(DayOffset { from_ms: world.now_ms, ahead_ms: -600_000, uncounted: true }));
+    world.kill("d1");
+    world.run_ms(10_000);
+    world.now_ms += 600_000;
+    world.lead();
+    world.apply(Command::SetDay(DayOffset { from_ms: world.now_ms, ahead_ms: 0, uncounted: false }));
+    world.run_ms(29_000);
+    assert!(!world.decided.iter().any(|change| matches!(change, Change::Migrate(_))));
+    world.settle();
+    assert_eq!(world.copies()[0], 0);
 }
 
 /// A node that gossip still sees is declared down and failed over like a dead one, but its copies are not rebuilt meanwhile.

@@ -37,6 +37,18 @@ impl Metadata {
         held.map_or(log_ms, |offset| log_ms.saturating_add_signed(offset.ahead_ms.saturating_neg()))
     }
 
+    /// Returns the log time from which a timeout counts if it began at `log_ms`. After an outage of all control nodes, log time is
+    /// behind for a few seconds, and then jumps by the length of the outage. That jump must not age a timeout that began after the
+    /// outage.
+    pub(crate) fn timeout_start_ms(&self, log_ms: u64) -> u64 {
+        let (earlier, later) = self.day.split_at(self.day.partition_point(|offset| offset.from_ms <= log_ms));
+        if !earlier.last().is_some_and(|offset| offset.uncounted) {
+            return log_ms;
+        }
+        let caught_up_ms = || self.day_ms(log_ms).saturating_add_signed(self.day_ahead_ms());
+        later.first().map_or_else(caught_up_ms, |jump| jump.from_ms).max(log_ms)
+    }
+
     /// Returns the current offset between log time and wall-clock time, or `None` if there never was one.
     pub fn day_offset(&self) -> Option<DayOffset> {
         self.day.last().copied()

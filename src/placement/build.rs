@@ -63,9 +63,9 @@ pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u6
     for node in metadata.nodes() {
         all += 1;
         gone += match node.verdict {
-            Verdict::Down { since_ms } if node.intent != Intent::Maintenance => {
-                u64::from(now_ms < since_ms.saturating_add(policy.mass_failure_hold_ms))
-            }
+            Verdict::Down { since_ms } if node.intent != Intent::Maintenance => u64::from(
+                now_ms < metadata.timeout_start_ms(since_ms).saturating_add(policy.mass_failure_hold_ms),
+            ),
             Verdict::Alive | Verdict::Down { .. } => 0,
         };
     }
@@ -236,6 +236,7 @@ impl Source<'_> {
         let usage = match (node.verdict, node.intent) {
             (Verdict::Down { .. }, Intent::Maintenance) => NodeUse::Away,
             (Verdict::Down { since_ms }, Intent::Schedulable | Intent::Draining | Intent::Drained) => {
+                let since_ms = self.metadata.timeout_start_ms(since_ms);
                 let grace_over = self.now_ms >= since_ms.saturating_add(self.policy.down_grace_ms);
                 let is_held_back = is_held_back || self.leader_view.is_heard_by_others(node);
                 match node.intent {

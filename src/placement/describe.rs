@@ -64,7 +64,9 @@ pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_m
         return None;
     }
     let end = |node: &NodeRow| match node.verdict {
-        Verdict::Down { since_ms } => Some(since_ms.saturating_add(policy.mass_failure_hold_ms)),
+        Verdict::Down { since_ms } => {
+            Some(metadata.timeout_start_ms(since_ms).saturating_add(policy.mass_failure_hold_ms))
+        }
         Verdict::Alive => None,
     };
     let mut ends: Vec<u64> = metadata.nodes().filter_map(end).filter(|end_ms| *end_ms > now_ms).collect();
@@ -114,7 +116,7 @@ impl<'a> Describer<'a> {
     /// uncertain.
     pub(super) fn replaced_from_ms(&self, row: &NodeRow) -> Option<u64> {
         let since_ms = match row.verdict {
-            Verdict::Down { since_ms } => since_ms,
+            Verdict::Down { since_ms } => self.metadata.timeout_start_ms(since_ms),
             Verdict::Alive => {
                 let unreached =
                     self.leader_view.unreached(&row.id).filter(|unreached| unreached.is_certain())?;
