@@ -14,9 +14,7 @@
 //! Invariants:
 //! 1. A state machine receives events one at a time, in arrival order. As an exception, the results of earlier effects take
 //!    priority over incoming requests. Store actions are executed in the order in which the state machine returns them.
-//! 2. Before each event, the state machine is told when the node's lease expires. Two events are exceptions: a new assignment,
-//!    and the loss of the lease. An assignment may revoke the primary role, and the lease may be renewed at the same time. The
-//!    state machine must see the assignment first, or it would use the renewed lease for the revoked role.
+//! 2. Before each event, the state machine is told when the node's lease expires, unless the event is the loss of the lease.
 //! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the assignment for its shard. From
 //!    then on nothing is served under older assignments.
 //! 4. When the node's registration with the control plane (its *session*) ends, some reports to the control plane may still be in

@@ -362,9 +362,7 @@ impl CopyTask {
     }
 
     fn step(&mut self, event: Event) {
-        // An assignment that revokes the primary role must arrive before the lease that was granted with it. The agent applies a
-        // grant only once this task has processed the assignments that the grant names.
-        if !matches!(event, Event::Assigned(_) | Event::LeaseLost) {
+        if event != Event::LeaseLost {
             self.update_lease();
         }
         if !matches!(event, Event::Tick) {

@@ -204,25 +204,19 @@ async fn restarted_node_lists_copies_and_needs_new_epoch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn assignment_arrives_before_its_lease() {
+async fn hand_over_acknowledges_no_write_that_the_target_lacks() {
     let (mut primary, replica) = pair().await;
-    primary.end().await;
-    primary.begin(2).await;
-    primary.grant(300);
-    // A write waits for a copy that no longer responds.
+    assert!(matches!(primary.write("first", None).await, Outcome::Done { .. }));
+    // A write waits for a target that no longer responds.
     drop(replica);
     let copies = primary.copies.clone();
     let write = Write { position: Position::default(), key: "k".into(), value: None };
     let writing = tokio::spawn(async move { copies.write(SHARD, None, vec![write]).await });
-    // Stop between two ticks. A tick would give the replica the next lease before the assignment, which the agent prevents.
     tokio::time::sleep(Duration::from_millis(120)).await;
-    // During a hand-over, writes in flight may be acknowledged only while the previous lease lasts.
-    primary.grant(LONG_MS);
     primary.install(Some(handing_over(assignment(1, 2, 1, false)))).await.unwrap();
-    assert!(primary.copies.statuses()[0].1.serving, "the write is under way");
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(!primary.copies.statuses()[0].1.serving);
-    assert_eq!(writing.await.unwrap(), [Outcome::Unknown]);
+    let report = primary.report().await.2;
+    assert!(!report.done && report.in_sync_set.is_some(), "it proposes to drop the target: {report:?}");
+    assert_eq!(writing.await.unwrap(), [Outcome::Unknown], "although the lease is valid");
 }
 
 /// Drops every task.
