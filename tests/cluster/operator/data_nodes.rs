@@ -16,7 +16,13 @@ async fn a_dead_data_node_is_named_logged_and_counted_and_its_remedies_end_in_he
         )
         .await;
     world.until("health --wait --timeout 3s", 3, &["nodes_down", "stopped waiting"]).await;
-    world.until(&format!("events --kind failover --node {name}"), 0, &[&format!("primary {name} -> ")]).await;
+    world
+        .until(
+            &format!("events --kind failover --node {name}"),
+            0,
+            &[&format!("shard 0: {name} does not respond")],
+        )
+        .await;
     wait_for("the log and the metrics", DEADLINE, async || {
         let all =
             world.cluster.process(0).log() + &world.cluster.any().get("/metrics").await?.body.to_string();

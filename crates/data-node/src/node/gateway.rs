@@ -36,7 +36,7 @@ use super::peers::{Consistency, Peers, ReadCall};
 use super::request_error::{GatewayError, RequestError};
 use super::shutdown::ServerState;
 use super::store::ShardStore;
-use forward::Abandon;
+use forward::AbandonOnce;
 
 /// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an
 /// unresponsive copy.
@@ -193,7 +193,7 @@ impl<S: ShardStore> Gateway<S> {
                 } else {
                     let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
                     let shards = [(shard, call.epoch)];
-                    let read = self.forward(at, &shards, Abandon::OnceSuperseded, read).await;
+                    let read = self.forward(at, &shards, AbandonOnce::Superseded, read).await;
                     read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
                 };
                 if let Outcome::Done { epoch, body } = outcome {

@@ -134,9 +134,6 @@ impl<S: ShardStore> DataNode<S> {
             for_clients,
             server_state.clone(),
         );
-        let no_threads = |error| {
-            NodeError::Copies(HostError(format!("cannot start the read and search threads: {error}")))
-        };
         let gateway = gateway.map_err(no_threads)?;
         let for_agent = Arc::new(NodeHost {
             dir,
@@ -170,4 +167,8 @@ impl<S: ShardStore> DataNode<S> {
         let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
         Ok((node.clone(), NodeTask { node, agent, server_state, reach_checks, control, gossip, stop }))
     }
+}
+
+fn no_threads(error: std::io::Error) -> NodeError {
+    NodeError::Copies(HostError(format!("cannot start the read and search threads: {error}")))
 }

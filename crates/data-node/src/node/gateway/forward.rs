@@ -20,15 +20,15 @@ const SUPERSEDED_WAIT_MS: u64 = 300;
 
 /// When a call is abandoned, besides the case that its node is superseded and suspected.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Abandon {
+pub(super) enum AbandonOnce {
     /// Once the node is suspected. For stale reads and searches, which another copy can serve.
-    OnceSuspected,
+    Suspected,
     /// Shortly after the node is superseded for all shards of the call, or is down. For linearizable reads and searches, which can
     /// be retried at the new primary.
-    OnceSuperseded,
+    Superseded,
     /// Shortly after the node is superseded and down. For writes, whose outcome would be unknown. A node that has handed over and
     /// is merely slow still refuses or acknowledges them.
-    OnceDown,
+    Down,
 }
 
 impl<S: ShardStore> Gateway<S> {
@@ -38,7 +38,7 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         to: &NodeAddr,
         shards: &[(ShardId, Option<Epoch>)],
-        abandon: Abandon,
+        abandon: AbandonOnce,
         call: impl Future<Output = Result<T, PeerError>>,
     ) -> Option<Result<T, PeerError>> {
         tokio::select! {
@@ -48,9 +48,14 @@ impl<S: ShardStore> Gateway<S> {
         }
     }
 
-    async fn until_abandoned(&self, node: &NodeId, shards: &[(ShardId, Option<Epoch>)], abandon: Abandon) {
+    async fn until_abandoned(
+        &self,
+        node: &NodeId,
+        shards: &[(ShardId, Option<Epoch>)],
+        abandon: AbandonOnce,
+    ) {
         let suspected = || until(self.copies.suspects().subscribe(), |suspects| suspects.contains(node));
-        if abandon == Abandon::OnceSuspected {
+        if abandon == AbandonOnce::Suspected {
             return suspected().await;
         }
         self.until_map(|map| shards.iter().any(|routed| is_superseded(map, node, *routed))).await;
@@ -58,7 +63,7 @@ impl<S: ShardStore> Gateway<S> {
             let status = map.node(node).and_then(|node| node.status());
             let has_lost_all = || shards.iter().all(|routed| is_superseded(map, node, *routed));
             status.is_none_or(|status| status == NodeStatus::Down)
-                || (abandon == Abandon::OnceSuperseded && has_lost_all())
+                || (abandon == AbandonOnce::Superseded && has_lost_all())
         };
         let obsolete = async {
             self.until_map(is_obsolete).await;

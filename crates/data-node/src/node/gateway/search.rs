@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Abandon, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
+use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
 use crate::node::limits::PERMIT_WAIT;
 use crate::node::node_store;
@@ -206,8 +206,8 @@ impl<S: ShardStore> Gateway<S> {
             let call = SearchCall { query: &**query, shards, consistency };
             let search = self.peers.search(&at.node, &at.addr, &call, attempts.left_ms().min(HOLD_MS / 2));
             let abandon = match consistency {
-                Consistency::Linearizable => Abandon::OnceSuperseded,
-                Consistency::Stale => Abandon::OnceSuspected,
+                Consistency::Linearizable => AbandonOnce::Superseded,
+                Consistency::Stale => AbandonOnce::Suspected,
             };
             match self.forward(&at, &searched, abandon, search).await {
                 Some(Ok(outcomes)) => outcomes,

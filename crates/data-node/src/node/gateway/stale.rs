@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::timeout;
 
-use super::{Abandon, Attempts, Gateway, PointRead};
+use super::{AbandonOnce, Attempts, Gateway, PointRead};
 use crate::copies::Outcome;
 use crate::node::peers::{Consistency, ReadCall};
 use crate::node::request_error::RequestError;
@@ -87,7 +87,7 @@ impl<S: ShardStore> Gateway<S> {
             self.read_here(shard, call, attempts.deadline).await
         } else {
             let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
-            self.forward(&at, &[], Abandon::OnceSuspected, read).await?.ok()?
+            self.forward(&at, &[], AbandonOnce::Suspected, read).await?.ok()?
         };
         let Outcome::Done { epoch, body } = outcome else { return None };
         Some(PointRead { value: body.value, epoch, served_by: at.node })

@@ -16,7 +16,7 @@ use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Abandon, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
+use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
 use crate::node::peer_error::PeerError;
 use crate::node::peers::{Consistency, WriteCall};
@@ -164,7 +164,7 @@ impl<S: ShardStore> Gateway<S> {
         let layout = Some(self.peers.layout_hash());
         let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
-        match self.forward(&target.at, &[(shard, call.epoch)], Abandon::OnceDown, written).await {
+        match self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => outcomes,
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),
