@@ -106,6 +106,8 @@ struct Shared {
     leading: Mutex<Option<Leading>>,
     /// Wakes the driver when new information may change a decision.
     wake_up: Notify,
+    /// Notified when the problems that data nodes report have changed.
+    reported: Notify,
     /// The data nodes that gossip sees, tracked on followers too. Held only briefly. Lock order: `leading` first.
     heard_of: Mutex<HeardOf>,
     checkpoints: CheckpointQueue,
@@ -164,8 +166,9 @@ impl Coordinator {
         planner: Planner,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (leading, wake_up, heard_of) = (Mutex::new(None), Notify::new(), Mutex::default());
-        let checkpoints = CheckpointQueue::default();
-        let shared = Arc::new(Shared { control, published, clock, leading, wake_up, heard_of, checkpoints });
+        let (checkpoints, reported) = (CheckpointQueue::default(), Notify::new());
+        let shared =
+            Arc::new(Shared { control, published, clock, leading, wake_up, reported, heard_of, checkpoints });
         let driver = Driver { shared: shared.clone(), planner };
         let task = async move {
             shutdown.run_until_cancelled(driver.run()).await;
@@ -231,6 +234,7 @@ impl Coordinator {
             leading.leader_view.liveness.observe_trouble(node, incarnation, trouble, boot_ms)
         });
         if is_new {
+            self.shared.reported.notify_one();
             self.shared.wake_up.notify_one();
         }
     }

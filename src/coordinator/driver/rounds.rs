@@ -50,6 +50,10 @@ const BACKGROUND_EVERY: Duration = Duration::from_secs(1);
 /// The minimum interval of background decisions after a change. They also take at most about a tenth of the time.
 const BACKGROUND_AFTER: Duration = Duration::from_millis(50);
 
+/// How often the leadership is confirmed while a reported node is not suspected yet. That node's heartbeat counts as late only once
+/// a quorum has confirmed the leadership after the heartbeat was due.
+const CONFIRM_REPORTED_MS: u64 = 50;
+
 /// The actor that is recorded for the coordinator's proposals.
 const ACTOR: &str = "coordinator";
 
@@ -185,10 +189,15 @@ impl Driver {
         }
     }
 
-    /// Confirms the leadership with a quorum whenever no heartbeat has done so for an eighth of a lease. Never returns.
+    /// Confirms the leadership with a quorum whenever no heartbeat has done so for an eighth of a lease, or more often while a
+    /// data node is reported as failed. Never returns.
     async fn keep_confirming(&self, leadership: Leadership) {
-        let due_ms =
-            |leading: &Leading| leading.confirmed_ms + leading.leader_view.liveness.leader_lease_ms() / 8;
+        let due_ms = |leading: &Leading| {
+            let liveness = &leading.leader_view.liveness;
+            let most_ms =
+                if liveness.suspicions().has_open_reports() { CONFIRM_REPORTED_MS } else { u64::MAX };
+            leading.confirmed_ms + (liveness.leader_lease_ms() / 8).min(most_ms)
+        };
         loop {
             let due_ms = self.shared.leading().as_ref().map(due_ms);
             let wait_ms = due_ms.map(|due_ms| due_ms.saturating_sub(self.shared.clock.boot_ms()));
@@ -203,7 +212,8 @@ impl Driver {
                     self.shared.wake_up.notify_one();
                 }
             }
-            tokio::time::sleep(Duration::from_millis(wait_ms.unwrap_or(0)).max(ROUND_EVERY)).await;
+            let wait = Duration::from_millis(wait_ms.unwrap_or(0)).max(ROUND_EVERY);
+            drop(tokio::time::timeout(wait, self.shared.reported.notified()).await);
         }
     }
 
