@@ -140,9 +140,7 @@ impl LogClock {
         let is_off = ahead_ms.abs_diff(shown_ahead_ms) > TOLERANCE_MS;
         let is_over = held.is_some_and(|held| held.uncounted) && is_steady;
         let is_due = is_over || (is_off && (is_steady || uncounted));
-        // After an outage, `even_since_ms` is the timestamp of the last entry before it. That entry keeps its offset.
-        let from_ms = course.even_since_ms.saturating_add(uncounted.into()).min(now_ms);
-        is_due.then_some(DayOffset { from_ms, ahead_ms, uncounted })
+        is_due.then_some(DayOffset { from_ms: course.even_since_ms, ahead_ms, uncounted })
     }
 }
 
