@@ -60,7 +60,8 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
     let changed = epoch_changes(&map, &testbed.cluster.map().await?);
     Ok(vec![
         Finding::no_bad_requests(&event, records),
-        slowdown(format!("{event}: p99 of outage and return"), &before, &[&during[..], &after[..]].concat()),
+        slowdown(format!("{event}: p99 during the outage"), &before, &during),
+        slowdown(format!("{event}: p99 at the return"), &before, &after),
         Finding::new(format!("{event}: p99 before / during / at the return"), by_kind.join(", ")),
         Finding::zero(
             format!("{event}: failovers afterwards"),
