@@ -430,7 +430,7 @@ pub fn cooling(metadata: &Metadata) -> Cooling {
             MigrationKind::Promote => &mut cooling.primaries,
             MigrationKind::Remove => continue,
         };
-        let until_ms = row.updated_ms.saturating_add(COOL_DOWN_MS);
+        let until_ms = metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS);
         let entry = of_kind.entry(row.shard).or_default();
         *entry = until_ms.max(*entry);
     }
@@ -460,7 +460,7 @@ pub fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
         match row.phase {
             Phase::Aborted => {
                 let entry = failures.entry(row.shard).or_default();
-                *entry = (entry.0 + 1, row.updated_ms);
+                *entry = (entry.0 + 1, metadata.timeout_start_ms(row.updated_ms));
             }
             Phase::Done => {
                 failures.remove(&row.shard);

@@ -167,7 +167,8 @@ fn intents(metadata: &Metadata, now_ms: u64) -> Vec<Change> {
     let change = |row: &NodeRow| match row.intent {
         Intent::Draining => metadata.is_emptied(row).then(|| Change::Drained { node: row.id.clone() }),
         Intent::Maintenance => {
-            let is_over = row.maintenance_until_ms.is_some_and(|until_ms| until_ms <= now_ms);
+            let is_over = row.maintenance_until_ms.is_some_and(|until_ms| until_ms <= now_ms)
+                && metadata.provisional_maintenance_start_ms(row).is_none();
             is_over.then(|| Change::MaintenanceOver { node: row.id.clone() })
         }
         Intent::Schedulable | Intent::Drained => None,

@@ -108,6 +108,41 @@ fn outage_of_the_control_nodes_does_not_shorten_a_later_grace_period() {
     assert_eq!(world.copies()[0], 0);
 }
 
+#[test]
+fn outage_of_the_control_nodes_shortens_only_earlier_maintenance_windows() {
+    let mut world = settled();
+    let intents = |world: &World| ["d1", "d4"].map(|name| world.metadata.node(&id(name)).unwrap().intent);
+    world.wish("d1", Wish::Maintain { duration_ms: 60_000 });
+    world.apply(Command::SetDay(DayOffset { from_ms: world.now_ms, ahead_ms: -600_000, uncounted: true }));
+    world.run_ms(1_000);
+    world.wish("d4", Wish::Maintain { duration_ms: 60_000 });
+    world.run_ms(9_000);
+    world.now_ms += 600_000;
+    let from_ms = world.now_ms;
+    world.lead();
+    // The coordinator may run after the jump, before the new offset is committed.
+    world.run_ms(2_000);
+    assert_eq!(intents(&world), [Intent::Schedulable, Intent::Maintenance]);
+    world.apply(Command::SetDay(DayOffset { from_ms, ahead_ms: 0, uncounted: false }));
+    world.run_ms(55_000);
+    assert_eq!(intents(&world)[1], Intent::Maintenance);
+    world.run_ms(5_000);
+    assert_eq!(intents(&world)[1], Intent::Schedulable);
+}
+
+#[test]
+fn outage_of_the_control_nodes_does_not_shorten_a_later_cool_down() {
+    let mut world = settled();
+    world.apply(Command::SetDay(DayOffset { from_ms: world.now_ms, ahead_ms: -600_000, uncounted: true }));
+    world.join("d7", "r1");
+    world.settle();
+    world.now_ms += 600_000;
+    world.apply(Command::SetDay(DayOffset { from_ms: world.now_ms, ahead_ms: 0, uncounted: false }));
+    let moved = world.metadata.shards_of(&id("d7")).next().unwrap();
+    let cooling = crate::migration::cooling(&world.metadata);
+    assert_eq!(cooling.until_ms(moved, MigrationKind::Move, world.now_ms), Some(world.now_ms + 60_000));
+}
+
 /// A node that gossip still sees is declared down and failed over like a dead one, but its copies are not rebuilt meanwhile.
 #[test]
 fn gossip_delays_only_rebuilding() {

@@ -138,7 +138,7 @@ fn recently_failed(metadata: &Metadata, now_ms: u64) -> BTreeSet<ShardId> {
         row.kind == MigrationKind::Promote
             && row.phase == Phase::Aborted
             && !row.by_operator
-            && now_ms < row.updated_ms.saturating_add(RETRY_MS)
+            && now_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(RETRY_MS)
     };
     metadata.migrations().filter(failed).map(|row| row.shard).collect()
 }

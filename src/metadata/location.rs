@@ -91,7 +91,7 @@ impl Metadata {
         for event in self.stored_events(Revision(0)) {
             let EventRow { kind, node: Some(node), at_ms, actor, .. } = &event.row else { continue };
             match kind.as_str() {
-                PLACE_CHANGED if at_ms.saturating_add(MATTERS_MS) > now_ms => {
+                PLACE_CHANGED if self.timeout_start_ms(*at_ms).saturating_add(MATTERS_MS) > now_ms => {
                     let undoes = |last: &ChangedPlace<'_>| {
                         let undone = |field| last.event.change(field).map(|(old, new)| (new, old));
                         last.is_unconfirmed

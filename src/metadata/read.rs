@@ -2,7 +2,7 @@
 //! scans them.
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::wire::{Intent, Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
 
 use super::command::FIRST_VERSION;
 use super::events::{EventRow, StoredEvent};
@@ -47,6 +47,18 @@ impl Metadata {
         }
         let caught_up_ms = || self.day_ms(log_ms).saturating_add_signed(self.day_ahead_ms());
         later.first().map_or_else(caught_up_ms, |jump| jump.from_ms).max(log_ms)
+    }
+
+    /// Returns the log time at which the node's maintenance window began, if that was after an outage of all control nodes that log
+    /// time has yet to catch up with. The end of such a window is provisional. Scans the events only while log time is behind.
+    pub(crate) fn provisional_maintenance_start_ms(&self, node: &NodeRow) -> Option<u64> {
+        let outage =
+            self.day_offset().filter(|offset| offset.uncounted && node.intent == Intent::Maintenance)?;
+        let events = self.events(Revision(0), usize::MAX);
+        let began =
+            events.filter(|event| event.kind == "node_intent" && event.node.as_ref() == Some(&node.id));
+        // The offset starts at the last entry before the outage.
+        began.map(|event| event.at_ms).max().filter(|at_ms| *at_ms > outage.from_ms)
     }
 
     /// Returns the current offset between log time and wall-clock time, or `None` if there never was one.

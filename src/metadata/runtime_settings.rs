@@ -63,7 +63,9 @@ impl Metadata {
         let margin_ms =
             self.founded().map_or(0, |founded| founded.settings.failure_timeout_ms.saturating_mul(2));
         let has_missed_stop = self.serve_ended_ms().is_some_and(|ended_ms| match node.verdict {
-            Verdict::Down { since_ms } => since_ms <= ended_ms.saturating_add(margin_ms),
+            Verdict::Down { since_ms } => {
+                since_ms <= self.timeout_start_ms(ended_ms).saturating_add(margin_ms)
+            }
             Verdict::Alive => false,
         });
         self.is_fenced_by_copies(&node.id)

@@ -56,7 +56,7 @@ impl Budget {
             metadata.migrations().filter(counts).filter_map(|row| Some((row.started_ms?, row))).collect();
         started.sort_by_key(|(started_ms, row)| (*started_ms, row.id));
         for (started_ms, row) in started {
-            budget.charge(metadata, leader_view, row, started_ms);
+            budget.charge(metadata, leader_view, row, metadata.timeout_start_ms(started_ms));
         }
         Some(budget)
     }

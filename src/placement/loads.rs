@@ -107,7 +107,7 @@ impl Loads {
     pub(crate) fn resting(self, metadata: &Metadata, shards: &[ShardId], now_ms: u64) -> Self {
         let mut rests = self.rests;
         for row in metadata.migrations().filter(|row| row.phase == Phase::Done) {
-            if now_ms < row.updated_ms.saturating_add(COOL_DOWN_MS)
+            if now_ms < metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS)
                 && let Some(place) = place_of(shards, row.shard)
             {
                 rests[place] = true;

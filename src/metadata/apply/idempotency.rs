@@ -17,6 +17,7 @@ use crate::metadata::command::RequestKey;
 use crate::metadata::outcome::{Outcome, RejectionCode};
 use crate::metadata::rows::RowKey;
 use crate::metadata::state::{Metadata, Remembered};
+use crate::metadata::wall_clock::SPARES_LATER_TIMEOUTS;
 
 /// How long an outcome is cached, in log time.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -83,7 +84,9 @@ pub(super) fn remember(
 }
 
 fn is_old(state: &Metadata, row: &Remembered) -> bool {
-    state.head.log_time_ms.saturating_sub(row.at_ms) > KEPT_MS
+    let is_spared = state.command_version() >= SPARES_LATER_TIMEOUTS;
+    let start_ms = if is_spared { state.timeout_start_ms(row.at_ms) } else { row.at_ms };
+    state.head.log_time_ms.saturating_sub(start_ms) > KEPT_MS
 }
 
 fn forget(state: &mut Metadata, index: Revision, stored: &mut Vec<RowKey>) {

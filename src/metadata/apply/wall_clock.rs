@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use super::reject;
 use super::tx::{About, Tx};
+use crate::metadata::node::NodeRow;
 use crate::metadata::outcome::{Rejection, RejectionCode};
-use crate::metadata::wall_clock::DayOffset;
+use crate::metadata::wall_clock::{DayOffset, SPARES_LATER_TIMEOUTS};
 
 /// Number of offsets retained. Timestamps from before the oldest one are displayed uncorrected.
 const MAX_OFFSETS: usize = 32;
@@ -25,7 +26,13 @@ impl Tx<'_> {
         }
         all.drain(..all.len().saturating_sub(MAX_OFFSETS));
         if all != *self.state.day {
+            let windows = if offset.uncounted { Vec::new() } else { self.provisional_windows() };
             self.state.day = Arc::new(all);
+            for (row, start_ms) in windows {
+                let jump_ms = self.state.timeout_start_ms(start_ms).saturating_sub(start_ms);
+                let maintenance_until_ms = row.maintenance_until_ms.map(|ms| ms.saturating_add(jump_ms));
+                self.put_node(NodeRow { maintenance_until_ms, ..row });
+            }
             self.day_set = true;
             let (by_s, is) = (
                 offset.ahead_ms.unsigned_abs() / 1_000,
@@ -36,5 +43,16 @@ impl Tx<'_> {
             self.event("time_of_day", About::default(), detail);
         }
         Ok(())
+    }
+
+    /// Returns the nodes whose maintenance window must be extended when log time catches up with an outage, each with the start
+    /// of its window.
+    fn provisional_windows(&self) -> Vec<(NodeRow, u64)> {
+        if self.state.command_version() < SPARES_LATER_TIMEOUTS {
+            return Vec::new();
+        }
+        let with_start =
+            |row: &NodeRow| self.state.provisional_maintenance_start_ms(row).map(|ms| (row.clone(), ms));
+        self.state.nodes().filter_map(with_start).collect()
     }
 }
