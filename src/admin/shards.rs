@@ -3,12 +3,13 @@
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
-    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, Route, RouteRequest,
-    RouteResponse, Shard, ShardDetails,
+    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, Route,
+    RouteRequest, RouteResponse, Shard, ShardDetails,
 };
 
-use super::connected::{filtered, typed};
+use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
 use super::repeated;
@@ -85,6 +86,9 @@ impl Verb {
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
                 let (before, ShardDetails { shard, must_stop, .. }) =
                     cluster.get(&format!("/v1/shards/{id}")).await?;
+                if !must_stop.is_empty() {
+                    require_not_down(&cluster, &node).await?;
+                }
                 let loss = match shard.replicas.contains(&node) {
                     true => format!("Writes that only {} have will be lost permanently", list(&shard.in_sync)),
                     false if shard.learners.contains(&node) => {
@@ -119,6 +123,17 @@ impl Verb {
             }
         }
     }
+}
+
+/// Fails if the cluster would refuse to force `node` because it is unknown or down, so that the operator stops no node in vain.
+async fn require_not_down(cluster: &Connected, node: &NodeId) -> Result<(), Failure> {
+    let (_, details) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{node}")).await?;
+    if details.node.status == NodeStatus::Down {
+        return Err(Failure::failed(format!(
+            "cannot make {node} the primary: it is down. Start it, or name a live data node in --node"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn waiting_line(awaited: &AwaitedReport) -> String {

@@ -90,14 +90,17 @@ async fn accepting_data_loss_names_the_node_to_stop_first() {
     world.cluster.wait_for_healthy(1).await;
     world.nodes[0].kill();
     world.until("health", 3, &["shards_unavailable", "stop d1."]).await;
-    world.run("shards force-primary 0 --node d2 --accept-data-loss", 2, &["stop d1.", "needs --yes"]).await;
+    // A request that the cluster would refuse fails before the warning and the confirmation, which would exit with 2.
+    world.run("shards force-primary 0 --node d1 --accept-data-loss", 1, &["it is down"]).await;
+    world.run("shards force-primary 0 --node d2 --accept-data-loss", 1, &["d2"]).await;
+    world.nodes.push(DataNode::start(&world.cluster, "d2", None));
+    world.until("shards force-primary 0 --node d2 --accept-data-loss", 2, &["stop d1.", "needs --yes"]).await;
 
     let api = world.cluster.any();
     let register = async |name: &str, accept_data_loss: bool| {
         let body = json!({"addr": "127.0.0.1:9", "store_id": "new", "accept_data_loss": accept_data_loss});
         api.send("PUT", &format!("/v1/nodes/{name}"), &[], Some(&body)).await.unwrap().body
     };
-    register("d2", false).await;
     let force = json!({"node": "d2", "accept_data_loss": true});
     let forced: Value = api.post_as("/v1/shards/0/force-primary", &force).await.unwrap();
     assert_eq!(forced["must_stop"], json!(["d1"]));
