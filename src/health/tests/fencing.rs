@@ -147,6 +147,25 @@ fn only_down_nodes_that_may_still_serve_must_be_stopped() {
     assert_eq!(to_stop(&state), []);
 }
 
+/// A backup can't say which nodes still serve. A resume therefore names all absent nodes, and does not use this list.
+#[test]
+fn restore_from_an_old_backup_names_a_node_only_once_it_is_fenced_again() {
+    let to_stop = |state: &Metadata| must_stop::for_shard(state, state.shard(SHARD).unwrap());
+    let (mut backup, _) = with_shard(&[]);
+    down(&mut backup, 0, "d1");
+    assert_eq!(to_stop(&backup), [id("d1")]);
+
+    let mut state = backup.restored_as("restored").unwrap().unwrap();
+    fence(&mut state, "d1");
+    assert_eq!(to_stop(&state), [], "the incarnation in the backup has ended");
+    let incarnation = state.node(&id("d1")).unwrap().incarnation;
+    extend(
+        &mut state,
+        json!({"raise_checkpoints": {"shards": [], "stores": [], "fenced": [["d1", incarnation]]}}),
+    );
+    assert_eq!(to_stop(&state), [id("d1")], "without_quorum=serve was restored");
+}
+
 #[test]
 fn no_leader_says_whether_data_nodes_serve() {
     let detail = |state: &Metadata| control_nodes::no_leader(state, "no leader", &[]).detail;
