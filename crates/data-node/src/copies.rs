@@ -110,6 +110,9 @@ impl<N: NodeStore> Copies<N> {
     /// If the copies can't be listed or opened.
     pub async fn open(parts: Parts, store: N) -> Result<Arc<Self>, HostError> {
         let found = store.shards().await?;
+        if !parts.messenger.delivers_addressee() {
+            parts.lease.require_always();
+        }
         let parts = Arc::new(parts);
         let copies = Arc::new(Self {
             links: Links::new(parts.clone(), store.generation()),

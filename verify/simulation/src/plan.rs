@@ -62,7 +62,7 @@ impl Plan {
         let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
         let mixes_transports = comes("mixed-transports", 300);
         if mixes_transports && without_quorum == WithoutQuorum::Serve {
-            // A minimal transport does not protect a primary without a lease from a copy on an older disk.
+            // A primary with a full transport serves without a lease. A replica with a minimal one confirms it even from an older disk.
             faults.retain(|kind| *kind != FaultKind::DataSetBack);
         }
         if faults.is_empty() {

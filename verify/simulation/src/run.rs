@@ -353,7 +353,7 @@ impl Run {
         self.world().trace.note(&["healing"]);
         self.cluster.heal();
         let bound = self.world().plan.heal_time;
-        if self.watching(timeout(bound, mend(self.cluster.clone()))).await.is_err() {
+        if self.watching(timeout(bound, repair(self.cluster.clone()))).await.is_err() {
             self.stuck(
                 "the cluster did not become healthy, with its copies spread over racks, after everything had healed",
             )
@@ -408,7 +408,7 @@ impl Run {
 }
 
 /// Repairs the cluster as an operator would after an outage, until it is healthy and copies are spread over the racks.
-async fn mend(cluster: Arc<Cluster>) {
+async fn repair(cluster: Arc<Cluster>) {
     for node in cluster.data_names() {
         let ask = Ask::write(Method::DELETE, format!("/v1/nodes/{node}/drain"), None);
         cluster.insist(&ask, u32::MAX, |reply| reply.status == 200).await;

@@ -107,7 +107,9 @@ impl Session<'_> {
             tracing::info!(%node, "the lease was renewed, and this node serves again");
             return;
         }
-        let reason = if self.agent.host.is_fenced_by_copies() {
+        let reason = if self.agent.lease.is_always_required() {
+            "this node's `Messenger::delivers_addressee` returns false"
+        } else if self.agent.host.is_fenced_by_copies() {
             "`without_quorum` is `stop`"
         } else {
             "this node is not fenced by copies"

@@ -3,6 +3,7 @@
 //! The response to a heartbeat grants a lease, which counts from when that heartbeat was sent. The grant carries a revision, and
 //! takes effect only after the node has applied its assignments up to that revision.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mutants::{Mutant, is_on};
@@ -85,12 +86,13 @@ pub struct LeaseWatch {
     clock: Arc<dyn Clock>,
     held: Arc<Mutex<(Incarnation, Lease)>>,
     renewal: Arc<Notify>,
+    is_always_required: Arc<AtomicBool>,
 }
 
 impl LeaseWatch {
     /// Creates a handle without a lease.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, held: Arc::default(), renewal: Arc::default() }
+        Self { clock, held: Arc::default(), renewal: Arc::default(), is_always_required: Arc::default() }
     }
 
     /// Whether the current session's lease is valid now. A primary checks this right before it responds.
@@ -119,7 +121,17 @@ impl LeaseWatch {
     /// Returns the lease expiry, and what the node does after it.
     pub(crate) fn terms(&self) -> (u64, WithoutQuorum) {
         let lease = &self.held().1;
-        (lease.until_ms, lease.without_quorum)
+        (lease.until_ms, if self.is_always_required() { WithoutQuorum::Stop } else { lease.without_quorum })
+    }
+
+    /// Makes the node stop serving whenever its lease expires, in all sessions and whatever the cluster's setting is.
+    pub(crate) fn require_always(&self) {
+        self.is_always_required.store(true, Ordering::Release);
+    }
+
+    /// Whether [`LeaseWatch::require_always`] was called.
+    pub(crate) fn is_always_required(&self) -> bool {
+        self.is_always_required.load(Ordering::Acquire)
     }
 
     pub(crate) fn set_without_quorum(&self, without_quorum: WithoutQuorum) {

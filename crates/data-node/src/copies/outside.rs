@@ -47,8 +47,8 @@ pub enum ConfirmError {
     Unsupported,
 }
 
-/// The transport to other data nodes. Only `message` is required. The other methods make reads and failovers faster, and protect
-/// a primary without a lease from a copy on a swapped disk.
+/// The transport to other data nodes. Only `message` is required. The other methods make reads and failovers faster, and let
+/// the node serve without a lease.
 #[async_trait]
 pub trait Messenger: Send + Sync + 'static {
     /// Sends a message about `shard` from `from` to the node `to`, and returns the response. Returns `None` if there is no
@@ -69,6 +69,12 @@ pub trait Messenger: Send + Sync + 'static {
         request: Request,
     ) -> Option<Answer> {
         self.message(to, shard, from, request).await
+    }
+
+    /// Whether this transport implements `message_to`. If not, a copy on an older disk or in a restored cluster can't tell that it
+    /// must refuse this node's messages. The node then stops serving when its lease expires, even if `without_quorum` is `serve`.
+    fn delivers_addressee(&self) -> bool {
+        false
     }
 
     /// Delivers `call` to [`Copies::confirm`](super::Copies::confirm) on the node `to`, and returns the result. Without this

@@ -47,6 +47,10 @@ impl Messenger for Peers {
         answer.inspect_err(log).ok()
     }
 
+    fn delivers_addressee(&self) -> bool {
+        true
+    }
+
     async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
         self.post(&to.node, &to.addr, CONFIRM_PATH, &call, TIMEOUTS).await.map_err(|error| match error {
             PeerError::Status(StatusCode::NOT_FOUND) => ConfirmError::Unsupported,

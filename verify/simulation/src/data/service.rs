@@ -92,7 +92,10 @@ impl Service {
             self.served.observe_response(arrival, *epoch, &self.node);
         }
         if !had_lease && self.lease.until_ms() == until_ms {
-            self.served.count_without_lease();
+            match self.transport {
+                Transport::Full => self.served.count_without_lease(),
+                Transport::Minimal => self.served.report_missing_lease(&self.node),
+            }
         }
         reply
     }
@@ -184,6 +187,10 @@ impl Messenger for Wire {
             Reply::Peer(answer) => Some(answer),
             other => panic!("{} replied to a replication message with {other:?}", to.node),
         }
+    }
+
+    fn delivers_addressee(&self) -> bool {
+        true
     }
 
     async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {

@@ -72,8 +72,9 @@ pub(super) async fn answer(router: Router, request: Request<Bytes>, sender: &str
             ("tokens".to_owned(), body, Proof::of_control("command-line"))
         }
     };
-    let Ok(mended) = ask(Request::post(format!("/v1/{path}")).body(body.to_string().into()).ok()?, by).await;
-    if !mended.status().is_success() && mended.status() != StatusCode::CONFLICT {
+    let Ok(repaired) =
+        ask(Request::post(format!("/v1/{path}")).body(body.to_string().into()).ok()?, by).await;
+    if !repaired.status().is_success() && repaired.status() != StatusCode::CONFLICT {
         return Some(StatusCode::SERVICE_UNAVAILABLE.into_response());
     }
     ask(request, proof).await.ok()

@@ -4,7 +4,8 @@
 //!
 //! - With `without_quorum=serve`, the primary must serve reads and writes if all in-sync copies run, and must not otherwise. Each
 //!   running copy must serve stale reads. A restarted process responds to its primaries, but serves no client.
-//! - With `without_quorum=stop`, no node may serve any request once the leases have expired.
+//! - With `without_quorum=stop`, no node may serve any request once the leases have expired. That also holds with `serve` for
+//!   a node with a minimal transport, which still responds to its primaries.
 //!
 //! Unless a data node was restarted, no shard may fail over when the control nodes return.
 
@@ -20,10 +21,11 @@ use ruvector_cluster_witness::{Ask, TakesDown};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{Run, mend};
+use super::{Run, repair};
 use crate::cluster::Cluster;
 use crate::data::client::DirectClient;
 use crate::data::node::DataNode;
+use crate::data::service::Transport;
 use crate::faults::outage::Outage;
 
 /// The rule that requests during an outage succeed or fail as the module describes.
@@ -77,6 +79,8 @@ struct Requests {
     shard: ShardId,
     primary: NodeAddr,
     in_sync: Vec<NodeAddr>,
+    /// The in-sync nodes with a minimal transport. They serve no client without a lease.
+    need_lease: Vec<NodeId>,
     client: DirectClient,
 }
 
@@ -88,7 +92,9 @@ impl Requests {
         (node, victim): (&NodeId, Victim),
     ) -> Vec<String> {
         let serves_clients = |at: &NodeAddr| {
-            without_quorum == WithoutQuorum::Serve && (at.node != *node || victim == Victim::Running)
+            without_quorum == WithoutQuorum::Serve
+                && !self.need_lease.contains(&at.node)
+                && (at.node != *node || victim == Victim::Running)
         };
         let lacks_copy = victim == Victim::Away && self.in_sync.iter().any(|at| at.node == *node);
         let must_serve = serves_clients(&self.primary) && !lacks_copy;
@@ -136,7 +142,7 @@ impl Run {
         self.checked_outages += 1;
         let lease = Duration::from_millis(world.plan.settings.lease_ms);
         self.watching(sleep(lease * WATCHED_LEASES)).await;
-        if self.watching(timeout(bound, mend(cluster))).await.is_err() {
+        if self.watching(timeout(bound, repair(cluster))).await.is_err() {
             self.stuck("the cluster did not become healthy after an outage").await;
         }
         let failovers = world.reference.failovers().all - failovers;
@@ -148,10 +154,17 @@ impl Run {
     fn requests(&self, state: &Metadata, row: &ShardRow) -> Option<Requests> {
         let at = |node: &NodeId| Some(NodeAddr { node: node.clone(), addr: state.node(node)?.addr.clone() });
         let key = self.keys.iter().find(|key| key.shard == row.id && key.owner.is_none())?.clone();
+        let is_minimal = |node: &&NodeId| {
+            let index = self.cluster.data_at(node);
+            let transport =
+                index.and_then(|index| self.cluster.with_data(index, |data| data.machine().transport));
+            transport == Some(Transport::Minimal)
+        };
         Some(Requests {
             shard: row.id,
             primary: at(row.primary.as_ref()?)?,
             in_sync: row.in_sync.iter().filter_map(at).collect(),
+            need_lease: row.in_sync.iter().filter(is_minimal).cloned().collect(),
             client: DirectClient::new(FIRST_CLIENT + row.id.0, &self.data, key, self.world().chance.fork()),
         })
     }

@@ -22,7 +22,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{LAST_CLIENT, Run, mend};
+use super::{LAST_CLIENT, Run, repair};
 use crate::cluster::Cluster;
 use crate::control::World;
 use crate::data::client::DataClient;
@@ -140,7 +140,7 @@ impl Run {
                 }
                 without = nodes;
             }
-            mend(cluster).await;
+            repair(cluster).await;
         });
         self.watching(resuming).await.map_err(|_| "a restored cluster did not become healthy".to_owned())
     }

@@ -63,17 +63,27 @@ async fn read_stale(node: &Node) -> Outcome<()> {
 
 #[tokio::test(start_paused = true)]
 async fn primary_serves_without_a_lease_only_if_the_setting_allows_it() {
-    for net in [Net::complete(), Net::default()] {
-        let (primary, replica) = pair(&net).await;
-        sleep(ms(10 * LEASE_MS)).await;
-        assert_eq!(primary.lease.expired_for_ms().map(|expired_ms| expired_ms / LEASE_MS), Some(9));
-        assert!(is_done(&primary.write("k", None).await) && is_done(&primary.read("k").await));
-        assert!(is_done(&read_stale(&replica).await));
-        [&primary, &replica].iter().for_each(|node| node.lease.set_without_quorum(WithoutQuorum::Stop));
-        assert_eq!(primary.write("k", None).await, Outcome::Unavailable);
-        assert_eq!(primary.read("k").await, Outcome::Unavailable);
-        assert_eq!(read_stale(&replica).await, Outcome::Unavailable);
-    }
+    let (primary, replica) = pair(&Net::complete()).await;
+    sleep(ms(10 * LEASE_MS)).await;
+    assert_eq!(primary.lease.expired_for_ms().map(|expired_ms| expired_ms / LEASE_MS), Some(9));
+    assert!(is_done(&primary.write("k", None).await) && is_done(&primary.read("k").await));
+    assert!(is_done(&read_stale(&replica).await));
+    [&primary, &replica].iter().for_each(|node| node.lease.set_without_quorum(WithoutQuorum::Stop));
+    assert_eq!(primary.write("k", None).await, Outcome::Unavailable);
+    assert_eq!(primary.read("k").await, Outcome::Unavailable);
+    assert_eq!(read_stale(&replica).await, Outcome::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_whose_transport_drops_the_addressee_needs_its_lease() {
+    let (primary, replica) = pair(&Net::default()).await;
+    sleep(ms(2 * LEASE_MS)).await;
+    assert!(!primary.lease.may_serve());
+    assert_eq!(primary.write("k", None).await, Outcome::Unavailable);
+    assert_eq!(primary.read("k").await, Outcome::Unavailable);
+    assert_eq!(read_stale(&replica).await, Outcome::Unavailable);
+    primary.grant(LEASE_MS);
+    assert!(is_done(&primary.write("k", None).await) && is_done(&primary.read("k").await));
 }
 
 #[tokio::test(start_paused = true)]

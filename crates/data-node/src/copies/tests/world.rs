@@ -226,6 +226,10 @@ impl Messenger for Net {
         Some(self.reach(to).await?.message_for(addressee, shard, from.clone(), request).await)
     }
 
+    fn delivers_addressee(&self) -> bool {
+        self.is_complete
+    }
+
     async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
         if !self.is_complete {
             return Err(ConfirmError::Unsupported);
