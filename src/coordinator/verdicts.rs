@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, Metadata, ShardRow};
@@ -69,7 +70,11 @@ impl Verdicts {
 }
 
 /// Picks the new primary among the in-sync copies that may take over. Prefers a copy that is not suspected, then a fit one, then
-/// the highest reported position, then the target of a hand-over, then the fewest primaries.
+/// the target of a promotion or hand-over, then the highest reported position, then the target of any other migration, then the
+/// fewest primaries.
+///
+/// Every in-sync copy has all acknowledged writes, so a lower position usually means only an older heartbeat. If the target's disk
+/// was rolled back undetected, the target yields to a copy with a longer log (docs/reference/protocol.md, "Yielding").
 fn failover(
     metadata: &Metadata,
     may_take_over: impl Fn(&NodeId) -> bool,
@@ -79,13 +84,16 @@ fn failover(
 ) -> Option<Change> {
     let migration = shard.migration.and_then(|id| metadata.migration(id));
     let target = migration.and_then(|row| row.to.as_ref());
+    let transfers_role =
+        migration.is_some_and(|row| row.kind == MigrationKind::Promote || row.phase == Phase::HandingOver);
     let count = |node: &NodeId| primaries.get(node).copied().unwrap_or_else(|| metadata.primaries_of(node));
     let rank = |node: &&NodeId| {
         let position = leader_view.nodes.get(*node).and_then(|last| last.position(shard.id));
         let is_target = target == Some(*node);
         let fitness =
             (leader_view.liveness.suspicions().is_suspected(node), leader_view.fitness(node, shard.id));
-        (fitness, std::cmp::Reverse(position.unwrap_or_default()), !is_target, count(node), (*node).clone())
+        let preference = (transfers_role && is_target, position.unwrap_or_default(), is_target);
+        (fitness, std::cmp::Reverse(preference), count(node), (*node).clone())
     };
     let to = shard.heirs(may_take_over).min_by_key(rank)?.clone();
     let led = count(&to) + 1;

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::wire::{NodeAddr, SuspectedNode, Symptom};
 
 use super::settled;
 use super::world::{World, id};
-use crate::metadata::{Answer, Change, Command};
+use crate::metadata::{Answer, Change, Command, NewMigration};
 
 const NODES: [&str; 6] = ["d1", "d2", "d3", "d4", "d5", "d6"];
 
@@ -99,6 +99,35 @@ fn suspected_copy_does_not_replace_a_suspected_primary() {
     let is_to_suspect =
         |change: &Change| matches!(change, Change::Failover { to, .. } if [id("d1"), id("d2")].contains(to));
     assert!(primaries(&world, "d2") == 0 && !world.decided.iter().any(is_to_suspect));
+}
+
+#[test]
+fn failover_prefers_the_target_of_a_hand_over_to_a_higher_position() {
+    for hands_over in [false, true] {
+        let mut world = fenced();
+        let shard = world.metadata.shards().find(|row| row.primary == Some(id("d1"))).unwrap().clone();
+        let (target, ahead) = (&shard.replicas[0], &shard.replicas[1]);
+        world.nodes.get_mut(ahead).unwrap().position = 1;
+        world.nodes.get_mut(&id("d1")).unwrap().idles = true;
+        if hands_over {
+            let promotion = NewMigration {
+                shard: shard.id,
+                kind: None,
+                from: None,
+                to: Some(target.clone()),
+                if_epoch: None,
+                reason: "test".to_owned(),
+            };
+            world.apply(Command::Migrate { migrations: vec![promotion], plan: None });
+        }
+        world.tick();
+        report(&mut world, &["d2", "d3"], &["d1"], Symptom::Refused);
+        world.kill("d1");
+        world.tick_until(|world| primaries(world, "d1") == 0);
+        let to = if hands_over { target.clone() } else { ahead.clone() };
+        let failover = Change::Failover { shard: shard.id, if_epoch: shard.epoch, to };
+        assert!(world.decided.contains(&failover), "{:?}", world.decided);
+    }
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub(super) struct DataNode {
     /// If set, the node doesn't do its part of migrations.
     pub(super) idles: bool,
     pub(super) held: BTreeSet<ShardId>,
+    /// The position that its heartbeats report for each copy.
+    pub(super) position: u64,
     /// The faults that its heartbeats report.
     pub(super) trouble: Trouble,
 }
@@ -128,6 +130,7 @@ impl World {
             runs: true,
             idles: false,
             held: BTreeSet::new(),
+            position: 0,
             trouble: Trouble::default(),
         };
         let known = self.nodes.entry(node).or_insert(data);
@@ -252,6 +255,7 @@ impl World {
         let reported = data.held.iter().filter(|_| !self.reports_no_sizes);
         let held = reported.map(|shard| HeldShard {
             id: *shard,
+            position: data.position,
             size_bytes: size_bytes(shard),
             reads_per_s: Thousandths(load(*shard).0),
             writes_per_s: Thousandths(load(*shard).1),

@@ -30,13 +30,6 @@ fn after_prompt_detection(Cell { kind, stage, fault }: Cell, races: Races) -> Op
     let as_if = |fault| Some(by_fault(Cell { kind, stage, fault }, races.target_was_down));
     match fault {
         _ if stage.is_cleaning() => None,
-        // The failover picks the copy with the highest reported position. So soon after the last write, the latest heartbeats may
-        // show the other replica ahead of the target.
-        Fault::PrimaryRestarts | Fault::PrimaryGone | Fault::PrimaryPaused | Fault::ReportOfOldRun
-            if races.primary_was_suspected && kind == Kind::Promote =>
-        {
-            Some(EITHER)
-        }
         // With `ReportOfOldRun`, the primary restarts if it sent the phase's report.
         Fault::PrimaryRestarts | Fault::ReportOfOldRun if races.primary_was_suspected => {
             as_if(Fault::PrimaryGone)
