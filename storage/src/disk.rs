@@ -116,6 +116,14 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Any I/O error.
     async fn size_bytes(&self) -> io::Result<u64>;
 
+    /// Returns an offset after which the file system has no data for the file, only holes or preallocated space.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    async fn data_end(&self) -> io::Result<u64> {
+        self.size_bytes().await
+    }
+
     /// Allocates space so that the file has at least `len` bytes. New bytes are zero.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::fs::{FallocateFlags, FlockOperation, SeekFrom, seek};
 
 use super::{Disk, DiskFile, OpenMode, WriteSyncError};
 
@@ -183,6 +183,23 @@ impl DiskFile for RealFile {
     async fn size_bytes(&self) -> io::Result<u64> {
         let file = Arc::clone(&self.0);
         blocking(move || Ok(file.metadata()?.len())).await
+    }
+
+    async fn data_end(&self) -> io::Result<u64> {
+        let file = Arc::clone(&self.0);
+        blocking(move || {
+            let mut end = 0;
+            loop {
+                match seek(&*file, SeekFrom::Data(end)).and_then(|start| seek(&*file, SeekFrom::Hole(start)))
+                {
+                    Ok(hole) if hole > end => end = hole,
+                    Err(rustix::io::Errno::NXIO) => return Ok(end),
+                    // The file system does not report holes.
+                    Ok(_) | Err(_) => return Ok(file.metadata()?.len()),
+                }
+            }
+        })
+        .await
     }
 
     async fn preallocate(&self, len: u64) -> io::Result<()> {

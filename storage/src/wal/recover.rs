@@ -10,8 +10,11 @@ use bytes::Bytes;
 use super::frame::{self, FORMAT, SEGMENT_HEADER_BYTES, SegmentHeader, Unreadable};
 use super::index::{Index, Location};
 use super::{Record, Segment, WalError, WalOptions};
-use crate::disk::{Disk, OpenMode, read_all};
+use crate::disk::{Disk, DiskFile, OpenMode, read_all};
 use crate::error::Damage;
+
+/// How many zeros must follow the last frame for the rest of a segment to count as unused.
+const UNUSED_BYTES: usize = 4096;
 
 /// The log as recovered from its files.
 pub(super) struct Recovered {
@@ -98,6 +101,28 @@ pub(super) async fn recover(
     Ok(recovered)
 }
 
+/// Reads a segment, without the preallocated space at its end. Reading that space would fill the page cache with zeros, which
+/// takes most of a node's startup time.
+///
+/// Some file systems have reported data as holes, and others store zeros as holes. So this reads the whole file, unless the
+/// reported data consists of intact frames and is followed by zeros.
+async fn read_used(file: &dyn DiskFile, salt: u64) -> io::Result<Bytes> {
+    let data_end = usize::try_from(file.data_end().await?).map_err(io::Error::other)?;
+    let len = data_end.max(SEGMENT_HEADER_BYTES) + UNUSED_BYTES;
+    let bytes = file.read_at(0, len).await?;
+    if bytes.len() < len {
+        return Ok(bytes);
+    }
+    let mut end = SEGMENT_HEADER_BYTES;
+    while let Some((_, frame_len)) = frame::check_frame(&bytes[end..], salt) {
+        end += frame_len;
+    }
+    if frame::written_bytes(&bytes) <= end && end + UNUSED_BYTES <= len {
+        return Ok(bytes);
+    }
+    read_all(file).await
+}
+
 fn count_frames(count: u64) -> String {
     if count == 1 { "1 frame".to_owned() } else { format!("{count} frames") }
 }
@@ -169,7 +194,7 @@ impl Replay<'_> {
         let path = self.disk.describe(&name);
         let what = format!("cannot read {path}");
         let file = self.disk.open(&name, OpenMode::Existing).await.map_err(failed(what.clone()))?;
-        let bytes = read_all(file.as_ref()).await.map_err(failed(what))?;
+        let bytes = read_used(file.as_ref(), self.salt).await.map_err(failed(what))?;
         Ok((Segment { name: path, file, max_index: None }, bytes))
     }
 
@@ -329,5 +354,68 @@ impl Replay<'_> {
         // Zero the bytes in place. If the file shrank, a full disk might not give the space back.
         let zeros = Bytes::from(vec![0; unfinished]);
         segment.file.write_synced(offset as u64, zeros).await.map_err(|e| what(e.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+
+    use super::*;
+    use crate::disk::RealDisk;
+
+    const SALT: u64 = 7;
+    const SIZE: usize = 4 << 20;
+
+    /// Creates a preallocated segment with two frames that end in zeros. Also returns where each frame ends.
+    async fn segment(disk: &RealDisk) -> (Arc<dyn DiskFile>, [usize; 2]) {
+        let file = disk.open("segment", OpenMode::Fresh).await.unwrap();
+        file.preallocate(SIZE as u64).await.unwrap();
+        let (mut ends, mut end) = ([0; 2], SEGMENT_HEADER_BYTES);
+        for index in 0..2 {
+            let entry = Record::Entry { index, body: Bytes::from(vec![0; 5 * UNUSED_BYTES]) };
+            let (frame, _) = frame::encode_frame(SALT, index, &[entry]);
+            file.write_synced(end as u64, frame.clone()).await.unwrap();
+            end += frame.len();
+            ends[index as usize] = end;
+        }
+        (file, ends)
+    }
+
+    /// A file whose file system reports that its data ends at the given offset.
+    struct Reporting(Arc<dyn DiskFile>, usize);
+
+    #[async_trait]
+    impl DiskFile for Reporting {
+        async fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+            self.0.read_at(offset, len).await
+        }
+        async fn write_at(&self, offset: u64, bytes: Bytes) -> io::Result<()> {
+            self.0.write_at(offset, bytes).await
+        }
+        async fn sync_data(&self) -> io::Result<()> {
+            self.0.sync_data().await
+        }
+        async fn size_bytes(&self) -> io::Result<u64> {
+            self.0.size_bytes().await
+        }
+        async fn data_end(&self) -> io::Result<u64> {
+            Ok(self.1 as u64)
+        }
+        async fn preallocate(&self, len: u64) -> io::Result<()> {
+            self.0.preallocate(len).await
+        }
+    }
+
+    #[tokio::test]
+    async fn unused_space_is_skipped_only_after_the_last_frame() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, [first, last]) = segment(&RealDisk::new(dir.path().to_owned())).await;
+        assert!(file.data_end().await.unwrap() >= last as u64);
+        let read = async |data_end| read_used(&Reporting(file.clone(), data_end), SALT).await.unwrap().len();
+        assert_eq!(read(last).await, last + UNUSED_BYTES);
+        for false_hole in [0, first - UNUSED_BYTES, first, first + 100, last - 1] {
+            assert_eq!(read(false_hole).await, SIZE, "hole at {false_hole}");
+        }
     }
 }
