@@ -38,6 +38,7 @@ mod host;
 mod links;
 mod outcome;
 mod outside;
+mod published;
 mod store;
 mod suspects;
 mod task;
@@ -226,7 +227,7 @@ impl<N: NodeStore> Copies<N> {
     {
         let Some(handle) = self.get(shard) else { return Outcome::nowhere() };
         for _ in 0..MAX_READ_TRIES {
-            let led = match handle.request(epoch, Operation::Read).receive().await {
+            let led = match handle.start_read(epoch, &*self.parts.clock).await {
                 Reply::ReadAt { epoch } => epoch,
                 // A read changes nothing, so its outcome is never unknown.
                 Reply::Refused(Refusal::OutcomeUnknown) => return Outcome::Unavailable,
@@ -240,7 +241,8 @@ impl<N: NodeStore> Copies<N> {
                 handle.check_store();
                 return Outcome::Unavailable;
             };
-            if handle.confirms_read(led).await {
+            if handle.confirms_read(led, &*self.parts.clock).await {
+                handle.published.reads.fetch_add(1, Ordering::Relaxed);
                 return Outcome::Done { epoch: led, body };
             }
         }

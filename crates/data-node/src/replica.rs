@@ -68,6 +68,7 @@ use ruvector_cluster_protocol::wire::{NodeAddr, Report, Role, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
 use assignment::CurrentAssignment;
+pub(crate) use clients::ReadPermit;
 use copy::CopyState;
 use event::{Effect, Event, Reply};
 use lead::Lead;
@@ -333,12 +334,15 @@ impl Replica {
     /// Whether the lease lets the copy serve at `now_ms`. A copy that serves without a quorum needs only to have had a lease in
     /// this session. That lease shows that the node has installed the session's assignments.
     fn may_serve(&self, now_ms: u64) -> bool {
-        let until_ms = match self.fencing.as_ref().map(|fencing| fencing.without_quorum) {
+        now_ms < self.serves_until_ms() || mutants::is_on(mutants::Mutant::AnswerWithoutLease)
+    }
+
+    fn serves_until_ms(&self) -> u64 {
+        match self.fencing.as_ref().map(|fencing| fencing.without_quorum) {
             Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 => u64::MAX,
             Some(_) => self.granted_until_ms,
             None => self.frozen_until_ms.unwrap_or(self.granted_until_ms),
-        };
-        now_ms < until_ms || mutants::is_on(mutants::Mutant::AnswerWithoutLease)
+        }
     }
 
     /// Makes all the progress that the last event may have enabled.

@@ -3,13 +3,15 @@
 
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::health::Health;
 use super::links::Links;
+use super::published::Published;
 use super::store::CopyStore;
-use super::task::{CopyTask, Input, Published};
+use super::task::{CopyTask, Input};
 use super::worker::{self, MonitoredStore};
 use crate::replica::event::{Operation, Refusal, Reply, ReportOutcome};
 use crate::replica::fencing::Confirmation;
@@ -122,8 +124,19 @@ impl<S: CopyStore> CopyHandle<S> {
         answered.await.ok().flatten()
     }
 
+    /// Waits until a read may start. `epoch` is the client's.
+    pub(super) async fn start_read(&self, epoch: Option<Epoch>, clock: &dyn Clock) -> Reply {
+        match self.published.read_permit().and_then(|permit| permit.starts(epoch, clock.boot_ms())) {
+            Some(epoch) => Reply::ReadAt { epoch },
+            None => self.request(epoch, Operation::Read).receive().await,
+        }
+    }
+
     /// Whether the result of a read under `epoch` may be returned to the client.
-    pub(super) async fn confirms_read(&self, epoch: Epoch) -> bool {
+    pub(super) async fn confirms_read(&self, epoch: Epoch, clock: &dyn Clock) -> bool {
+        if self.published.read_permit().is_some_and(|permit| permit.confirms(epoch, clock.boot_ms())) {
+            return true;
+        }
         let (answer, answered) = oneshot::channel();
         self.send(Input::ConfirmRead { epoch, answer }).await;
         answered.await.unwrap_or(false)

@@ -6,8 +6,8 @@
 //! confirmation, which reads wait for. It is never longer than the number of effects and such requests in flight. The second queue holds incoming requests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -19,8 +19,9 @@ use ruvector_cluster_protocol::wire::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 
-use super::Parts;
 use super::links::Links;
+use super::published::Published;
+use super::{Parts, unpoison};
 use crate::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
 use crate::replica::fencing::{Confirmation, ConfirmationResult};
 use crate::replica::store::{StoreAction, StoreResult, StoreState};
@@ -74,27 +75,6 @@ pub(super) enum Input {
     Reported(ReportId, ReportOutcome),
 }
 
-/// The state that a shard's task publishes for the rest of the node.
-pub(super) struct Published {
-    status: Mutex<Status>,
-    /// Requests served since the start.
-    pub(super) reads: AtomicU64,
-    pub(super) writes: AtomicU64,
-    /// The copy is rolled back and still in the in-sync set, or could not be checked yet.
-    pub(super) may_be_set_back: AtomicBool,
-}
-
-impl Published {
-    /// Returns the replica's status as of the last event.
-    pub(super) fn status(&self) -> Status {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The response channel of a waiting sender.
 enum Waiter {
     Client(oneshot::Sender<Reply>),
@@ -143,12 +123,7 @@ impl CopyTask {
         actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
         completions: mpsc::UnboundedSender<Input>,
     ) -> Self {
-        let published = Published {
-            status: Mutex::new(replica.status()),
-            reads: AtomicU64::new(0),
-            writes: AtomicU64::new(0),
-            may_be_set_back: AtomicBool::new(false),
-        };
+        let published = Published::new(replica.status());
         Self {
             parts: links.parts.clone(),
             links,
@@ -206,8 +181,10 @@ impl CopyTask {
         }
         // Without the store's task, requests that wait for the store would never complete. If the process is exiting, it drops
         // this task during the sleep, before the error is logged.
+        let shard = self.shard;
+        drop(self);
         tokio::time::sleep(TICK).await;
-        tracing::error!(shard = %self.shard, "stopped serving this copy because its storage task has exited");
+        tracing::error!(%shard, "stopped serving this copy because its storage task has exited");
     }
 
     fn take(&mut self, input: Input) {
@@ -238,7 +215,6 @@ impl CopyTask {
             Input::ConfirmRead { epoch, answer } => {
                 self.update_lease();
                 let confirmed = self.replica.confirms_read(epoch, self.parts.clock.boot_ms());
-                self.published.reads.fetch_add(u64::from(confirmed), Ordering::Relaxed);
                 self.answer(answer, confirmed);
             }
             Input::StaleReadVersion(answer) => {
@@ -380,6 +356,8 @@ impl CopyTask {
     }
 
     fn carry_out(&mut self, effects: Vec<Effect>) {
+        // An effect may change the store, or let another copy become primary. No read may use the old permit after that.
+        self.published.set_read_permit(self.replica.read_permit());
         for request in self.replica.take_confirmation_requests() {
             self.links.confirm(self.shard, request, self.completions.clone());
         }
@@ -463,8 +441,9 @@ impl CopyTask {
 
     fn publish(&self) {
         let (now, shard, node) = (self.replica.status(), self.shard, &self.parts.node);
+        self.published.set_read_permit(self.replica.read_permit());
         self.published.may_be_set_back.store(self.replica.may_be_set_back(), Ordering::Release);
-        let mut published = self.published.lock();
+        let mut published = unpoison(&self.published.status);
         if (now.role, now.epoch, now.serving) != (published.role, published.epoch, published.serving) {
             let Status { role, epoch, serving, .. } = &now;
             tracing::debug!(%node, %shard, ?role, %epoch, serving, "the replica's status changed");
@@ -473,6 +452,12 @@ impl CopyTask {
             self.parts.lease.renew_soon();
         }
         *published = now;
+    }
+}
+
+impl Drop for CopyTask {
+    fn drop(&mut self) {
+        self.published.set_read_permit(None);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy is ready
-//! to serve as primary. A read also waits for its confirmations (`fencing.rs`). The wait ends early if the copy refuses the request, or if the request times out.
+//! to serve as primary. A read also waits for its confirmations (`fencing.rs`). The wait ends early if the copy refuses the
+//! request, or if the request times out.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};
@@ -18,6 +19,28 @@ pub(super) struct Held {
     until_ms: u64,
     /// Every call with a higher id was sent after the request arrived.
     after: CallId,
+}
+
+/// Lets reads bypass the replica while it would only agree to them. A permit is valid until the replica changes. The shell must
+/// replace it before it executes the effects of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReadPermit {
+    epoch: Epoch,
+    /// A later read must go to the replica, which renews its promises.
+    start_before_ms: u64,
+    finish_before_ms: u64,
+}
+
+impl ReadPermit {
+    /// Returns the epoch of the [`Reply::ReadAt`] that a read would get at once. `epoch` is the client's.
+    pub(crate) fn starts(self, epoch: Option<Epoch>, now_ms: u64) -> Option<Epoch> {
+        (epoch.is_none_or(|epoch| epoch == self.epoch) && now_ms < self.start_before_ms).then_some(self.epoch)
+    }
+
+    /// If this returns true, so would [`Replica::confirms_read`].
+    pub(crate) fn confirms(self, epoch: Epoch, now_ms: u64) -> bool {
+        epoch == self.epoch && now_ms < self.finish_before_ms
+    }
 }
 
 fn size_of(key: &Key, value: Option<&Value>) -> usize {
@@ -100,6 +123,14 @@ impl Replica {
             epoch: assignment.epoch,
             primary: assignment.primary().cloned(),
         })
+    }
+
+    /// Returns the permit for reads, if this copy serves as primary.
+    pub(crate) fn read_permit(&self) -> Option<ReadPermit> {
+        let lead = self.lead.as_ref().filter(|_| matches!(self.stance(), Stance::Serve))?;
+        let finish_before_ms = self.serves_until_ms();
+        let start_before_ms = finish_before_ms.min(self.covered_until_ms());
+        Some(ReadPermit { epoch: lead.epoch, start_before_ms, finish_before_ms })
     }
 
     /// Starts or refuses each queued request, or leaves it in the queue.

@@ -319,6 +319,16 @@ impl Replica {
         others.all(covers)
     }
 
+    /// Returns until when promises cover a new read, without one of them being due for renewal.
+    pub(super) fn covered_until_ms(&self) -> u64 {
+        let Some(lead) = &self.lead else { return 0 };
+        let until_ms = |node: &NodeId| {
+            let Some(known) = lead.peers.get(node).map(|peer| &peer.confirmations) else { return 0 };
+            known.promised_until_ms.saturating_sub(if known.call.is_some() { 0 } else { RENEW_BELOW_MS })
+        };
+        lead.in_sync.required().filter(|node| **node != self.node).map(until_ms).min().unwrap_or(u64::MAX)
+    }
+
     /// Requests the confirmations that waiting reads need, and renews the promises that reads rely on. A failed request is
     /// repeated even without reads, so that the copy does not count as unresponsive for ever.
     pub(super) fn request_confirmations(&mut self, reads: Reads) {

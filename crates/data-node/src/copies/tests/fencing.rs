@@ -128,6 +128,19 @@ async fn steady_reads_never_wait_and_an_idle_shard_sends_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_under_a_promise_is_discarded_if_the_session_ends_meanwhile() {
+    let (primary, _replica) = pair(&Net::complete()).await;
+    assert!(is_done(&primary.read("k").await));
+    let read_at = |epoch| primary.copies.read_with(SHARD, Some(Epoch(epoch)), |_| async { Some(()) });
+    assert!(is_done(&read_at(1).await) && !is_done(&read_at(0).await));
+    let overtaken = primary.copies.read_with(SHARD, None, |_| async {
+        primary.end().await;
+        Some(())
+    });
+    assert_eq!(overtaken.await, Outcome::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
 async fn successor_waits_for_the_end_of_its_promise() {
     let net = Net::complete();
     let (primary, mut replica) = pair(&net).await;

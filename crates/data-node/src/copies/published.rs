@@ -1,0 +1,43 @@
+//! Holds the state that a copy's task publishes, so that the rest of the node can read it without waiting for the task.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use super::unpoison;
+use crate::replica::{ReadPermit, Status};
+
+/// The published state of one copy.
+pub(super) struct Published {
+    pub(super) status: Mutex<Status>,
+    read_permit: Mutex<Option<ReadPermit>>,
+    /// Requests served since the start.
+    pub(super) reads: AtomicU64,
+    pub(super) writes: AtomicU64,
+    /// The copy is rolled back and still in the in-sync set, or could not be checked yet.
+    pub(super) may_be_set_back: AtomicBool,
+}
+
+impl Published {
+    pub(super) fn new(status: Status) -> Self {
+        Self {
+            status: Mutex::new(status),
+            read_permit: Mutex::new(None),
+            reads: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
+            may_be_set_back: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the replica's status as of the last event.
+    pub(super) fn status(&self) -> Status {
+        unpoison(&self.status).clone()
+    }
+
+    pub(super) fn read_permit(&self) -> Option<ReadPermit> {
+        *unpoison(&self.read_permit)
+    }
+
+    pub(super) fn set_read_permit(&self, permit: Option<ReadPermit>) {
+        *unpoison(&self.read_permit) = permit;
+    }
+}
