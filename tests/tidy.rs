@@ -165,7 +165,7 @@ const SEAMS: &[(&str, &str)] = &[
 /// Decisions and replicated state use integers. (Jump hash, in crates/protocol/, is defined over doubles.)
 const FLOATS: &[&str] = &["f32", "f64"];
 
-/// The data node that authors of others begin with, and its longest length, in lines (docs/operating/data-nodes.md).
+/// The data node that authors of others begin with, and its longest length, in lines (clients/rust/README.md).
 const SHORT_EXAMPLE: (&str, usize) = ("examples/data-node/src/main.rs", 100);
 
 /// What data nodes must not get with the client library.

@@ -1,4 +1,4 @@
-//! A complete data node on redb with brute-force search: replicated, fenced, migrated live. See docs/operating/data-nodes.md.
+//! A complete data node on redb with brute-force search: replicated, fenced, migrated live. See clients/rust/README.md.
 
 use axum::body::{Body, Bytes};
 use axum::extract::{DefaultBodyLimit, Path, Request, State};

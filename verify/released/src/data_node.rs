@@ -1,5 +1,5 @@
 //! A whole data node: replicated, fenced, migrated under load. A database of its author's (here redb and a search by brute force)
-//! stands behind `ShardStore`, any HTTP server before `DataNode`. docs/operating/data-nodes.md takes it apart.
+//! stands behind `ShardStore`, any HTTP server before `DataNode`. clients/rust/README.md takes it apart.
 
 use axum::extract::{Path as Part, State};
 use axum::{Json, Router, body::Body, body::Bytes, http::StatusCode, response::Response, routing};

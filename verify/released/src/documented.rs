@@ -1,4 +1,4 @@
-//! The public paths that the library documentation and docs/operating/data-nodes.md name.
+//! The public paths that the library documentation and clients/rust/README.md name.
 
 use std::path::{Path, PathBuf};
 
