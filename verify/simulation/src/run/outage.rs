@@ -19,7 +19,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeAddr, Phase, WithoutQuorum};
 use ruvector_cluster_witness::{Ask, TakesDown};
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Run, repair};
 use crate::cluster::Cluster;
@@ -85,6 +85,16 @@ struct Requests {
 }
 
 impl Requests {
+    /// Whether every in-sync copy serves a stale read.
+    async fn all_serve_stale(&mut self) -> bool {
+        for at in &self.in_sync {
+            if !self.client.read_stale(at).await {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Sends each kind of request, and describes those that succeeded or failed unexpectedly.
     async fn check(
         &mut self,
@@ -119,7 +129,7 @@ impl Run {
     /// Runs the phase, and waits up to `bound` for the cluster to become healthy again.
     pub(super) async fn outage(&mut self, bound: Duration) {
         let (cluster, world) = (self.cluster.clone(), self.world().clone());
-        let Ok(state) = self.watching(timeout(bound, settled(&cluster))).await else {
+        let Some(state) = self.settle(bound).await else {
             return self.stuck("the cluster did not settle before an outage").await;
         };
         let fault = {
@@ -148,6 +158,22 @@ impl Run {
         let failovers = world.reference.failovers().all - failovers;
         if failovers > 0 && !matches!(fault, DataFault::Restart | DataFault::Kill) {
             world.recorder.violation(AFTERWARDS, format!("{fault:?}, failovers: {failovers}"));
+        }
+    }
+
+    /// Waits up to `bound` until the cluster has settled, and every in-sync copy serves stale reads. A replica learns that it is in
+    /// sync only from its poll for assignments, and an earlier fault may have lost that poll.
+    async fn settle(&mut self, bound: Duration) -> Option<Arc<Metadata>> {
+        let (cluster, deadline) = (self.cluster.clone(), Instant::now() + bound);
+        loop {
+            let state = self.watching(timeout_at(deadline, settled(&cluster))).await.ok()?;
+            let mut requests: Vec<Requests> =
+                state.shards().filter_map(|row| self.requests(&state, row)).collect();
+            let served = self.watching(join_all(requests.iter_mut().map(Requests::all_serve_stale))).await;
+            let is_unchanged = cluster.newest_state().is_some_and(|now| now.revision() == state.revision());
+            if is_unchanged && !served.contains(&false) {
+                return Some(state);
+            }
         }
     }
 
