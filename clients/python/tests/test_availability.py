@@ -80,6 +80,13 @@ class Availability(Scripted):
             self.assertEqual(vectors.get("a", consistency="stale"), POINT)
         self.assertGreaterEqual(self.requests()["d3"], 29)
 
+    def test_stale_read_does_not_wait_for_its_second_copy_while_a_third_is_untried(self) -> None:
+        self.faults.update(d1=problem(503, "unavailable"), d2=SILENCE)
+        client = self.user()
+        with mock.patch("random.Random.choice", lambda _, nodes: min(nodes, key=lambda node: node.id)):
+            self.assertEqual(client.vectors.get("a", consistency="stale"), POINT)
+        self.assertEqual(self.requests(), {"d1": 1, "d2": 1, "d3": 1})
+
     def test_unresponsive_node_is_avoided_for_a_growing_time(self) -> None:
         clock, vectors = VirtualClock(self), self.user().vectors
         self.faults["d1"] = HANG_UP

@@ -31,7 +31,8 @@ from .unresponsive import Unresponsive
 #: Nodes to try before checking the map again. It matches the usual replication factor.
 _NODES_PER_ROUND = 3
 
-#: The timeout of the first attempt of a stale point read, in seconds. The copy asks no other node, so it normally responds at once.
+#: The timeout of a stale point read while another copy has not been tried, in seconds. A copy asks no other node, so it normally
+#: responds at once.
 _STALE_READ_S = 0.5
 
 _EPOCH = "x-shard-epoch"
@@ -77,7 +78,7 @@ class DataCaller:
         backoff, attempts, may_be_done = Backoff(self._caller.chance), dict[str, str](), False
         self._router.wait_for_reload()
         while True:
-            tried, failures = list[NodeAddr](), list[Elsewhere]()
+            tried, failures, is_first_round = list[NodeAddr](), list[Elsewhere](), not attempts
             while len(tried) < _NODES_PER_ROUND:
                 # Route each attempt, since a failover may have changed the map during the previous one.
                 routes = self._router.cached_routes([] if call.key is None else [call.key])
@@ -85,9 +86,10 @@ class DataCaller:
                 node = self._next_node(call, route, tried)
                 if node is None or time.monotonic() >= until:
                     break
-                is_short = call.is_stale and route is not None and not attempts
-                attempt_until = min(until, time.monotonic() + (min(within_s, _STALE_READ_S) if is_short else within_s))
                 tried.append(node)
+                copies = self._router.held.in_sync(route.shard) if call.is_stale and route is not None else []
+                is_short = is_first_round and any(copy not in tried for copy in copies)
+                attempt_until = min(until, time.monotonic() + (min(within_s, _STALE_READ_S) if is_short else within_s))
                 result = self._attempt(node, call, route, attempt_until)
                 cancellation.check()
                 if isinstance(result, Refused):
