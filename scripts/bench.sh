@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-# Unless one is named, runs all benchmarks except availability, which takes about an hour:
+# Unless one is named, runs all benchmarks except availability and search, which take about an hour each:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
@@ -9,16 +9,23 @@
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map and 5,000 watchers as the shard count grows
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
+#   scripts/bench.sh search       vector-node's searches beside faiss and usearch, its memory and its loading; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
 #   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated (writes)
 #   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
+#                                 or compares loading and copying with them (search)
+#   --compare-client DIR          the clients/python of the build in --compare, by default that of commit 443464f (search)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
+#                                 or of exact, indexed, filters, memory, restart, kill, move, churn, load, copy and empty; flat is
+#                                 exact and memory without an index; data only prepares the vectors (search)
+#   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
+#   --vectors N,...               the numbers of vectors, by default 100000,1000000 (search)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
-#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale)
+#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale); one count, by default 6 (search)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
 #   --load PERCENT                the request rate, as a percentage of the measured maximum throughput (migration, availability)
 #   --bin-dir DIR                 builds nothing, and uses the nodes and benchmark programs in DIR, such as target/debug
@@ -32,12 +39,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | failover | tls | steady | scale | migration | availability | routing | planner) part=$1 && shift ;;
+    writes | reads | failover | tls | steady | scale | migration | availability | search | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() steady=() scale=() migration=() availability=() bin="" other_build=""
+control=() compare=() steady=() scale=() migration=() availability=() search=() bin="" other_build="" other_client="" only="" data=""
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
     case "$2" in /*) path=$2 ;; *) path=$started_in/$2 ;; esac
@@ -46,11 +53,15 @@ while [ $# -gt 0 ]; do
             [ -d "$path" ] || fail "--bin-dir takes a directory, and '$2' is not one"
             bin=$path
             ;;
-        "availability --compare")
+        "availability --compare" | "search --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
             done
             other_build=$path
+            ;;
+        "search --compare-client")
+            [ -d "$path/src/ruvector_cluster" ] || fail "--compare-client takes a directory with src/ruvector_cluster, and '$2' has none"
+            other_client=$path
             ;;
         *" --compare")
             if [ ! -f "$path" ] || [ ! -x "$path" ]; then fail "--compare takes a ruvector-cluster binary, and '$2' is not an executable file"; fi
@@ -58,6 +69,10 @@ while [ $# -gt 0 ]; do
             ;;
         # The benchmark program validates these.
         "availability "*) availability+=("$1" "$2") ;;
+        "search "*)
+            search+=("$1" "$2")
+            case "$1" in --only) only=$2 ;; --data) data=$2 ;; esac
+            ;;
         *)
             case "$2" in *[!0-9,]*) usage >&2 && exit 2 ;; esac
             case "$1" in
@@ -74,6 +89,18 @@ done
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
+if [ "$part" = search ]; then
+    [ "$(uname -s)" = Linux ] || fail "the search benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
+    if [ -n "$other_client" ] && [ -z "$other_build" ]; then fail "--compare-client needs --compare"; fi
+    need_python
+    python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || fail "the search benchmark needs Python 3.11 or newer"
+    if [ "$data" != synthetic ] && [ ! -f "${WNSEARCHDIR:-/usr/share/wordnet}/data.noun" ]; then apt_install wordnet-base; fi
+    cache="${CARGO_TARGET_DIR:-target}/bench-search"
+    [ -x "$cache/venv/bin/python" ] || python3 -m venv "$cache/venv"
+    "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement bench/search/requirements.txt
+    # Preparing the vectors needs no binaries.
+    if [ "$only" = data ]; then bin=${bin:-.}; fi
+fi
 if [ -z "$bin" ]; then
     need_toolchain
     say "building the release binaries (the first build takes several minutes)"
@@ -94,6 +121,11 @@ if [ -n "$other_build" ]; then
         fi
     done
     availability+=(--compare "$work")
+    if [ "$part" = search ] && [ -z "$other_client" ]; then
+        git archive 443464f clients/python | tar -x -C "$work" || fail "could not read commit 443464f from git: pass --compare-client"
+        other_client=$work/clients/python
+    fi
+    search+=(--compare "$work" --compare-client "$other_client/src")
 fi
 status=0
 # run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.
@@ -110,6 +142,11 @@ if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
+if [ "$part" = search ]; then
+    export PYTHONPATH="$PWD/bench:$PWD/clients/python/src" PYTHONDONTWRITEBYTECODE=1
+    run_program "$cache/venv/bin/python" -m search ${search[@]+"${search[@]}"} \
+        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache/data" || status=$?
+fi
 if wants routing; then "$bin/bench-route" || status=$?; fi
 if wants planner; then
     "$bin/bench-placement" --large || status=$?

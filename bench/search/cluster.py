@@ -1,0 +1,226 @@
+"""Runs one control node and some `vector-node`s on loopback, and moves their shards."""
+
+from __future__ import annotations
+
+import dataclasses
+import http.client
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ruvector_cluster import Changes, Client, Conflict, Invalid, MigrationChanged
+
+from . import usage
+from .dataset import DIMENSIONS
+from .report import Failure, progress
+
+NODES = ("d1", "d2", "d3")
+#: The target of moves. It is started only for them.
+SPARE_NODE = "d4"
+
+_STEP_TIMEOUT_S = 600.0
+_POLL_INTERVAL_S = 0.05
+#: A node saves its index 5 s after the last change, so a shorter pause does not show that its work is done.
+_IDLE_WINDOW_S = 6.0
+#: The nodes are idle if together they use less than this share of a core.
+_IDLE_CPU_SHARE = 0.05
+_IDLE_TIMEOUT_S = 120.0
+#: Below the ports of the tests and of outgoing connections, so that neither takes the port of a node that is restarting.
+_PORTS = range(4_000, 7_000)
+
+
+@dataclass(frozen=True)
+class Move:
+    """The duration of a migration, and of its phase `copying`."""
+
+    total_s: float
+    copying_s: float
+
+
+class Cluster:
+    """Use `running` to create one. Balancing is off, so only the benchmark moves shards."""
+
+    def __init__(self, bin_dir: Path, directory: Path, copies: int) -> None:
+        self.copies = copies
+        self._bin_dir = bin_dir
+        self._directory = directory
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        names = ("control", "raft", *NODES, SPARE_NODE)
+        self._addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, _free_ports())}
+        self.address = self._addresses["control"]
+        self.client = Client(self.address, timeout=30, deadline=120)
+
+    @property
+    def nodes(self) -> list[str]:
+        """The running data nodes."""
+        return [name for name in self._processes if name != "control"]
+
+    def pid(self, node: str) -> int:
+        return self._processes[node].pid
+
+    def cpu_s(self) -> float:
+        """Returns the CPU time of all data nodes."""
+        return sum(usage.cpu_s(self.pid(node)) for node in self.nodes)
+
+    def start(self, nodes: Sequence[str], flags: Sequence[str]) -> None:
+        """Starts data nodes on their directories, and does not wait for them."""
+        for node in nodes:
+            common = ["--listen", self._addresses[node], "--coordinators", self.address, "--dimensions", str(DIMENSIONS)]
+            self._spawn(node, ["vector-node", *common, *flags])
+
+    def stop(self, how: signal.Signals) -> list[str]:
+        """Sends a signal to all data nodes, and waits until they have exited. Returns their names."""
+        nodes = self.nodes
+        for node in nodes:
+            self._processes[node].send_signal(how)
+        for node in nodes:
+            code = self._processes[node].wait(_STEP_TIMEOUT_S)
+            del self._processes[node]
+            if code != 0 and how != signal.SIGKILL:
+                raise Failure(f"{node} exited with {code} after {how.name}: see {self._directory / node}.log")
+        return nodes
+
+    def get(self, node: str, path: str) -> Any:
+        """Returns the body of a node's response, decoded if it is JSON. Returns None unless the node answers with 200."""
+        try:
+            with closing(http.client.HTTPConnection(self._addresses[node], timeout=30)) as connection:
+                connection.request("GET", path)
+                response = connection.getresponse()
+                body = response.read()
+        except (OSError, http.client.HTTPException):
+            return None
+        if response.status != 200:
+            return None
+        return json.loads(body) if "json" in response.getheader("Content-Type", "") else body
+
+    def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = _STEP_TIMEOUT_S) -> None:
+        deadline = time.monotonic() + timeout_s
+        while not condition():
+            for name, process in self._processes.items():
+                if process.poll() is not None:
+                    raise Failure(f"{name} exited with {process.returncode}: see {self._directory / name}.log")
+            if time.monotonic() > deadline:
+                raise Failure(f"timed out after {timeout_s:.0f} s waiting until {what}")
+            time.sleep(_POLL_INTERVAL_S)
+
+    def is_ready(self) -> bool:
+        """Whether all data nodes serve, with all their copies open and in sync."""
+        return all(self.get(node, "/readyz") is not None for node in self.nodes)
+
+    def wait_until_healthy(self) -> None:
+        def is_healthy() -> bool:
+            health = self.client.health()
+            return health.shards.active == health.shards.total and health.healthy_nodes == len(self.nodes) and self.is_ready()
+
+        self.wait_until("the cluster is healthy", is_healthy)
+
+    def wait_until_idle(self) -> None:
+        """Waits for background work to end. If it does not end, it counts toward the next measurement."""
+        deadline = time.monotonic() + _IDLE_TIMEOUT_S
+        while time.monotonic() < deadline:
+            before = self.cpu_s()
+            time.sleep(_IDLE_WINDOW_S)
+            if self.cpu_s() - before < _IDLE_CPU_SHARE * _IDLE_WINDOW_S:
+                return
+        progress(f"the data nodes are still busy after {_IDLE_TIMEOUT_S:.0f} s without requests")
+
+    def spread_primaries(self) -> None:
+        """Gives each node a third of the primaries. A restart may leave them all on one node, whose searches need no fan-out."""
+        self.wait_until_healthy()
+        for shard in list(self.client.shards()):
+            home = NODES[shard.id % len(NODES)]
+            if shard.primary != home:
+                self.move(shard.id, home)
+        self.wait_until_healthy()
+
+    def move(self, shard: int, target: str) -> Move:
+        """Moves a shard's primary, and waits until the migration is done. The times come from the control node's clock."""
+        accepted = []
+
+        def request() -> bool:
+            try:
+                accepted.append(self.client.migrate(shard, target))
+            except (Conflict, Invalid):
+                # A node can't become primary for some seconds after its restart, or while it deletes an earlier copy.
+                return False
+            return True
+
+        self.wait_until(f"{target} accepts shard {shard}", request)
+        migration = accepted[0]
+        entered = {migration.phase: migration.updated_at.timestamp()}
+        deadline = time.monotonic() + _STEP_TIMEOUT_S
+        with self.client.watch(migration.revision) as watch:
+            while not migration.is_ended:
+                event = next(watch)
+                if time.monotonic() > deadline:
+                    raise Failure(f"the move of shard {shard} to {target} is still {migration.phase} after {_STEP_TIMEOUT_S:.0f} s")
+                for change in event.changes if isinstance(event, Changes) else ():
+                    if isinstance(change, MigrationChanged) and change.migration.id == migration.id:
+                        migration = change.migration
+                        entered.setdefault(migration.phase, migration.updated_at.timestamp())
+        if migration.phase != "done":
+            raise Failure(f"the move of shard {shard} to {target} was aborted: {migration.error}")
+        copying_s = entered["admitting"] - entered["copying"] if "copying" in entered else 0.0
+        return Move(entered["done"] - migration.created_at.timestamp(), copying_s)
+
+    def _bootstrap(self, num_shards: int, flags: Sequence[str]) -> None:
+        addresses = ["--listen", self.address, "--peer-listen", self._addresses["raft"]]
+        layout = ["--num-shards", str(num_shards), "--replication-factor", str(self.copies)]
+        self._spawn("control", ["ruvector-cluster", "server", *addresses, *layout])
+        self.wait_until("the control node serves", lambda: self.get("control", "/v1/map") is not None)
+        self.start(NODES, flags)
+        self.wait_until_healthy()
+        # No limit delays a transfer, and a slow restart does not make the cluster rebuild the node's copies.
+        self.client.put_policy(dataclasses.replace(self.client.policy(), enabled=False, max_bytes_per_s=0, down_grace_ms=3_600_000))
+        self.spread_primaries()
+
+    def _spawn(self, name: str, command: Sequence[str]) -> None:
+        program, *arguments = command
+        arguments += ["--node-id", name, "--data-dir", str(self._directory / name)]
+        # The user's settings for another cluster must not apply to this one.
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("RUVECTOR_CLUSTER_")}
+        with (self._directory / f"{name}.log").open("ab") as log:
+            self._processes[name] = subprocess.Popen([self._bin_dir / program, *arguments], stdout=log, stderr=log, env=environment)
+
+    def _close(self) -> None:
+        self.client.close()
+        for process in self._processes.values():
+            process.kill()
+            process.wait()
+        for name in self._addresses:
+            shutil.rmtree(self._directory / name, ignore_errors=True)
+
+
+@contextmanager
+def running(bin_dir: Path, directory: Path, num_shards: int, copies: int, flags: Sequence[str]) -> Iterator[Cluster]:
+    """Starts a cluster with three data nodes. Afterwards it kills the nodes and deletes their data, but keeps their logs."""
+    progress(f"starting the cluster {directory.name}")
+    directory.mkdir(parents=True)
+    cluster = Cluster(bin_dir, directory, copies)
+    try:
+        cluster._bootstrap(num_shards, flags)
+        yield cluster
+    finally:
+        cluster._close()
+
+
+def _free_ports() -> Iterator[int]:
+    """Yields ports that are free for TCP, and for the UDP of gossip."""
+    for port in random.sample(_PORTS, len(_PORTS)):
+        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+            try:
+                tcp.bind(("127.0.0.1", port))
+                udp.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        yield port

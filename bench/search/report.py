@@ -1,0 +1,70 @@
+"""The progress log, and the table of measured values with the requirements that they must meet."""
+
+from __future__ import annotations
+
+import os
+import platform
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+MIB = 1 << 20
+_STARTED = time.monotonic()
+
+
+class Failure(Exception):
+    """A measurement cannot continue."""
+
+
+def progress(text: str) -> None:
+    print(f"[{time.monotonic() - _STARTED:7.1f} s] {text}", flush=True)
+
+
+@dataclass(frozen=True)
+class Finding:
+    """One row of the table. It is only for information if it has no requirement."""
+
+    what: str
+    measured: str
+    peer: str = "-"
+    required: str | None = None
+    #: None if the run lacks an input that the check needs.
+    holds: bool | None = None
+
+    def row(self, size: str) -> str:
+        verdict = "-" if self.required is None else {True: "yes", False: "**no**", None: "not checked"}[self.holds]
+        cells = (self.what, size, self.measured, self.peer, self.required or "-", verdict)
+        # An error message may contain characters that end a cell or a row.
+        return "| " + " | ".join(cell.replace("|", " ").replace("\n", " ") for cell in cells) + " |"
+
+
+class Report:
+    """Collects the findings of a run."""
+
+    def __init__(self) -> None:
+        self._rows: list[tuple[str, Finding]] = []
+        #: The lines above the table, which say what was measured.
+        self.notes: list[str] = []
+
+    def add(self, size: str, finding: Finding) -> None:
+        progress(finding.row(size))
+        self._rows.append((size, finding))
+
+    def finish(self) -> bool:
+        """Prints the Markdown table. Returns whether no requirement was missed."""
+        print(f"\nSearch on {_machine()}\n")
+        for note in self.notes:
+            print(f"- {note}")
+        print("\n| Measurement | Vectors | Measured | Peer | Required | Holds |\n|---|---|---|---|---|---|")
+        for size, finding in self._rows:
+            print(finding.row(size))
+        verdicts = [finding.holds for _, finding in self._rows if finding.required is not None]
+        met, missed, unchecked = (verdicts.count(verdict) for verdict in (True, False, None))
+        print(f"\n{'FAILED' if missed else 'OK'}: {met} met, {missed} missed, {unchecked} not checked")
+        return missed == 0
+
+
+def _machine() -> str:
+    lines = Path("/proc/cpuinfo").read_text().splitlines()
+    cpu = next((line.partition(": ")[2] for line in lines if line.startswith("model name")), "unknown")
+    return f"{os.cpu_count()} cores ({cpu}), Linux {platform.release().partition('-')[0]}"
