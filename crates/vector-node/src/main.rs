@@ -1,4 +1,7 @@
-//! The `vector-node` binary. It parses the options, and sets up logging and signal handling. The rest is in this crate's library.
+//! The `vector-node` binary. It parses the options, and sets up logging and signal handling. The node itself is in this crate's
+//! library. The module `files` has the commands `import` and `export`.
+
+mod files;
 
 use std::ffi::OsString;
 use std::pin::pin;
@@ -26,9 +29,13 @@ fn main() -> ExitCode {
     // With huge pages, each thread's heap would start with several 2 MiB pages. If this fails, the node only uses more memory.
     #[cfg(target_os = "linux")]
     rustix::thread::disable_transparent_huge_pages(true).ok();
+    let args: Vec<OsString> = std::env::args_os().collect();
+    if let Some(command) = files::Command::from_arguments(&args) {
+        return command.run();
+    }
     // If the log can't get a thread or a file, nothing else would work either, and there is nowhere to report it.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
-    let code = match parse_arguments() {
+    let code = match parse_arguments(args) {
         Ok((options, filter)) => {
             log.install(filter, Format::Text);
             match run(options) {
@@ -49,8 +56,7 @@ fn main() -> ExitCode {
     code
 }
 
-fn parse_arguments() -> Result<(CommandLine, EnvFilter), String> {
-    let args: Vec<OsString> = std::env::args_os().collect();
+fn parse_arguments(args: Vec<OsString>) -> Result<(CommandLine, EnvFilter), String> {
     if let Some(name) = not_utf8(&args, &["--data-dir"]) {
         return Err(format!("{name}: is not UTF-8"));
     }

@@ -8,6 +8,8 @@ use ruvector_cluster_process::arguments::{host_port, listen_address, switch};
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
 
 const AFTER_HELP: &str = "\
+`vector-node import FILE` and `vector-node export FILE` copy points to and from a running cluster; each has its own --help.
+
 The RUST_LOG environment variable sets the filter for the log on stderr, such as `info` or `vector_node=debug,warn`.
 
 Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or

@@ -4,6 +4,7 @@
 mod availability;
 mod coordinator;
 mod deletes;
+mod files;
 mod input;
 mod limits;
 

@@ -1,0 +1,84 @@
+//! The commands `vector-node import` and `vector-node export`, which copy points between a file and a cluster.
+//!
+//! Both are HTTP clients of one data node, and use only its public API. Both stream, so their memory does not depend on the size
+//! of the file. Progress and errors go to stderr, because stdout may carry the points.
+
+mod batch;
+mod client;
+mod export;
+mod import;
+mod input;
+mod json_lines;
+mod npy;
+mod output;
+mod point;
+mod progress;
+mod rows;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use clap::Parser;
+use ruvector_cluster_process::signals;
+use tokio_util::sync::CancellationToken;
+
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or interrupted, 2 a bad flag or environment value.";
+
+/// A command that copies points between a file and a cluster.
+#[derive(Parser)]
+#[command(name = "vector-node")]
+pub(crate) enum Command {
+    /// Writes the points of a JSON Lines, .npy or .fvecs file to a cluster.
+    ///
+    /// Each line of JSON Lines is an object such as {"id": "a", "vector": [0.1, 0.2], "metadata": {"year": 2020}}. The file may be
+    /// gzipped. A point replaces the one with the same id, so it is safe to repeat an import.
+    #[command(after_help = EXIT_CODES)]
+    Import(import::Options),
+    /// Writes the points of a cluster to a JSON Lines file, which `import` reads.
+    ///
+    /// An existing file is replaced only once the export is complete. The export is not a snapshot: it has every point that exists
+    /// throughout, and may or may not reflect concurrent writes.
+    #[command(after_help = EXIT_CODES)]
+    Export(export::Options),
+}
+
+/// A bad flag or environment value that the argument parser can't detect.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct UsageError(String);
+
+impl Command {
+    /// Parses the arguments if the first one names a command. Exits the process after `--help` or a bad flag.
+    pub(crate) fn from_arguments(args: &[OsString]) -> Option<Self> {
+        let name = args.get(1)?.to_str()?;
+        <Self as clap::Subcommand>::has_subcommand(name).then(|| Self::parse_from(args))
+    }
+
+    /// Runs the command, and reports its outcome on stderr.
+    pub(crate) fn run(self) -> ExitCode {
+        let Err(error) = self.execute() else { return ExitCode::SUCCESS };
+        progress::print_line(&format!("error: {error:#}"));
+        if error.is::<UsageError>() { ExitCode::from(crate::EXIT_USAGE) } else { ExitCode::FAILURE }
+    }
+
+    /// The command blocks the main thread on file I/O. The worker thread drives the connections and the signal handlers.
+    #[tokio::main(worker_threads = 1)]
+    async fn execute(self) -> anyhow::Result<()> {
+        match self {
+            Self::Import(options) => import::run(options).await,
+            Self::Export(options) => export::run(options).await,
+        }
+    }
+}
+
+/// Runs `work`, but fails on SIGINT or SIGTERM. The caller can then clean up, and report how far it got.
+async fn until_signal(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let signalled = CancellationToken::new();
+    signals::watch(signalled.clone()).context("cannot install the signal handlers")?;
+    tokio::select! {
+        biased;
+        () = signalled.cancelled() => bail!("interrupted by a signal"),
+        result = work => result,
+    }
+}

@@ -1,0 +1,157 @@
+//! Groups points into the bodies of `POST /v1/vectors`, and maps a node's error back to the file.
+
+use std::collections::BTreeSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::point::{Location, Point};
+
+/// A tenth of a node's limit, so that a request finishes well within the node's deadline of 10 s.
+pub(super) const MAX_POINTS: usize = 1_000;
+/// A batch ends with the point that takes its body to this size. 1,000 vectors of 768 dimensions fit as base64.
+const FULL_BYTES: usize = 4 << 20;
+
+/// How a request represents vectors.
+#[derive(Clone, Copy)]
+pub(super) enum Encoding {
+    /// Arrays of numbers, which all nodes accept.
+    Array,
+    /// Base64 of little-endian `f32`, which is smaller and faster to parse.
+    Base64,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum EncodedVector<'a> {
+    Array(&'a [f32]),
+    Base64(String),
+}
+
+#[derive(Serialize)]
+struct EncodedPoint<'a> {
+    id: &'a str,
+    vector: EncodedVector<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<&'a RawValue>,
+}
+
+/// The points of one request.
+#[derive(Default)]
+pub(super) struct Batch {
+    /// The points as JSON, separated by commas.
+    json: Vec<u8>,
+    /// In the order of the request.
+    pub(super) locations: Vec<Location>,
+    ids: BTreeSet<String>,
+}
+
+impl Batch {
+    /// Adds points until the batch is full or the points end. After an error, the batch has the points before it.
+    pub(super) fn fill(
+        &mut self,
+        points: &mut impl Iterator<Item = anyhow::Result<Point>>,
+        encoding: Encoding,
+    ) -> anyhow::Result<()> {
+        while !self.is_full() {
+            let Some(point) = points.next() else { break };
+            self.push(point?, encoding)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.locations.len() >= MAX_POINTS || self.json.len() >= FULL_BYTES
+    }
+
+    fn push(&mut self, point: Point, encoding: Encoding) -> serde_json::Result<()> {
+        let vector = match encoding {
+            Encoding::Array => EncodedVector::Array(&point.vector),
+            Encoding::Base64 => {
+                let bytes: Vec<[u8; 4]> = point.vector.iter().copied().map(f32::to_le_bytes).collect();
+                EncodedVector::Base64(STANDARD.encode(bytes.as_flattened()))
+            }
+        };
+        if !self.json.is_empty() {
+            self.json.push(b',');
+        }
+        let encoded = EncodedPoint { id: &point.id, vector, metadata: point.metadata.as_deref() };
+        serde_json::to_writer(&mut self.json, &encoded)?;
+        self.locations.push(point.location);
+        self.ids.insert(point.id);
+        Ok(())
+    }
+
+    /// Moves the points into a request body. The batch retains their ids and locations.
+    pub(super) fn take_body(&mut self) -> Vec<u8> {
+        [b"{\"points\":[", &std::mem::take(&mut self.json)[..], b"]}"].concat()
+    }
+
+    pub(super) fn shares_id_with(&self, other: &Self) -> bool {
+        !self.ids.is_disjoint(&other.ids)
+    }
+
+    /// Rewrites a node's validation error, so that it names a line or row instead of `points[7]`. Returns `None` if the error names
+    /// no point.
+    pub(super) fn locate(&self, detail: &str) -> Option<String> {
+        // That clause is about this request only. Earlier requests have written points.
+        let detail = detail.rsplit_once("; nothing was ").map_or(detail, |(cause, _)| cause);
+        let (before, rest) = detail.split_once("points[")?;
+        let (index, after) = rest.split_once(']')?;
+        let location = self.locations.get(index.parse::<usize>().ok()?)?;
+        Some(match before {
+            "" => format!("{location}{after}"),
+            _ => format!("{location}: {before}{}", after.trim_start_matches('.')),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::json_lines::JsonLines;
+
+    fn first_batch(lines: &str, encoding: Encoding) -> Batch {
+        let mut batch = Batch::default();
+        batch.fill(&mut JsonLines::new(lines.as_bytes()), encoding).unwrap();
+        batch
+    }
+
+    #[test]
+    fn body_has_the_chosen_encoding_and_the_exact_metadata() {
+        let lines =
+            "{\"id\":7,\"vector\":[1,-2],\"metadata\":{\"z\":1.50,\"a\":1}}\n{\"id\":\"b\",\"vector\":[0]}";
+        let body = |encoding| String::from_utf8(first_batch(lines, encoding).take_body()).unwrap();
+        assert_eq!(
+            body(Encoding::Array),
+            r#"{"points":[{"id":"7","vector":[1.0,-2.0],"metadata":{"z":1.50,"a":1}},{"id":"b","vector":[0.0]}]}"#
+        );
+        assert!(body(Encoding::Base64).starts_with(r#"{"points":[{"id":"7","vector":"AACAPwAAAMA=","#));
+    }
+
+    #[test]
+    fn batch_is_bounded_by_count_and_bytes() {
+        let line =
+            |bytes| format!("{{\"id\":1,\"vector\":[1],\"metadata\":{{\"a\":\"{}\"}}}}\n", "x".repeat(bytes));
+        assert_eq!(first_batch(&line(1).repeat(MAX_POINTS + 1), Encoding::Array).locations.len(), MAX_POINTS);
+        assert_eq!(first_batch(&line(FULL_BYTES / 2).repeat(3), Encoding::Array).locations.len(), 2);
+    }
+
+    #[test]
+    fn index_in_an_error_becomes_the_line() {
+        let batch = first_batch(&"\n{\"id\":1,\"vector\":[0]}\n".repeat(2), Encoding::Array);
+        let locate = |detail| batch.locate(detail);
+        assert_eq!(
+            locate("points[1] (id \"1\"): bad; nothing was written").unwrap(),
+            "line 4 (id \"1\"): bad"
+        );
+        assert_eq!(
+            locate("field `points[0].vector`: bad; nothing was done").unwrap(),
+            "line 2: field `vector`: bad"
+        );
+        assert_eq!(locate("points[2]: bad"), None);
+        assert_eq!(locate("the body is too large"), None);
+    }
+}

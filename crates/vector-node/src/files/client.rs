@@ -1,0 +1,209 @@
+//! Sends requests to one data node, and retries those that may succeed later. All requests must be safe to repeat.
+//!
+//! Only [`Https`] knows the token, so no token is sent without TLS.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, StatusCode, header};
+use ruvector_cluster_process::arguments::{duration_ms, host_port, is_https};
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::ids::check_host_port;
+use ruvector_cluster_protocol::wire::Problem;
+use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SendError, TOKEN_VARIABLE, send};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{UsageError, progress};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Allows for the node's deadline of 12.5 s, and for a body of 16 MiB on a slow link.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay before a retry doubles from the first value to the second.
+const FIRST_DELAY: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_secs(2);
+
+/// The options that say how to reach the cluster.
+#[derive(clap::Args)]
+#[command(next_help_heading = "Connection options")]
+pub(super) struct Connection {
+    /// The address of any data node, as HOST:PORT or a URL.
+    #[arg(long, default_value = "127.0.0.1:7100", value_parser = node_url)]
+    pub(super) url: String,
+    /// An access file with the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
+    #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
+    pub(super) access: Option<PathBuf>,
+    /// How long to retry a request while the node is unreachable, unavailable or overloaded.
+    #[arg(long = "retry-for", value_name = "DURATION", default_value = "60s", value_parser = duration_ms)]
+    pub(super) retry_for_ms: u64,
+}
+
+fn node_url(text: &str) -> Result<String, String> {
+    check_host_port(host_port(text)).map(|()| text.to_owned())
+}
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    /// The node responded with an error that a retry would not fix.
+    #[error("{detail}")]
+    Rejected { status: StatusCode, detail: String },
+    /// The server is not a node of the cluster in the access file.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The request may succeed later. It may also have taken effect.
+    #[error("{0}")]
+    Transient(String),
+}
+
+/// A client of one data node. Clones share the connections.
+#[derive(Clone)]
+pub(super) struct Client {
+    http: reqwest::Client,
+    tls: Option<Https>,
+    address: String,
+    retry_for: Duration,
+}
+
+impl Client {
+    /// Reads the access file. Does not connect yet.
+    pub(super) fn new(connection: &Connection) -> anyhow::Result<Self> {
+        let has_token = std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
+        let tls = match &connection.access {
+            Some(path) => {
+                let credentials = Access::read(path).and_then(|access| Credentials::of_client(&access));
+                let credentials = credentials.map_err(|error| UsageError(format!("--access: {error}")))?;
+                Some(Https::new(&credentials, NodeKind::Data))
+            }
+            None if has_token || is_https(&connection.url) => {
+                anyhow::bail!(UsageError(format!(
+                    "https and {TOKEN_VARIABLE} need the cluster's CA: pass --access"
+                )))
+            }
+            None => None,
+        };
+        let http = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+        Ok(Self {
+            http: http.connect_timeout(CONNECT_TIMEOUT).build()?,
+            tls,
+            address: host_port(&connection.url).to_owned(),
+            retry_for: Duration::from_millis(connection.retry_for_ms),
+        })
+    }
+
+    /// Returns the body of the response.
+    pub(super) async fn get(&self, path: &str) -> Result<Bytes, RequestError> {
+        self.request(Method::GET, path, Bytes::new()).await
+    }
+
+    /// Sends a JSON body, and returns the body of the response.
+    pub(super) async fn post(&self, path: &str, json: Vec<u8>) -> Result<Bytes, RequestError> {
+        self.request(Method::POST, path, json.into()).await
+    }
+
+    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+        let (mut first_failure, mut delay) = (None, FIRST_DELAY);
+        loop {
+            let why = match timeout(ATTEMPT_TIMEOUT, self.attempt(method.clone(), path, body.clone())).await {
+                Ok(Err(RequestError::Transient(why))) => why,
+                Ok(result) => return result,
+                Err(_) => format!("{} did not respond within {ATTEMPT_TIMEOUT:?}", self.address),
+            };
+            let (is_first, limit) = (first_failure.is_none(), self.retry_for);
+            let left = limit.saturating_sub(first_failure.get_or_insert_with(Instant::now).elapsed());
+            if left.is_zero() {
+                let remedy = "check --url and the cluster's health, or raise --retry-for";
+                return Err(RequestError::Transient(format!("{why}; gave up after {limit:?}: {remedy}")));
+            }
+            if is_first {
+                progress::print_line(&format!("warning: {why}; retrying for up to {limit:?}"));
+            }
+            sleep(delay.min(left)).await;
+            delay = MAX_DELAY.min(delay * 2);
+        }
+    }
+
+    async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+        let no_response = |error: &dyn std::error::Error| {
+            let causes = with_causes(error);
+            let root_cause = causes.rsplit(": ").next().unwrap_or_default();
+            RequestError::Transient(format!("no response from {}: {root_cause}", self.address))
+        };
+        // `Https` uses TLS regardless of the scheme.
+        let request = self.http.request(method, format!("http://{}{path}", self.address));
+        let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        let response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
+            SendError::Untrusted(error) => RequestError::Untrusted(error.to_string()),
+            error => no_response(&error),
+        })?;
+        let status = response.status();
+        let body = response.bytes().await.map_err(|error| no_response(&error))?;
+        if status == StatusCode::OK { Ok(body) } else { Err(self.error_of(status, path, &body)) }
+    }
+
+    fn error_of(&self, status: StatusCode, path: &str, body: &[u8]) -> RequestError {
+        let summary = format!("{} responded to {path} with {status}", self.address);
+        let problem = serde_json::from_slice::<Problem>(body).ok().map(|problem| problem.detail);
+        let detail = match (status.as_u16(), problem) {
+            (408 | 429 | 503 | 504, Some(detail)) => {
+                return RequestError::Transient(format!("{summary}: {detail}"));
+            }
+            (408 | 429 | 503 | 504, None) => return RequestError::Transient(summary),
+            (400 | 413 | 422, Some(detail)) => detail,
+            (401 | 403, _) if self.tls.is_none() => format!("{summary}: pass --access for a secure cluster"),
+            (404, _) => {
+                format!("{summary}: pass the address of a data node in --url, and upgrade it if it is older")
+            }
+            (_, Some(detail)) => format!("{summary}: {detail}"),
+            (_, None) => format!("{summary}: check that --url is the address of a data node"),
+        };
+        RequestError::Rejected { status, detail }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::Router;
+    use axum::routing::get;
+
+    use super::*;
+
+    /// Serves `router` in place of a data node, and returns a client of it.
+    pub(in crate::files) async fn client_of(router: Router, retry_for_ms: u64) -> Client {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = listener.local_addr().unwrap().to_string();
+        tokio::spawn(axum::serve(listener, router).into_future());
+        Client::new(&Connection { url, access: None, retry_for_ms }).unwrap()
+    }
+
+    /// Returns a router that responds to `GET /` with each status in turn.
+    fn responding(statuses: &'static [u16]) -> Router {
+        let count = Arc::new(AtomicUsize::new(0));
+        let next = move || statuses[count.fetch_add(1, Ordering::SeqCst) % statuses.len()];
+        Router::new().route("/", get(async move || StatusCode::from_u16(next()).unwrap()))
+    }
+
+    #[tokio::test]
+    async fn only_transient_errors_are_retried() {
+        let client = client_of(responding(&[408, 200, 429, 200, 503, 200, 504, 200, 500, 200]), 60_000).await;
+        for _ in 0..4 {
+            client.get("/").await.unwrap();
+        }
+        assert!(matches!(client.get("/").await, Err(RequestError::Rejected { status, .. }) if status == 500));
+    }
+
+    #[tokio::test]
+    async fn retries_end_after_the_time_limit() {
+        let error = client_of(responding(&[503]), 20).await.get("/").await.unwrap_err().to_string();
+        assert!(error.contains("503 Service Unavailable; gave up after 20ms"), "{error}");
+    }
+
+    #[test]
+    fn https_requires_an_access_file() {
+        let connection = Connection { url: "https://127.0.0.1:1".to_owned(), access: None, retry_for_ms: 0 };
+        assert!(Client::new(&connection).is_err_and(|error| error.is::<UsageError>()));
+    }
+}

@@ -1,0 +1,238 @@
+//! Runs `vector-node import`. A thread reads the file and encodes batches, while a few requests are in flight.
+//!
+//! Invariants:
+//! - Two batches that share an id are never in flight together, so the last point with an id wins.
+//! - Batches are counted in the order of the file, so the reported points are always a prefix of it.
+//! - If the file has an unreadable point, all points before it are written first.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+
+use anyhow::{Context, anyhow, ensure};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+use vector_node::api::WriteResponse;
+
+use super::batch::{Batch, Encoding};
+use super::client::{Client, Connection, RequestError};
+use super::input::{self, Format, Offset};
+use super::point::{Location, Points};
+use super::progress::Progress;
+use super::rows::RowIds;
+use super::until_signal;
+
+/// Enough for the node to parse one batch while it replicates and syncs others.
+const MAX_IN_FLIGHT: usize = 4;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The file to read, or - for stdin.
+    file: PathBuf,
+    /// The file's format. Needed only for .fvecs data whose file name does not end in .fvecs or .fvecs.gz.
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    #[command(flatten)]
+    ids: RowIds,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub(super) async fn run(options: Options) -> anyhow::Result<()> {
+    let client = Client::new(&options.connection)?;
+    let name = if options.file.as_os_str() == "-" { "stdin".into() } else { options.file.to_string_lossy() };
+    let failed = format!("cannot import {name}");
+    let (points, offset) = input::open(&options.file, options.format, options.ids).context(failed.clone())?;
+    let mut import = Import::new(client, Some(offset));
+    let result = until_signal(import.write_all(points)).await;
+    result.map_err(|error| anyhow!("{failed}: {error:#}\n{}", import.partial_outcome()))?;
+    import.progress.finish();
+    Ok(())
+}
+
+/// A batch that was sent, but is not yet counted as written.
+struct Request {
+    batch: Batch,
+    response: AbortOnDropHandle<Result<Bytes, RequestError>>,
+}
+
+struct Import {
+    client: Client,
+    offset: Option<Offset>,
+    /// In the order of the file.
+    in_flight: VecDeque<Request>,
+    progress: Progress,
+    /// All points up to and including this one are written.
+    written_through: Option<Location>,
+}
+
+impl Import {
+    fn new(client: Client, offset: Option<Offset>) -> Self {
+        let progress = Progress::start("imported");
+        Self { client, offset, in_flight: VecDeque::new(), progress, written_through: None }
+    }
+
+    async fn write_all(&mut self, points: Points) -> anyhow::Result<()> {
+        // A node without this route does not accept base64 either. If the rejection has another cause, the first write reports it.
+        let encoding = match self.client.get("/v1/info").await {
+            Ok(_) => Encoding::Base64,
+            Err(RequestError::Rejected { .. }) => Encoding::Array,
+            Err(error) => return Err(error.into()),
+        };
+        let (sender, mut batches) = mpsc::channel(1);
+        // Not a blocking task, because the runtime would wait at exit for its read from stdin.
+        let reader = std::thread::Builder::new().spawn(move || read_batches(points, encoding, &sender))?;
+        loop {
+            // Responses are handled as they arrive, because a pipe may stall for a long time.
+            let batch = tokio::select! {
+                biased;
+                completed = self.complete_oldest(), if !self.in_flight.is_empty() => {
+                    completed?;
+                    continue;
+                }
+                batch = batches.recv() => batch,
+            };
+            let Some(batch) = batch else { break };
+            while self.must_complete_oldest_before(&batch) {
+                self.complete_oldest().await?;
+            }
+            self.send(batch);
+        }
+        while !self.in_flight.is_empty() {
+            self.complete_oldest().await?;
+        }
+        reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    fn must_complete_oldest_before(&self, next: &Batch) -> bool {
+        self.in_flight.len() >= MAX_IN_FLIGHT
+            || self.in_flight.iter().any(|request| request.batch.shares_id_with(next))
+    }
+
+    fn send(&mut self, mut batch: Batch) {
+        let (client, body) = (self.client.clone(), batch.take_body());
+        let task = tokio::spawn(async move { client.post("/v1/vectors", body).await });
+        self.in_flight.push_back(Request { batch, response: AbortOnDropHandle::new(task) });
+    }
+
+    /// Waits for the oldest request. If its outcome stays unknown, the request remains in `in_flight`. Cancel safe.
+    async fn complete_oldest(&mut self) -> anyhow::Result<()> {
+        let Some(Request { batch, response }) = self.in_flight.front_mut() else { return Ok(()) };
+        let body = match response.await? {
+            Ok(body) => body,
+            // The node validates a batch before it writes any point.
+            Err(RequestError::Rejected { status, detail }) if matches!(status.as_u16(), 400 | 413 | 422) => {
+                let message = batch.locate(&detail).unwrap_or(detail);
+                self.in_flight.pop_front();
+                return Err(anyhow!(message));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let written = batch.locations.len();
+        ensure!(
+            serde_json::from_slice(&body).ok() == Some(WriteResponse { written }),
+            "the server did not confirm the write: check that --url is the address of a data node"
+        );
+        self.written_through = batch.locations.last().copied();
+        self.progress.advance(written, self.offset.as_ref().and_then(Offset::percent));
+        self.in_flight.pop_front();
+        Ok(())
+    }
+
+    /// Describes what a failed import has written.
+    fn partial_outcome(&self) -> String {
+        let mut text = self.progress.total();
+        if let Some(location) = self.written_through {
+            text += &format!(", through {location}");
+        }
+        let unknown: usize = self.in_flight.iter().map(|request| request.batch.locations.len()).sum();
+        if unknown > 0 {
+            text += &format!(", and possibly up to {unknown} more");
+        }
+        text + "; it is safe to repeat the import"
+    }
+}
+
+/// Sends batches until the points end, a point is unreadable, or the receiver is gone.
+fn read_batches(mut points: Points, encoding: Encoding, sender: &mpsc::Sender<Batch>) -> anyhow::Result<()> {
+    loop {
+        let mut batch = Batch::default();
+        let result = batch.fill(&mut points, encoding);
+        let is_last = !batch.is_full();
+        if batch.locations.is_empty() || sender.blocking_send(batch).is_err() || is_last {
+            return result;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+    use std::sync::{Arc, Mutex};
+
+    use axum::routing::{get, post};
+    use axum::{Json, Router};
+    use http::StatusCode;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::files::batch::MAX_POINTS;
+    use crate::files::client::tests::client_of;
+    use crate::files::json_lines::JsonLines;
+
+    type Written = Arc<Mutex<Vec<Value>>>;
+
+    /// Returns a node without `/v1/info` that records the written points. It fails the first attempt of the batch that starts
+    /// with the id 0, so that a later batch could overtake that one.
+    fn recording_node() -> (Router, Written) {
+        let (written, failure) =
+            (Written::default(), Arc::new(Mutex::new(Some(StatusCode::SERVICE_UNAVAILABLE))));
+        let record = Arc::clone(&written);
+        let write = async move |Json(body): Json<Value>| {
+            let points = body["points"].as_array().unwrap();
+            if let Some(status) = failure.lock().unwrap().take_if(|_| points[0]["id"] == "0") {
+                return Err(status);
+            }
+            record.lock().unwrap().extend_from_slice(points);
+            Ok(Json(WriteResponse { written: points.len() }))
+        };
+        (Router::new().route("/v1/vectors", post(write)), written)
+    }
+
+    async fn import(node: Router, lines: String) -> (anyhow::Result<()>, String) {
+        let mut import = Import::new(client_of(node, 60_000).await, None);
+        let result = import.write_all(Box::new(JsonLines::new(Cursor::new(lines)))).await;
+        (result, import.partial_outcome())
+    }
+
+    fn lines(count: usize) -> String {
+        (0..count).map(|id| format!("{{\"id\":{id},\"vector\":[1]}}\n")).collect()
+    }
+
+    #[tokio::test]
+    async fn later_point_with_the_same_id_waits_for_a_retried_batch() {
+        let (node, written) = recording_node();
+        import(node, lines(2 * MAX_POINTS) + r#"{"id":5,"vector":[2]}"#).await.0.unwrap();
+        let written = written.lock().unwrap();
+        let vectors: Vec<&Value> = written.iter().filter(|p| p["id"] == "5").map(|p| &p["vector"]).collect();
+        assert_eq!(vectors, [&json!([1.0]), &json!([2.0])]);
+        assert_eq!(written.len(), 2 * MAX_POINTS + 1);
+    }
+
+    #[tokio::test]
+    async fn points_before_an_unreadable_line_are_written_and_reported() {
+        let (node, written) = recording_node();
+        let node = node.route("/v1/info", get(async || "{}"));
+        let (result, outcome) = import(node, lines(2) + "oops\n" + &lines(1)).await;
+        assert_eq!(result.unwrap_err().to_string(), "line 3");
+        assert_eq!(outcome, "imported 2 points, through line 2; it is safe to repeat the import");
+        assert_eq!(*written.lock().unwrap(), ["0", "1"].map(|id| json!({"id": id, "vector": "AACAPw=="})));
+    }
+
+    #[tokio::test]
+    async fn response_of_another_server_is_not_counted() {
+        let (result, outcome) = import(Router::new().fallback(async || "<html>"), lines(2)).await;
+        assert!(result.unwrap_err().to_string().contains("did not confirm the write"));
+        assert!(outcome.starts_with("imported 0 points, and possibly up to 2 more"), "{outcome}");
+    }
+}

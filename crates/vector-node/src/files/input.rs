@@ -1,0 +1,206 @@
+//! Opens the file to import, decompresses it, and chooses the reader for its format. The file may be a pipe.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
+use std::os::fd::AsFd;
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use flate2::bufread::MultiGzDecoder;
+
+use super::json_lines::JsonLines;
+use super::point::Points;
+use super::rows::{Layout, RowIds, Rows};
+use super::{UsageError, npy};
+
+const BUFFER_BYTES: usize = 256 << 10;
+/// Enough for the longest signature.
+const SIGNATURE_BYTES: u64 = 8;
+const GZIP_SIGNATURE: &[u8] = b"\x1f\x8b\x08";
+const CONVERT: &str = "convert it to JSON Lines, .npy or .fvecs";
+const DECOMPRESS: &str = "decompress it, and pipe it to `vector-node import -`";
+/// The signature, the name and the remedy for each common format that is not supported.
+const UNSUPPORTED: &[(&[u8], &str, &str)] = &[
+    (b"PK\x03\x04", "a ZIP archive, such as .npz", "unzip it, and import the files in it"),
+    (b"PAR1", "in Parquet format", CONVERT),
+    (b"\x89HDF", "in HDF5 format", CONVERT),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd", DECOMPRESS),
+    (b"\xfd7zXZ", "compressed with xz", DECOMPRESS),
+    (b"BZh", "compressed with bzip2", DECOMPRESS),
+];
+
+type Reader = Box<dyn BufRead + Send>;
+
+/// A format that can be imported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Format {
+    /// JSON Lines: one object {id, vector, metadata?} per line
+    Jsonl,
+    /// A NumPy matrix of float16, float32 or float64, with one vector per row
+    Npy,
+    /// Little-endian rows, each with its dimensions as int32 and its components as float32
+    Fvecs,
+}
+
+impl Format {
+    /// Returns the binary format that the extension names. Ignores a final `.gz`.
+    pub(super) fn of_name(path: &Path) -> Option<Self> {
+        let name = path.to_string_lossy().to_ascii_lowercase();
+        match name.trim_end_matches(".gz").rsplit_once('.')?.1 {
+            "npy" => Some(Self::Npy),
+            "fvecs" => Some(Self::Fvecs),
+            _ => None,
+        }
+    }
+
+    /// Chooses the format from the first bytes, and the format that the user named.
+    fn detect(start: &[u8], named: Option<Self>) -> anyhow::Result<Self> {
+        if let Some((_, what, remedy)) =
+            UNSUPPORTED.iter().find(|(signature, ..)| start.starts_with(signature))
+        {
+            bail!("the file is {what}: {remedy}");
+        }
+        match (start, named) {
+            _ if start.starts_with(npy::MAGIC) => Ok(Self::Npy),
+            (_, Some(format @ (Self::Npy | Self::Fvecs))) => Ok(format),
+            (
+                [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, 1..=255, 0, ..] | [0, b'{', 0, 1..=255, ..],
+                _,
+            ) => {
+                bail!(
+                    "the file is UTF-16 text: save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`"
+                )
+            }
+            // .fvecs has no signature, and .ivecs and .bvecs start with the same bytes.
+            _ if start.contains(&0) => {
+                bail!(
+                    "the file is in an unknown binary format: pass `--format fvecs` if it is that, or {CONVERT}"
+                )
+            }
+            _ => Ok(Self::Jsonl),
+        }
+    }
+}
+
+/// Reports how much of a file was read. It holds a duplicate of the reader's descriptor, which shares the offset.
+pub(super) struct Offset(File);
+
+impl Offset {
+    /// Returns `None` if the size is unknown, as for a pipe.
+    pub(super) fn percent(&self) -> Option<u64> {
+        ((&self.0).stream_position().ok()? * 100).checked_div(self.0.metadata().ok()?.len())
+    }
+}
+
+/// Opens `path`, or stdin for `-`. Reads only the header.
+pub(super) fn open(path: &Path, format: Option<Format>, ids: RowIds) -> anyhow::Result<(Points, Offset)> {
+    let file = match path.to_str() {
+        Some("-") => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+        _ => File::open(path),
+    };
+    let file = file.context("cannot open the file")?;
+    let offset = Offset(file.try_clone()?);
+    let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
+    Ok((read_points(reader, format.or_else(|| Format::of_name(path)), ids)?, offset))
+}
+
+fn read_points(reader: Reader, named: Option<Format>, ids: RowIds) -> anyhow::Result<Points> {
+    let (mut start, mut reader) = peek(reader)?;
+    if start.starts_with(GZIP_SIGNATURE) {
+        let decoder = Gunzip(MultiGzDecoder::new(reader));
+        (start, reader) = peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder)))?;
+    }
+    Ok(match Format::detect(&start, named)? {
+        Format::Jsonl if ids.id_prefix.is_some() || ids.first_id.is_some() => {
+            let why = "--id-prefix and --first-id apply only to .npy and .fvecs, since JSON Lines have their own ids";
+            bail!(UsageError(why.to_owned()))
+        }
+        Format::Jsonl => Box::new(JsonLines::new(reader)),
+        Format::Npy => {
+            let layout = npy::read_header(&mut reader)?;
+            Box::new(Rows::new(reader, layout, ids))
+        }
+        Format::Fvecs => Box::new(Rows::new(reader, Layout::Fvecs, ids)),
+    })
+}
+
+/// Returns the first bytes, and a reader that still starts with them.
+fn peek(mut reader: Reader) -> anyhow::Result<(Vec<u8>, Reader)> {
+    let mut start = Vec::new();
+    (&mut reader).take(SIGNATURE_BYTES).read_to_end(&mut start).context("cannot read the file")?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(reader))))
+}
+
+/// A gzip decoder whose errors name the cause.
+struct Gunzip(MultiGzDecoder<Reader>);
+
+impl Read for Gunzip {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.raw_os_error() {
+            Some(_) => error,
+            None => io::Error::other(format!(
+                "the gzip data is truncated or damaged ({error}): copy the file again"
+            )),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    const LINE: &[u8] = b"{\"id\":0,\"vector\":[2]}\n";
+    const FVECS_ROW: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0x40];
+
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn read(name: &str, file: &[u8]) -> anyhow::Result<Vec<Vec<f32>>> {
+        let reader = Box::new(Cursor::new(file.to_vec()));
+        let points = read_points(reader, Format::of_name(Path::new(name)), RowIds::default())?;
+        points.map(|point| Ok(point?.vector)).collect()
+    }
+
+    #[test]
+    fn each_format_is_detected_with_and_without_gzip() {
+        let npy = [&npy::tests::header("'<f4'", "False", "(1, 1)"), &FVECS_ROW[4..]].concat();
+        for (name, file) in [("-", LINE), ("-", &npy), ("a.FVECS", FVECS_ROW), ("a.fvecs.gz", FVECS_ROW)] {
+            assert_eq!(read(name, file).unwrap(), [[2.0]], "{name}");
+            assert_eq!(read(name, &gzip(file)).unwrap(), [[2.0]], "{name}");
+        }
+        assert_eq!(read("-", &gzip(LINE).repeat(2)).unwrap().len(), 2, "concatenated gzip files");
+        assert!(read("-", b"").unwrap().is_empty());
+    }
+
+    #[test]
+    fn unsupported_or_damaged_file_is_named() {
+        let gzipped = gzip(LINE);
+        for (name, file, cause) in [
+            ("a.jsonl", &b"\xff\xfe{\0\"\0"[..], "UTF-16"),
+            ("a.jsonl", b"\0{\0\"", "UTF-16"),
+            ("a.npz", b"PK\x03\x04\0\0", "ZIP archive"),
+            ("a.parquet", b"PAR1", "Parquet"),
+            ("a.ivecs", FVECS_ROW, "unknown binary format"),
+            ("a.npy", LINE, "no .npy header"),
+            ("a.gz", &gzipped[..gzipped.len() - 1], "gzip data is truncated"),
+            ("a.gz", &gzipped[..15], "gzip data is truncated"),
+        ] {
+            let error = format!("{:#}", read(name, file).unwrap_err());
+            assert!(error.contains(cause), "{cause}: {error}");
+        }
+    }
+
+    #[test]
+    fn id_flags_are_rejected_for_json_lines() {
+        let ids = RowIds { first_id: Some(1), ..RowIds::default() };
+        assert!(read_points(Box::new(LINE), None, ids).is_err_and(|error| error.is::<UsageError>()));
+    }
+}

@@ -1,0 +1,251 @@
+//! Reads points from JSON Lines: one object `{id, vector, metadata?}` per line.
+//!
+//! An unknown field is an error, because ignoring it would lose data.
+
+use std::io::{BufRead, Read};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::point::{Location, Point, check_finite};
+
+/// Four times the 8 MiB that a node stores for a point, to allow for escapes and whitespace. Half of a request's limit.
+const MAX_LINE_BYTES: usize = 32 << 20;
+/// Characters of a value that an error shows.
+const SHOWN_CHARS: usize = 32;
+/// May begin any line, since files get concatenated.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const TRUNCATED: &str =
+    "the file ends in the middle of this line, so it is truncated: copy or create it again";
+
+/// The fields of a line, as text.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields<'a> {
+    #[serde(borrow)]
+    id: &'a RawValue,
+    #[serde(borrow)]
+    vector: &'a RawValue,
+    metadata: Option<Box<RawValue>>,
+}
+
+/// An iterator over the points of JSON Lines.
+pub(super) struct JsonLines<R> {
+    reader: R,
+    line: Vec<u8>,
+    number: u64,
+}
+
+impl<R: BufRead> JsonLines<R> {
+    pub(super) fn new(reader: R) -> Self {
+        Self { reader, line: Vec::new(), number: 0 }
+    }
+
+    fn read_point(&mut self) -> anyhow::Result<Option<Point>> {
+        loop {
+            self.number += 1;
+            self.line.clear();
+            if (&mut self.reader).take(MAX_LINE_BYTES as u64 + 1).read_until(b'\n', &mut self.line)? == 0 {
+                return Ok(None);
+            }
+            let line = self.line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.line);
+            // This check comes first, because a JSON array on one line often exceeds the length limit too.
+            check_start(line.trim_ascii())?;
+            ensure!(
+                self.line.len() <= MAX_LINE_BYTES,
+                "the line is longer than {} MiB: put each point on its own line, or shorten its metadata",
+                MAX_LINE_BYTES >> 20
+            );
+            if !line.trim_ascii().is_empty() {
+                return parse(line, Location::Line(self.number)).map(Some);
+            }
+        }
+    }
+}
+
+impl<R: BufRead> Iterator for JsonLines<R> {
+    type Item = anyhow::Result<Point>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.read_point().with_context(|| Location::Line(self.number)).transpose()
+    }
+}
+
+fn check_start(line: &[u8]) -> anyhow::Result<()> {
+    match line {
+        [] | [b'{', ..] => Ok(()),
+        [b'[', ..] => bail!(
+            "expected one JSON object per line, but found a JSON array: \
+             convert an array of points with `jq -c '.[]' FILE | vector-node import -`"
+        ),
+        _ => bail!(
+            "expected a JSON object such as {{\"id\": \"a\", \"vector\": [0.1, 0.2]}}, but found `{}`: \
+             convert the file to JSON Lines, .npy or .fvecs",
+            excerpt(&String::from_utf8_lossy(line))
+        ),
+    }
+}
+
+fn parse(line: &[u8], location: Location) -> anyhow::Result<Point> {
+    let text = std::str::from_utf8(line).map_err(|error| match error.error_len() {
+        Some(_) => anyhow!("byte {} is not UTF-8: save the file as UTF-8", error.valid_up_to() + 1),
+        None => anyhow!(TRUNCATED),
+    })?;
+    let fields: Fields<'_> =
+        serde_json::from_str(text.trim_ascii_end()).map_err(|error| explain(&error, text))?;
+    let (id, vector) = (parse_id(fields.id.get())?, parse_vector(fields.vector.get())?);
+    check_finite(&vector)?;
+    Ok(Point { location, id, vector, metadata: fields.metadata })
+}
+
+/// Adds the likely cause and a remedy to the parser's error.
+fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
+    let message = error.to_string();
+    // The parser sees a single line, so its line number is always 1.
+    let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
+    let column = error.column();
+    let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
+    if error.is_eof() && !line.ends_with('\n') {
+        anyhow!(TRUNCATED)
+    } else if error.is_eof() {
+        anyhow!(
+            "the object does not end on this line: if the file is pretty-printed, convert it with `jq -c . FILE`"
+        )
+    } else if message.starts_with("unknown field") {
+        anyhow!("{message}: rename the field, move it into `metadata`, or remove it")
+    } else if error.is_data() {
+        anyhow!("{message}: a point has one `id`, one `vector`, and optionally `metadata`")
+    } else if let Some(word) = ["NaN", "Infinity"].into_iter().find(|word| rest.starts_with(word)) {
+        anyhow!("column {column} has {word}, which JSON does not allow: correct or remove this point")
+    } else if message.starts_with("trailing characters") {
+        anyhow!(
+            "text follows the object at column {column}: end each object with LF or CRLF, without a comma"
+        )
+    } else {
+        anyhow!("invalid JSON at column {column}: {message}")
+    }
+}
+
+/// Parses a string, or an integer of any size. An integer becomes its decimal text.
+fn parse_id(json: &str) -> anyhow::Result<String> {
+    if json.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
+        return Ok(json.to_owned());
+    }
+    serde_json::from_str(json)
+        .map_err(|_| anyhow!("`id` must be a Unicode string or an integer, but is {}", excerpt(json)))
+}
+
+/// Parses an array of numbers, a string that contains such an array (as from pgvector), or base64 of little-endian `f32`.
+fn parse_vector(json: &str) -> anyhow::Result<Vec<f32>> {
+    let string = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
+    let text = string.as_deref().unwrap_or(json);
+    if let Some(list) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        return parse_components(list);
+    }
+    let bytes = string.and_then(|text| STANDARD.decode(text).ok());
+    match bytes.as_deref().map(<[u8]>::as_chunks) {
+        Some((components, [])) => Ok(components.iter().copied().map(f32::from_le_bytes).collect()),
+        _ => {
+            bail!("`vector` must be an array of numbers or base64 of 32-bit floats, but is {}", excerpt(json))
+        }
+    }
+}
+
+/// Parses each number directly as `f32`. serde_json rounds to `f64` first, which changes some values.
+fn parse_components(list: &str) -> anyhow::Result<Vec<f32>> {
+    ensure!(!list.trim_ascii().is_empty(), "`vector` is empty: correct or remove this point");
+    let parse = |(at, text): (usize, &str)| {
+        text.parse().map_err(|_| anyhow!("vector[{at}] must be a number, but is {}", excerpt(text)))
+    };
+    list.split(',').map(str::trim_ascii).enumerate().map(parse).collect()
+}
+
+/// Returns the start of `text`, without control characters.
+fn excerpt(text: &str) -> String {
+    let mut chars = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
+    let shown: String = chars.by_ref().take(SHOWN_CHARS).collect();
+    if chars.next().is_some() { shown + "..." } else { shown }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufReader, repeat};
+
+    use super::*;
+
+    fn read(reader: impl BufRead) -> Result<Vec<Point>, String> {
+        JsonLines::new(reader).collect::<anyhow::Result<_>>().map_err(|error| format!("{error:#}"))
+    }
+
+    #[test]
+    fn byte_order_marks_crlf_blank_lines_and_missing_final_newline_are_accepted() {
+        let text = "\u{feff}{\"id\":\"a\",\"vector\":[1]}\r\n\r\n \t\n\u{feff} {\"vector\": [ 2 ], \"id\": \"\\u00fc\"}";
+        let points = read(text.as_bytes()).unwrap();
+        let found: Vec<_> = points.iter().map(|p| (p.location, p.id.as_str(), p.vector[0])).collect();
+        assert_eq!(found, [(Location::Line(1), "a", 1.0), (Location::Line(4), "ü", 2.0)]);
+    }
+
+    #[test]
+    fn integer_ids_metadata_and_floats_are_exact() {
+        let metadata = r#"{"z":1.50,"a":170141183460469231731687303715884118073}"#;
+        let text = format!(
+            r#"{{"id":18446744073709551617,"vector":[7.038531e-26,-0.0,1e-45,3.4028235e38],"metadata":{metadata}}}"#
+        );
+        let point = read(text.as_bytes()).unwrap().remove(0);
+        assert_eq!(point.id, "18446744073709551617");
+        let bits: Vec<u32> = point.vector.into_iter().map(f32::to_bits).collect();
+        assert_eq!(bits, [0x15ae_43fd, 0x8000_0000, 1, f32::MAX.to_bits()]);
+        assert_eq!(point.metadata.unwrap().get(), metadata);
+    }
+
+    #[test]
+    fn vector_may_be_base64_or_an_array_in_a_string() {
+        for vector in [r#""AACAPwAAAMA=""#, r#""[1, -2]""#] {
+            let text = format!(r#"{{"id":"a","vector":{vector},"metadata":null}}"#);
+            let point = read(text.as_bytes()).unwrap().remove(0);
+            assert_eq!(point.vector, [1.0, -2.0]);
+            assert!(point.metadata.is_none());
+        }
+    }
+
+    #[test]
+    fn error_names_the_line_and_the_cause() {
+        let cases: &[(&[u8], &str)] = &[
+            (br#"[{"id":"a","vector":[1]}]"#, "found a JSON array"),
+            (b"id,x,y\n", "but found `id,x,y`"),
+            (br#"{"id":"a","vector":[1],"payload":{}}"#, "unknown field `payload`"),
+            (br#"{"id":"a","embedding":[1]}"#, "rename the field"),
+            (br#"{"vector":[1]}"#, "missing field `id`"),
+            (br#"{"id":"a","id":"b","vector":[1]}"#, "duplicate field `id`"),
+            (br#"{"id":1.0,"vector":[1]}"#, "string or an integer, but is 1.0"),
+            (br#"{"id":"a","vector":[1,NaN]}"#, "column 23 has NaN"),
+            (br#"{"id":"a","vector":[-Infinity]}"#, "has Infinity"),
+            (br#"{"id":"a","vector":"[1,NaN]"}"#, "vector[1] is NaN"),
+            (br#"{"id":"a","vector":[1,1e39]}"#, "vector[1] is infinite, or beyond the range"),
+            (br#"{"id":"a","vector":[1,null]}"#, "vector[1] must be a number, but is null"),
+            (br#"{"id":"a","vector":[[1,2]]}"#, "vector[0] must be a number"),
+            (br#"{"id":"a","vector":[]}"#, "`vector` is empty"),
+            (br#"{"id":"a","vector":"AAA="}"#, "base64 of 32-bit floats"),
+            (br#"{"id":"a","vector":null}"#, "but is null"),
+            (br#"{"id":"a","vector":[1,2"#, "truncated"),
+            (b"{\"id\":\"\xc3", "truncated"),
+            (b"{\r\n\"id\": \"a\"", "pretty-printed"),
+            (b"{\"id\":\"J\xfcrgen\"}", "byte 9 is not UTF-8"),
+            (b"{\"id\":1,\"vector\":[1]}\r{\"id\":2,\"vector\":[1]}", "LF or CRLF"),
+            (b"{'id': 'a'}", "invalid JSON at column 2"),
+        ];
+        for (line, cause) in cases {
+            let error = read(b"{\"id\":0,\"vector\":[1]}\n\n".chain(*line)).unwrap_err();
+            assert!(error.starts_with("line 3: ") && error.contains(cause), "{cause}: {error}");
+        }
+    }
+
+    #[test]
+    fn endless_line_is_rejected() {
+        let error = read(BufReader::new(b"{".chain(repeat(b'x')))).unwrap_err();
+        assert!(error.starts_with("line 1: the line is longer than 32 MiB"), "{error}");
+    }
+}

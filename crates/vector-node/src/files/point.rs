@@ -1,0 +1,48 @@
+//! Defines what the readers of all file formats produce.
+
+use std::fmt;
+
+use serde_json::value::RawValue;
+
+/// The points of a file, in order. The consumer must stop at the first error.
+pub(super) type Points = Box<dyn Iterator<Item = anyhow::Result<Point>> + Send>;
+
+/// A point of a file. The data node validates its id, dimensions and metadata.
+#[derive(Debug)]
+pub(super) struct Point {
+    pub(super) location: Location,
+    pub(super) id: String,
+    /// All components are finite.
+    pub(super) vector: Vec<f32>,
+    /// The text as it is in the file.
+    pub(super) metadata: Option<Box<RawValue>>,
+}
+
+/// The location of a point in its file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Location {
+    /// Counted from 1, as in an editor.
+    Line(u64),
+    /// Counted from 0, as in NumPy.
+    Row(u64),
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(number) => write!(f, "line {number}"),
+            Self::Row(number) => write!(f, "row {number}"),
+        }
+    }
+}
+
+/// Rejects NaN and infinity, which a JSON request can't represent.
+pub(super) fn check_finite(vector: &[f32]) -> anyhow::Result<()> {
+    match vector.iter().position(|component| !component.is_finite()) {
+        Some(at) if vector[at].is_nan() => anyhow::bail!("vector[{at}] is NaN: correct or remove this point"),
+        Some(at) => anyhow::bail!(
+            "vector[{at}] is infinite, or beyond the range of a 32-bit float: correct or remove this point"
+        ),
+        None => Ok(()),
+    }
+}
