@@ -1,5 +1,5 @@
 //! Finds what is wrong with the cluster, and which admin command fixes it. Also decides whether the drain of a data node can
-//! finish, and whether a data node is safe to stop. The module is pure.
+//! finish, and whether a data node is safe to stop. Counts the vectors for the cluster's status. The module is pure.
 //!
 //! Each problem is reported as a *finding*: a code, a description, the health status that the problem causes, and a remedy. The
 //! API, command line, dashboard and alerts all use these findings.
@@ -21,5 +21,6 @@ pub(crate) mod safe_to_stop;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
+pub(crate) mod vectors;
 
 pub(crate) use remedy::Remedy;

@@ -170,6 +170,7 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
             node.shards.len().to_string(),
             node.primaries.to_string(),
             maybe(disk),
+            maybe(usage.vectors),
             maybe(node.size_bytes.map(bytes))
                 + &node.capacity_bytes.map_or(String::new(), |limit| format!(" of {}", bytes(limit))),
             node.addr.clone(),
@@ -181,7 +182,7 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
         ]
     };
     View {
-        columns: &["NODE", "STATUS", "INTENT", "ZONE", "RACK", "COPIES", "PRIMARIES", "DISK"],
+        columns: &["NODE", "STATUS", "INTENT", "ZONE", "RACK", "COPIES", "PRIMARIES", "DISK", "VECTORS"],
         wide_columns: &["SIZE", "ADDRESS", "CAPACITY", "READS/S", "WRITES/S", "HEARD", "LABELS"],
         rows: nodes.iter().map(row).collect(),
         ..View::default()

@@ -2,11 +2,11 @@
 
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails};
+use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails, VectorCount};
 use ruvector_cluster_protocol::wire::{Intent, NodeStatus};
 
 use super::failure::{Exit, Failure};
-use super::output::{Mode, View, maybe, time, time_left};
+use super::output::{Mode, View, counted, maybe, time, time_left};
 use super::target::Target;
 use super::{drain, health, members, nodes};
 use crate::text::{MAX_NAMED, bytes, some};
@@ -73,7 +73,8 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
             status.revision
         ));
     }
-    let mut lines = vec![match status.moving {
+    let mut lines = Vec::from_iter(status.vectors.map(vectors));
+    lines.push(match status.moving {
         moving if moving.migrations == 0 => "Migrations: none".to_owned(),
         moving => {
             format!(
@@ -83,7 +84,7 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
                 time_left(moving.eta_ms)
             )
         }
-    }];
+    });
     lines.extend(
         nodes.iter().filter_map(drain::progress).take(MAX_NAMED).map(|(step, figures)| step + &figures),
     );
@@ -94,4 +95,38 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
         status.last_backup_at.map_or("none since the control nodes started".to_owned(), time)
     ));
     View { above: lines, ..View::default() }
+}
+
+fn vectors(count: VectorCount) -> String {
+    let uncounted = counted(count.uncounted_shards, "shard");
+    match (count.counted, count.uncounted_shards) {
+        (total, 0) => format!("Vectors: {total}"),
+        (0, _) => format!("Vectors: unknown ({uncounted} not counted)"),
+        (part, _) => format!("Vectors: at least {part} ({uncounted} not counted)"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_count_is_not_shown_as_the_total() {
+        let line = |counted: u64, uncounted_shards: u64| {
+            let json = serde_json::json!({"counted": counted, "uncounted_shards": uncounted_shards});
+            vectors(serde_json::from_value(json).unwrap())
+        };
+        assert_eq!(line(0, 0), "Vectors: 0");
+        assert_eq!(line(7, 1), "Vectors: at least 7 (1 shard not counted)");
+        assert_eq!(line(0, 8), "Vectors: unknown (8 shards not counted)");
+    }
+
+    #[test]
+    fn status_of_an_older_control_node_shows_no_count() {
+        let mut json = serde_json::to_value(ClusterStatus::default()).unwrap();
+        json["from_leader"] = true.into();
+        json.as_object_mut().unwrap().remove("vectors").unwrap();
+        let view = summary(&serde_json::from_value(json).unwrap(), &[]);
+        assert_eq!(view.above[0], "Migrations: none");
+    }
 }

@@ -23,6 +23,7 @@ use crate::api::extract::parameters::{Consistency, Params};
 use crate::api::handlers::map::cache::MapCache;
 use crate::api::handlers::nodes::NodesAhead;
 use crate::api::handlers::resume::arrivals::Arrivals;
+use crate::api::handlers::vector_count::VectorCountCache;
 use crate::api::limits::Limits;
 use crate::api::middleware::control_nodes::ControlNodes;
 use crate::api::middleware::foreign_nodes::ForeignNodes;
@@ -97,6 +98,7 @@ pub struct App {
     pub(crate) security: OnceLock<Arc<Security>>,
     pub(crate) setup: OnceLock<Setup>,
     pub(crate) stalls: Stalls,
+    pub(crate) vector_count: VectorCountCache,
 }
 
 impl App {
@@ -140,6 +142,7 @@ impl App {
             security: OnceLock::new(),
             setup: OnceLock::new(),
             stalls: Stalls::default(),
+            vector_count: VectorCountCache::default(),
         })
     }
 

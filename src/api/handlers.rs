@@ -29,4 +29,5 @@ pub(crate) mod settings;
 pub(crate) mod shards;
 pub(crate) mod status;
 pub(crate) mod tokens;
+pub(crate) mod vector_count;
 pub(crate) mod watch;

@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use ruvector_cluster_protocol::ids::MigrationId;
+use ruvector_cluster_protocol::wire::operator::VectorCount;
 use ruvector_cluster_protocol::wire::security::SecurityReport;
 use ruvector_cluster_protocol::wire::{Member, Problem};
 use ruvector_cluster_raft::{CallError, Greeting, LeadershipState};
@@ -83,6 +84,11 @@ impl<'a> Peers<'a> {
     pub(crate) async fn self_report(self, raft_id: u64) -> Option<SelfReport> {
         let response = self.call_member(raft_id, "/v1/self").await?;
         Some(serde_json::from_slice(response.body()).unwrap_or_default())
+    }
+
+    /// `POST /v1/vector-count` on the leader. Returns `None` for any failure, such as the 404 of an older build.
+    pub(crate) async fn vector_count(self, leader: u64) -> Option<VectorCount> {
+        serde_json::from_slice(self.call_member(leader, "/v1/vector-count").await?.body()).ok()
     }
 
     /// `POST /v1/security/report`.

@@ -38,7 +38,7 @@ use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, map, members,
     migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, settings, shards,
-    status, tokens, watch,
+    status, tokens, vector_count, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -194,6 +194,7 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/hello",                     Reader,   Any,                  NOTHING, () => Value, cluster::hello;
     GET    "/v1/troubles",                  Reader,   Leader(LeaderRead),   READ,    () => Value, leader_report::get;
     POST   "/v1/told",                      Control,  Peers,                Ignored, Value => Value, row_views::get;
+    POST   "/v1/vector-count",              Control,  Peers,                Ignored, () => Value, vector_count::get;
 
     // Probes.
     /// Liveness probe; returns `{status}`

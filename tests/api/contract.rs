@@ -106,6 +106,8 @@ async fn data_nodes(served: &Served) {
     has(&nodes, "nodes[]", NODE);
     let node = get(served, "/v1/nodes/d1").await;
     has(&node, "", NODE);
+    has(&node, "", "vectors");
+    has(&get(served, "/v1/status").await, "vectors", "counted uncounted_shards");
     assert!(node.header("etag").is_some());
     assert!(node.body["last_heartbeat"].is_string() && node.body["size_bytes"].is_number(), "{}", node.body);
 

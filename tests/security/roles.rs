@@ -78,6 +78,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/nodes/{id}/rekey           admin control
     POST   /v1/security/report            control
     POST   /v1/self                       control
+    POST   /v1/vector-count               control
     POST   /v1/told                       control";
 
 const DATA_NODE: &str = "

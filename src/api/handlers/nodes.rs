@@ -49,7 +49,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     };
     let rows = state.nodes().filter(|row| after.as_ref().is_none_or(|after| row.id > *after));
     let nodes = rows.filter(|row| rows::is_in_location(row, &params)).map(|row| {
-        let view = leader_view.as_ref().map(|leader_view| rows::of_node(row, leader_view, boot_ms));
+        let view = leader_view.as_ref().map(|leader_view| rows::of_node(&state, row, leader_view, boot_ms));
         let mut node = rows::node(&state, row, view.unwrap_or_default());
         node.drain = drains.remove(&row.id);
         node

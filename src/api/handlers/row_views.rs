@@ -36,7 +36,7 @@ fn view(state: &Metadata, row: &Row, leader_view: &LeaderView, boot_ms: u64) -> 
             RowView::Shard(state.shard(*id).map(|row| rows::of_shard(row, leader_view)).unwrap_or_default())
         }
         Row::Node(id) => RowView::Node(
-            state.node(id).map(|row| rows::of_node(row, leader_view, boot_ms)).unwrap_or_default(),
+            state.node(id).map(|row| rows::of_node(state, row, leader_view, boot_ms)).unwrap_or_default(),
         ),
     }
 }

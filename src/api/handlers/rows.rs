@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails}
 use crate::api::app::App;
 use crate::api::extract::parameters::Params;
 use crate::api::peers::read_queue::NodeView;
-use crate::health::must_stop;
+use crate::health::{must_stop, vectors};
 use crate::leader_view::LeaderView;
 use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
@@ -18,7 +18,7 @@ pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetail
     node(
         state,
         row,
-        app.with_leader_view(|leader_view| of_node(row, leader_view, boot_ms)).unwrap_or_default(),
+        app.with_leader_view(|leader_view| of_node(state, row, leader_view, boot_ms)).unwrap_or_default(),
     )
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn is_in_location(row: &NodeRow, params: &Params) -> bool {
 }
 
 /// Extracts a data node's soft fields from the leader view.
-pub(crate) fn of_node(row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> NodeView {
+pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> NodeView {
     let heartbeat = leader_view.nodes.get(&row.id);
     let rate = |thousandths: fn(&HeldShard) -> u64| {
         let heartbeat = heartbeat.filter(|_| !row.is_down())?;
@@ -61,6 +61,7 @@ pub(crate) fn of_node(row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> 
     usage.disk_free_bytes = heartbeat.and_then(|heartbeat| heartbeat.disk_free_bytes);
     usage.reads_per_s = rate(|held| held.reads_per_s.0);
     usage.writes_per_s = rate(|held| held.writes_per_s.0);
+    usage.vectors = vectors::on_node(state, leader_view, row);
     let soft = NodeSoft {
         suspect: leader_view.liveness.is_suspect(&row.id, boot_ms),
         size_bytes: heartbeat.filter(|heartbeat| heartbeat.complete).map(|heartbeat| heartbeat.size_bytes()),

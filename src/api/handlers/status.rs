@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::operator::{ClusterStatus, ControlNode, Debu
 
 use crate::api::app::App;
 use crate::api::handlers::health::{self, HealthCheck};
+use crate::api::handlers::vector_count;
 use crate::api::response::{self, HandlerResult};
 use crate::metadata::view;
 
@@ -33,6 +34,9 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
         reports.iter().flatten().filter_map(|report| report.last_backup_ms).max().map(view::time);
     status.moving = moving;
     status.moving.migrations = state.active_migrations().count() as u64;
+    if let Some(leader) = members.iter().find(|member| health.leader.as_ref() == Some(&member.id)) {
+        status.vectors = vector_count::from_leader(&app, leader).await;
+    }
     let furthest = members.iter().filter_map(|member| member.matched).max().filter(|_| status.from_leader);
     for (member, report) in members.into_iter().zip(reports) {
         let mut node = ControlNode::from(member);

@@ -100,6 +100,21 @@ async fn a_node_that_came_back_in_another_rack_is_named_although_nothing_has_to_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_counts_each_vector_once_through_any_control_node() {
+    let world = World::start(3, 3).await;
+    world.until("status", 0, &["Vectors: 0\n"]).await;
+    for id in ["a", "b", "c", "d", "e"] {
+        wait_for("a write", DEADLINE, async || world.nodes[0].write(id, [1.0; 4]).await).await;
+    }
+    for node in world.cluster.running() {
+        let url = format!("--url {}", world.cluster.addr(node));
+        world.until(&format!("status {url}"), 0, &["Vectors: 5\n", "VECTORS"]).await;
+        // Each of the three nodes has a copy of every shard.
+        world.until(&format!("nodes show d2 {url}"), 0, &["vectors:   5\n"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_watermark_holds_for_a_disk_that_no_option_has_named() {
     let world = World::start(1, 3).await;
     let node = world.json("nodes show d1").await;

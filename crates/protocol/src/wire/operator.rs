@@ -127,6 +127,19 @@ pub struct ClusterStatus {
     pub control_nodes: Vec<ControlNode>,
     /// A summary of the running and queued migrations.
     pub moving: Moving,
+    /// The number of vectors in the cluster. Null without a leader, or if the leader runs an older version. Not replicated.
+    pub vectors: Option<VectorCount>,
+}
+
+/// The number of vectors in the cluster, as the primaries of the shards last reported it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct VectorCount {
+    /// Number of vectors, with each shard counted once. It is the cluster's total only if `uncounted_shards` is 0.
+    pub counted: u64,
+    /// Number of shards that `counted` omits, because they have no live primary that has reported a count to this leader.
+    pub uncounted_shards: u64,
 }
 
 /// The status of a control node, queried for this request.
@@ -211,6 +224,8 @@ pub struct Usage {
     pub reads_per_s: Option<u64>,
     /// Writes per second, summed over the node's copies.
     pub writes_per_s: Option<u64>,
+    /// Number of vectors, summed over the node's copies. Null if the node reports no counts.
+    pub vectors: Option<u64>,
 }
 
 /// The progress of a drain.
