@@ -16,9 +16,12 @@ class Subject {
   end = new AbortController();
   /** @type {Explanation | null} */
   explanation = null;
+  /** The number of vectors in the copy of the shard's primary. @type {number | null} */
+  vectors = null;
   error = "";
-  /** The shard's row and the revision at the last request. @type {{row?: object, revision?: number | null}} */
+  /** The shard's row and the revision at the last request for an explanation. @type {{row?: object, revision?: number | null}} */
   requested = {};
+  explainedAt = -Infinity;
   /** Infinite while a request is in flight. */
   respondedAt = -Infinity;
 
@@ -29,13 +32,18 @@ class Subject {
     this.node = fragment.get("node") ?? "";
   }
 
-  /** An explanation costs the leader a whole plan. At 100,000 shards, changes to other shards refresh it once a minute. @param {Model} model */
+  /** @param {Model} model */
   isDue(model) {
-    const ageMs = performance.now() - this.respondedAt;
-    if (ageMs < MIN_PERIOD_MS) return false;
-    if (this.shard === null) return model.nodes.has(this.node);
-    if (this.error || model.shards[this.shard] !== this.requested.row) return true;
-    return model.revision !== this.requested.revision && ageMs > model.shards.length * 0.6;
+    return performance.now() - this.respondedAt >= MIN_PERIOD_MS && (this.shard !== null || model.nodes.has(this.node));
+  }
+
+  /**
+   * An explanation costs the leader a whole plan. At 100,000 shards, changes to other shards refresh it once a minute.
+   * @param {Model} model @param {number} shard
+   */
+  needsExplanation(model, shard) {
+    if (this.error || !this.explanation || model.shards[shard] !== this.requested.row) return true;
+    return model.revision !== this.requested.revision && performance.now() - this.explainedAt > model.shards.length * 0.6;
   }
 
   /** @param {Model} model */
@@ -45,8 +53,14 @@ class Subject {
       if (this.shard === null) {
         model.refreshNode(await get(`nodes/${encodeURIComponent(this.node)}`, model.consistency, this.end.signal));
       } else {
-        this.requested = { row: model.shards[this.shard], revision: model.revision };
-        this.explanation = await get(`shards/${this.shard}/explain`, model.consistency, this.end.signal);
+        if (this.needsExplanation(model, this.shard)) {
+          this.requested = { row: model.shards[this.shard], revision: model.revision };
+          this.explanation = await get(`shards/${this.shard}/explain`, model.consistency, this.end.signal);
+          this.explainedAt = performance.now();
+        }
+        const { vectors, primary } = await get(`shards/${this.shard}`, model.consistency, this.end.signal);
+        // A node that counts no vectors reports 0.
+        this.vectors = model.nodes.get(primary)?.vectors == null ? null : vectors;
       }
       this.error = "";
     } catch (error) {
@@ -61,7 +75,7 @@ class Subject {
       const node = model.nodes.get(this.node);
       return node ? nodeDetail(model, node) : [h("p", "", "The cluster has no such data node.")];
     }
-    if (this.explanation) return shardDetail(model, this.explanation, dialog.querySelector("input")?.value.trim() ?? "");
+    if (this.explanation) return shardDetail(model, this.explanation, this.vectors, dialog.querySelector("input")?.value.trim() ?? "");
     return [!this.error && h("p", "muted", "Loading the explanation…")];
   }
 }

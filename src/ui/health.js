@@ -64,6 +64,13 @@ export function finding(model, reason) {
     h("div", "", h("p", "muted", prose(reason.advice)), reason.remedy && command(reason.remedy)));
 }
 
+/** The count is the total only if it includes every shard. @param {Status} status */
+function vectorsText({ vectors }) {
+  if (!vectors) return "unknown";
+  if (vectors.uncounted_shards === 0) return number(vectors.counted);
+  return `${vectors.counted > 0 ? `at least ${number(vectors.counted)}` : "unknown"} (${count(vectors.uncounted_shards, "shard")} not counted)`;
+}
+
 /** @param {Model} model @param {Status} status */
 export function healthView(model, status) {
   const { health, moving } = status;
@@ -79,6 +86,7 @@ export function healthView(model, status) {
         [`Data nodes${known}`, `${number(health.healthy_nodes)} of ${number(health.total_nodes)} healthy`],
         [`Shards${known}`, shards ? `${shards} of ${number(health.shards.total)}`
           : `${number(health.shards.total)} × ${count(status.replication_factor, "copy", "copies")}`],
+        [`Vectors${status.vectors ? known : ""}`, vectorsText(status)],
         ["Migrations", moving.migrations > 0 ? `${number(moving.migrations)} active` : status.paused ? "paused" : "none"],
         ["Last backup", status.last_backup_at ? ago(status.last_backup_at, model.now) : "none since start"],
       ])),

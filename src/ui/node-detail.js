@@ -36,6 +36,7 @@ export function nodeDetail(model, node) {
       ["Zone", node.zone],
       ["Rack", node.rack],
       ["Capacity", node.capacity?.toString()],
+      ["Vectors", node.vectors != null && number(node.vectors)],
       ["Stored", bytes(node.size_bytes) + (node.capacity_bytes == null ? "" : ` of ${bytes(node.capacity_bytes)}`)],
       ["Disk", node.disk_total_bytes != null && `${bytes(node.disk_free_bytes)} free of ${bytes(node.disk_total_bytes)}`],
       ["Load", node.reads_per_s != null && `${number(node.reads_per_s)} reads/s, ${number(node.writes_per_s ?? 0)} writes/s`],

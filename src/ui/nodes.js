@@ -71,6 +71,7 @@ function card(model, node, found) {
         copies > limit ? h("a", { href: nodeHref(node.id) }, `show all ${number(copies)} copies`) : count(copies, "copy", "copies"),
         node.size_bytes != null && ` · ${bytes(node.size_bytes)}`),
       total && free != null ? h("span", "", `disk ${number(100 * (1 - free / total))}% full`) : null),
+    node.vectors != null && h("div", "muted small", count(node.vectors, "vector")),
     node.intent === "draining" && drainProgress(node));
 }
 

@@ -34,12 +34,12 @@ function otherNodes({ shard, nodes, copies }, query) {
     matching.length > ROWS && h("p", "muted", `${count(matching.length - ROWS, "more node")}: type a name above.`));
 }
 
-/** @param {Model} model @param {Explanation} explanation @param {string} query The node that is asked about. */
-export function shardDetail(model, explanation, query) {
+/** @param {Model} model @param {Explanation} explanation @param {number | null} vectors @param {string} query The node that is asked about. */
+export function shardDetail(model, explanation, vectors, query) {
   const { shard, epoch, revision, next, waits } = explanation;
   return [
     h("p", "lead", explanation.summary),
-    h("p", "muted small", `Epoch ${epoch}, as of revision ${number(revision)}`),
+    h("p", "muted small", `Epoch ${epoch}, as of revision ${number(revision)}`, vectors !== null && ` · ${count(vectors, "vector")}`),
     command(`ruvector-cluster shards explain ${shard}`),
     h("h3", "", "Copies"),
     h("div", "copies", explanation.copies.map((copy) => copyRow(model, copy))),

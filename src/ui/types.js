@@ -11,7 +11,7 @@
  *
  * @typedef {{cluster_id: string | null, revision: number, answered_by: string, from_leader: boolean, now: string,
  *   changed_at: string | null, num_shards: number, replication_factor: number, paused: boolean, health: Health,
- *   last_backup_at: string | null, control_nodes: ControlNode[],
+ *   last_backup_at: string | null, control_nodes: ControlNode[], vectors?: {counted: number, uncounted_shards: number} | null,
  *   moving: {migrations: number, bytes_left: number | null, eta_ms: number | null}}} Status
  *
  * @typedef {{copies_total: number, copies_left: number, bytes_total: number, bytes_left: number, eta_ms: number | null,
@@ -21,7 +21,7 @@
  *
  * @typedef {MapNode & {id: string, revision: number} & Partial<{intent: string, labels: Record<string, string>,
  *   capacity: number, size_bytes: number | null, last_heartbeat: string | null, disk_total_bytes: number | null,
- *   disk_free_bytes: number | null, reads_per_s: number | null, writes_per_s: number | null,
+ *   disk_free_bytes: number | null, reads_per_s: number | null, writes_per_s: number | null, vectors: number | null,
  *   capacity_bytes: number | null, maintenance_until: string | null, drain: Drain | null}>} DataNode
  *
  * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard

@@ -52,6 +52,18 @@ test("the keyboard alone finds out why shard 7 is not on a node", async (t) => {
   await shows(page, ".cell:focus", new RegExp(`^${second}$`));
 });
 
+test("the page shows the vectors of the cluster, a node and a shard", async (t) => {
+  const page = await openPage(t, home());
+  await shows(page, "#health", /Vectors 500 /);
+  await until(async () => {
+    const { nodes } = await cluster.ask("GET", "nodes");
+    return nodes.reduce((sum, node) => sum + node.vectors, 0) === 3 * 500;
+  });
+  await shows(page, card("d1"), new RegExp(` ${(await cluster.ask("GET", "nodes/d1")).vectors} vectors`));
+  await page.goto(`${home()}#shard=7`);
+  await shows(page, "dialog", new RegExp(`· ${(await cluster.ask("GET", "shards/7")).vectors} vector`));
+});
+
 test("a link to a shard or node that does not exist says so", async (t) => {
   const page = await openPage(t, `${home()}#shard=999`);
   await shows(page, "dialog", /The request failed: .*999/);
