@@ -15,7 +15,7 @@ _P3 = 0x1656_67B1_9E37_79F9
 _P4 = 0x85EB_CA77_C2B2_AE63
 _P5 = 0x27D4_EB2F_1656_67C5
 
-_STRIPE = struct.Struct("<4Q")
+_STRIPE, _WORD, _HALF_WORD = struct.Struct("<4Q"), struct.Struct("<Q"), struct.Struct("<I")
 
 #: The names of these functions in the shard map (`key_hash` and `shard_hash` of `GET /v1/map`).
 KEY_HASH = "xxh64"
@@ -30,17 +30,19 @@ def xxh64(data: bytes, seed: int = 0) -> int:
     else:
         acc = seed + _P5
     acc = (acc + length) & _MASK
+    # The rotations are inlined, since a call costs more than they do. Each is masked only after the following multiplication.
     while at + 8 <= length:
-        acc ^= _round(0, int.from_bytes(data[at : at + 8], "little"))
-        acc = (_rotl(acc, 27) * _P1 + _P4) & _MASK
+        word = _WORD.unpack_from(data, at)[0] * _P2 & _MASK
+        acc ^= (word << 31 | word >> 33) * _P1 & _MASK
+        acc = ((acc << 27 | acc >> 37) * _P1 + _P4) & _MASK
         at += 8
     if at + 4 <= length:
-        acc ^= (int.from_bytes(data[at : at + 4], "little") * _P1) & _MASK
-        acc = (_rotl(acc, 23) * _P2 + _P3) & _MASK
+        acc ^= _HALF_WORD.unpack_from(data, at)[0] * _P1 & _MASK
+        acc = ((acc << 23 | acc >> 41) * _P2 + _P3) & _MASK
         at += 4
     for byte in data[at:]:
-        acc ^= (byte * _P5) & _MASK
-        acc = (_rotl(acc, 11) * _P1) & _MASK
+        acc ^= byte * _P5 & _MASK
+        acc = (acc << 11 | acc >> 53) * _P1 & _MASK
     acc = ((acc ^ (acc >> 33)) * _P2) & _MASK
     acc = ((acc ^ (acc >> 29)) * _P3) & _MASK
     return acc ^ (acc >> 32)
@@ -60,7 +62,8 @@ def _stripes(data: bytes, seed: int) -> tuple[int, int]:
 
 
 def _round(acc: int, word: int) -> int:
-    return (_rotl((acc + word * _P2) & _MASK, 31) * _P1) & _MASK
+    acc = (acc + word * _P2) & _MASK
+    return (acc << 31 | acc >> 33) * _P1 & _MASK
 
 
 def _rotl(value: int, bits: int) -> int:
