@@ -28,6 +28,8 @@ class OneNode(Scripted):
         self.seed = self.node(lambda _: Reply(200, map_at(7, nodes=nodes))).addr
 
     def store(self, asked: Asked) -> Any:
+        if asked.target == "/v1/info":
+            return problem(404, "not_found")
         if refusal := self.refuse():
             return refusal
         (items,) = json.loads(asked.body).values()

@@ -14,9 +14,11 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import numpy as np
+
 from ruvector_cluster import (
     AsyncClient, Client, ClientClosed, ConfigError, DataOutcomeUnknown, DataUnavailable, Hit, Invalid, NotControlNode, NotFound,
-    Point, Refused,
+    Point, Refused, Search,
 )
 from support.clock import VirtualClock
 from support.cluster import REPOSITORY, Cluster, VectorCluster
@@ -68,6 +70,38 @@ class Real(Scripted):
         found, batch = {hit.id for hit in self.vectors.search([99] * 3, 2_000) if hit.score == 0}, caught.exception.batch
         self.assertEqual((len(found), found), (batch.done, set(ids) - set(batch.not_done)))
 
+    def test_filtered_calls_see_only_matching_points(self) -> None:
+        ids, rows = [f"f{n:02}" for n in range(40)], np.arange(120.0).reshape(40, 3)
+        metadata, odd = [{"n": n, "is_odd": n % 2 == 1} for n in range(40)], {"is_odd": True}
+        self.assertEqual(self.vectors.put_array(ids, rows, metadata), 40)
+        points = [Point(id_, tuple(row), fields) for id_, row, fields in zip(ids, rows.tolist(), metadata)]
+        (hit,) = self.vectors.search(rows[0], 1, filter=odd, with_metadata=True, with_vector=True, exact=True, ef=8)
+        self.assertEqual(Point(hit.id, hit.vector, hit.metadata), points[1])
+        results = self.vectors.search_many([Search(rows[0], 2, odd), Search(rows[0], 1, {"n": {"$gte": 38}})])
+        self.assertEqual([[hit.id for hit in result.hits] for result in results], [["f01", "f03"], ["f38"]])
+        self.assertEqual(self.vectors.get_many(["f02", "missing", "f01"]), {"f02": points[2], "f01": points[1]})
+        self.assertEqual(list(self.vectors.scroll(odd, page_size=7)), points[1::2])
+        self.assertEqual(self.vectors.scroll_page(odd, with_metadata=False, with_vector=False, page_size=1).points, (Point("f01", ()),))
+        self.assertRaisesRegex(Invalid, r"\$near", self.vectors.count, {"n": {"$near": 1}})
+        self.assertEqual([self.vectors.count(odd), self.vectors.delete_where(odd), self.vectors.count(odd)], [20, 20, 0])
+        self.assertEqual(self.vectors.count(), self.vectors.delete_all())
+        self.assertEqual(list(self.vectors.scroll()), [])
+        info = self.vectors.info("d2")
+        self.assertEqual((info.node, info.dimensions, info.metric, info.index), ("d2", 3, "euclidean", "flat"))
+
+    def test_bad_row_of_an_array_is_named(self) -> None:
+        for row, why in [([1, 1e39, 1], r"vector\[1\] is beyond"), ([1, 1], "the vector must have 3 components")]:
+            with self.assertRaisesRegex(Invalid, rf"points\[0\] \(id .bad.\): {why}.*nothing was written"):
+                self.vectors.put_array(["bad"], np.array([row]))
+
+    def test_partial_search_lists_a_shard_without_a_live_copy(self) -> None:
+        self.addCleanup(self.cluster.wait_until_healthy)
+        self.assertEqual(self.vectors.search_partial([0, 0, 0], 1).shards_missing, ())
+        for name in self.admin.shard(0).in_sync:
+            self.cluster.data[name].kill()
+            self.addCleanup(self.cluster.data[name].start)
+        self.assertIn(0, self.vectors.search_partial([0, 0, 0], 1).shards_missing)
+
     def test_no_call_fails_across_a_migration_and_a_failover(self) -> None:
         shard, done, written = self.user.shard_of("w0"), threading.Event(), []
 
@@ -110,7 +144,7 @@ class Real(Scripted):
 
     def test_the_examples_of_the_readme_work(self) -> None:
         blocks = (REPOSITORY / "clients" / "python" / "README.md").read_text("utf-8").split("```python\n")
-        for block in blocks[2:4]:
+        for block in blocks[2:]:
             code, printed = block.split("```")[0], io.StringIO()
             self.assertIn("127.0.0.1:7001", code)
             with contextlib.redirect_stdout(printed):

@@ -8,7 +8,8 @@ from typing import AsyncIterator, Optional
 from typing_extensions import assert_type
 
 from ruvector_cluster import (
-    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Point, Route, Settings, Strategy, WatchEvent, WithoutQuorum,
+    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Page, Point, Route, Search, SearchResult, Settings, Strategy,
+    WatchEvent, WithoutQuorum,
 )
 
 
@@ -39,6 +40,13 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(await client.vectors.delete_many(node.id async for node in client.nodes()), int)
         assert_type(await client.vectors.get("a", consistency="stale"), Optional[Point])
         assert_type(await client.set_settings(without_quorum="serve"), Settings)
+        assert_type(await client.vectors.put_array(["a"], [[1.0]], [{"n": 1}]), int)
+        assert_type(await client.vectors.search_partial([1], 1, filter={"n": {"$gt": 0}}), SearchResult)
+        assert_type(await client.vectors.search_many([Search([1], 1, exact=True)]), tuple[SearchResult, ...])
+        assert_type(await client.vectors.get_many(["a"]), dict[str, Point])
+        assert_type(client.vectors.scroll({"n": 1}), AsyncIterator[Point])
+        assert_type(await client.vectors.scroll_page(), Page)
+        await client.vectors.delete_where(None)  # type: ignore[arg-type]
         await client.vectors.search([1], 1, consistency="eventual")  # type: ignore[arg-type]
         async for event in watch:
             assert_type(event, WatchEvent)

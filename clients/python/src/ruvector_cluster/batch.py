@@ -1,7 +1,12 @@
 """Streams any number of points or ids to the data nodes, and tracks which of them are done.
 
-Items are read into a bounded buffer, which is split by primary and sent completely before more are read. So writes to one id stay in
-order when its shard moves, and after an error only the items of one buffer have an unknown outcome.
+Items are read into a bounded buffer, which is split by primary. Up to 4 requests are in flight. The last requests of a large buffer
+stay in flight while the next buffer is read, so that the client and the nodes work at the same time.
+
+Invariants:
+- Requests start in order, and none starts while another with one of its ids is in flight. So writes to one id stay in order, also when
+  its shard moves.
+- After a failure no request starts. Those in flight finish before the error is raised, so its progress is final.
 """
 
 from __future__ import annotations
@@ -9,14 +14,16 @@ from __future__ import annotations
 import re
 from collections import deque
 from dataclasses import dataclass
-from typing import Any, Callable, Iterable, Iterator, MappingView, Optional
+from functools import partial
+from typing import Any, Callable, Iterable, Iterator, MappingView, NoReturn, Optional
 
 from . import cancellation
 from .data_caller import DataCall, DataCaller
 from .errors import BatchProgress, ClusterError, ConfigError, DataOutcomeUnknown, Refused, Unavailable
 from .model import NodeAddr
 from .router import Router
-from .rows import Row, check_point, checked_id, id_row, point_row
+from .rows import Row, check_point, checked_id, id_row, point_row, with_listed_vector
+from .sending import Sending
 
 #: Limits for one request. They are far below a node's limits (10,000 rows and 64 MiB), so that a request fits into one attempt's timeout.
 MAX_BATCH_ROWS, MAX_BATCH_BYTES = 1_000, 4 << 20
@@ -25,6 +32,11 @@ MAX_BATCH_ROWS, MAX_BATCH_BYTES = 1_000, 4 << 20
 _FILL = 0.9
 #: Maximum size of the buffer in requests, regardless of the number of data nodes.
 _MAX_BUFFERED_REQUESTS = 16
+
+#: Enough to keep the nodes busy while one request waits for a disk.
+_MAX_IN_FLIGHT = 4
+#: A request or buffer of this size is part of a bulk load. That is about 128 vectors of 384 dimensions.
+_LARGE_BYTES = 256 << 10
 
 
 @dataclass(frozen=True)
@@ -41,8 +53,17 @@ class Operation:
     check: Callable[[Any], object]
 
     def call(self, rows: list[Row]) -> DataCall:
-        body = b'{"%b":[%b]}' % (self.field.encode(), b",".join(row.json for row in rows))
-        return DataCall("POST", self.path, rows[0].id, body, is_write=True)
+        body = self._body(row.json for row in rows)
+        fallback = partial(self._listed_body, rows) if any(row.is_packed for row in rows) else None
+        # A node delays a bulk load for up to 5 s while its index catches up.
+        is_slow = fallback is not None and len(body) >= _LARGE_BYTES
+        return DataCall("POST", self.path, rows[0].id, body, is_write=True, fallback_body=fallback, is_slow=is_slow)
+
+    def _listed_body(self, rows: list[Row]) -> bytes:
+        return self._body(with_listed_vector(row.json) if row.is_packed else row.json for row in rows)
+
+    def _body(self, items: Iterable[bytes]) -> bytes:
+        return b'{"%b":[%b]}' % (self.field.encode(), b",".join(items))
 
 
 PUT = Operation("/v1/vectors", "points", "written", point_row, check_point)
@@ -50,20 +71,24 @@ DELETE = Operation("/v1/delete", "ids", "deleted", id_row, checked_id)
 
 
 class Batch:
-    """One call of `put_many` or `delete_many`. Not thread-safe."""
+    """One call of `put_many`, `put_array` or `delete_many`. Only `abandon` is thread-safe."""
 
     def __init__(self, operation: Operation, caller: DataCaller, router: Router) -> None:
         self._operation = operation
         self._caller = caller
         self._router = router
-        #: The error of a failed request. Nothing is sent after it.
-        self.failure: Optional[ClusterError] = None
+        #: The error that ended the batch. Nothing is sent after it.
+        self.failure: Optional[BaseException] = None
         self._read = 0
         self._done = 0
         # The unacknowledged rows by input position, and the positions of those that may have taken effect.
         self._buffer: dict[int, Row] = {}
         self._unknown: list[int] = []
-        self._buffered_bytes = 0
+        # The rows from this position on have not been sent, and have this size.
+        self._unsent_from = 0
+        self._unsent_bytes = 0
+        self._in_flight: deque[Sending] = deque()
+        self._failed: list[Sending] = []
         self._requests = self._requests_to_buffer()
         self._bad_item: Optional[tuple[ConfigError, Optional[str]]] = None
 
@@ -76,12 +101,14 @@ class Batch:
             for item in items:
                 cancellation.check()
                 if self.add(item):
-                    self.flush()
+                    self.send()
+            return self.flush()
         except Exception as error:
             if self.failure is None:
                 self.interrupt(error)
             raise
-        return self.flush()
+        finally:
+            self.abandon()
 
     def add(self, item: Any) -> bool:
         """Buffers an item without I/O, and returns whether the buffer is full. Raises ConfigError."""
@@ -92,37 +119,107 @@ class Batch:
             raise
         self._buffer[self._read] = row
         self._read += 1
-        self._buffered_bytes += len(row.json)
-        return len(self._buffer) >= MAX_BATCH_ROWS * self._requests or self._buffered_bytes >= MAX_BATCH_BYTES * self._requests
+        self._unsent_bytes += len(row.json)
+        return self._read - self._unsent_from >= MAX_BATCH_ROWS * self._requests or self._unsent_bytes >= MAX_BATCH_BYTES * self._requests
+
+    def send(self) -> None:
+        """Sends a full buffer. Requests may still be in flight afterwards. Raises as `flush` does."""
+        self._send(reads_ahead=self._operation is PUT and self._unsent_bytes >= _LARGE_BYTES)
 
     def flush(self) -> int:
-        """Sends the buffer, and returns how many items are done. Raises ClusterError, with its `batch`."""
-        request: list[int] = []
-        try:
-            for request in self._split():
-                self._send(request)
-        except ClusterError as error:
-            index = self._name_refused(error, request) if isinstance(error, Refused) else None
-            self.failure = error
-            if isinstance(error, Unavailable) and self._done:
-                # Unavailable would claim that nothing was written.
-                self.failure = DataOutcomeUnknown(error.waited_s, error.attempts)
-            self._attach(self.failure, index, None if index is None else self._buffer[index].id)
-            if self.failure is error:
-                raise
-            raise self.failure from error
-        self._buffered_bytes, self._requests = 0, self._requests_to_buffer()
+        """Sends the buffer, waits for all requests, and returns how many items are done. Raises ClusterError, with its `batch`."""
+        self._send(reads_ahead=False)
         return self._done
+
+    def abandon(self) -> None:
+        """Cancels the requests in flight, without blocking."""
+        for sending in self._in_flight.copy():
+            sending.cancel()
 
     def interrupt(self, error: Exception) -> None:
         """Handles an invalid item or an exception from the input: attaches the progress to `error`. Raises as `flush` does."""
         # A load that has started writes every item that it has read. Otherwise a failed input must have no effect, especially no delete.
-        if self._operation is PUT and self._done:
+        if self._operation is PUT and self._unsent_from:
             self.flush()
         if self._bad_item is not None:
             self._attach(self._bad_item[0], self._read, self._bad_item[1])
+        elif isinstance(error, ConfigError) and error.batch is None:
+            self._attach(error, None, None)
         elif hasattr(error, "add_note"):
             error.add_note(self._summary())
+
+    def _send(self, *, reads_ahead: bool) -> None:
+        try:
+            try:
+                self._start_requests(reads_ahead=reads_ahead)
+            except ClusterError as error:
+                self._wait_for_all()
+                self._raise(error, [])
+            if not reads_ahead or self._has_failed():
+                self._wait_for_all()
+            for failed in self._failed:
+                assert failed.error is not None
+                self._raise(failed.error, failed.positions)
+        except BaseException as error:
+            self.failure = error
+            self.abandon()
+            raise
+
+    def _start_requests(self, *, reads_ahead: bool) -> None:
+        requests = list(self._split())
+        self._unsent_from, self._unsent_bytes, self._requests = self._read, 0, self._requests_to_buffer()
+        for positions in requests:
+            rows = [self._buffer[index] for index in positions]
+            sending = Sending(positions, frozenset(row.id for row in rows), partial(self._request, rows))
+            while len(self._in_flight) == _MAX_IN_FLIGHT or any(not sending.ids.isdisjoint(other.ids) for other in self._in_flight):
+                self._wait_for_oldest()
+            if self._has_failed():
+                return
+            cancellation.check()
+            self._in_flight.append(sending)
+            if len(requests) == 1 and not reads_ahead:
+                sending.run()
+            else:
+                sending.start()
+
+    def _request(self, rows: list[Row], note_unknown: Callable[[], None]) -> int:
+        response = self._caller.call(self._operation.call(rows), note_unknown)
+        # The response may be invalid.
+        note_unknown()
+        done: int = response.read_part(self._operation.verb, int)
+        return done
+
+    def _has_failed(self) -> bool:
+        return bool(self._failed) or any(sending.error is not None for sending in self._in_flight)
+
+    def _wait_for_all(self) -> None:
+        while self._in_flight:
+            self._wait_for_oldest()
+
+    def _wait_for_oldest(self) -> None:
+        self._in_flight[0].wait()
+        sending = self._in_flight.popleft()
+        if sending.error is None:
+            self._done += sending.done
+            for index in sending.positions:
+                del self._buffer[index]
+        else:
+            self._failed.append(sending)
+            if sending.may_be_done:
+                self._unknown = sorted(self._unknown + sending.positions)
+
+    def _raise(self, error: BaseException, request: list[int]) -> NoReturn:
+        """Raises the error of a request, with the progress of the whole batch."""
+        if not isinstance(error, ClusterError):
+            raise error
+        if isinstance(error, Unavailable) and (self._done or self._unknown):
+            # Unavailable would claim that nothing was written.
+            unknown = DataOutcomeUnknown(error.waited_s, error.attempts)
+            self._attach(unknown, None, None)
+            raise unknown from error
+        index = self._name_refused(error, request) if isinstance(error, Refused) else None
+        self._attach(error, index, None if index is None else self._buffer[index].id)
+        raise error
 
     def _check_all(self, items: Iterable[Any]) -> None:
         for index, item in enumerate(items):
@@ -138,13 +235,7 @@ class Batch:
 
     def _split(self) -> Iterator[list[int]]:
         """Yields the input positions for each request. If a shard moves meanwhile, the node forwards its rows."""
-        if not self._buffer:
-            return
-        self._router.wait_for_reload()
-        groups: dict[Optional[NodeAddr], list[int]] = {}
-        for index, route in zip(self._buffer, self._router.cached_routes([row.id for row in self._buffer.values()])):
-            groups.setdefault(route.primary, []).append(index)
-        for group in groups.values():
+        for group in self._unsent_by_primary():
             request, size = list[int](), 0
             for index in group:
                 row_bytes = len(self._buffer[index].json)
@@ -155,16 +246,22 @@ class Batch:
                 size += row_bytes
             yield request
 
-    def _send(self, request: list[int]) -> None:
-        def mark_unknown() -> None:
-            self._unknown = request
-
-        response = self._caller.call(self._operation.call([self._buffer[index] for index in request]), mark_unknown)
-        mark_unknown()
-        self._done += response.read_part(self._operation.verb, int)
-        self._unknown = []
-        for index in request:
-            del self._buffer[index]
+    def _unsent_by_primary(self) -> Iterable[list[int]]:
+        unsent = range(self._unsent_from, self._read)
+        if not unsent:
+            return []
+        self._router.wait_for_reload()
+        self._router.cached_routes([])
+        ids = [self._buffer[index].id for index in unsent]
+        shards = self._router.held.shards_of(ids)
+        # A route costs more than a hash, so only one id of each shard is routed.
+        samples = dict(zip(shards, ids))
+        groups: dict[Optional[NodeAddr], list[int]] = {}
+        routes = self._router.cached_routes(list(samples.values()))
+        group_of = {shard: groups.setdefault(route.primary, []) for shard, route in zip(samples, routes)}
+        for index, shard in zip(unsent, shards):
+            group_of[shard].append(index)
+        return groups.values()
 
     def _name_item(self, error: ConfigError, index: int, item: Any) -> Optional[str]:
         """Prefixes the error message with the item's position and id, and returns the id."""
@@ -187,7 +284,7 @@ class Batch:
             if index is not None:
                 name = self._name(index, self._buffer[index].id)
                 detail = f"{name}: the vector must have {length[1]} components, but has {length[2]}"
-        error.detail, error.args = detail, (f"{error.status} {error.code}: {detail}",)
+        error.reword(detail)
         return index
 
     def _name(self, index: int, id: Optional[str]) -> str:

@@ -90,6 +90,8 @@ class Success:
     data: Any
     #: The `ETag` header: the resource's revision, in quotes.
     etag: Optional[str]
+    #: The id of the data node that responded. Empty for a control node.
+    node: str = ""
 
     def read(self, kind: type[T]) -> T:
         """Decodes the body as `kind`. Raises BadAnswer."""

@@ -117,6 +117,9 @@ def _items(inner: Decoder) -> Decoder:
     def read(value: Any) -> Any:
         if not isinstance(value, list):
             raise BadShape(f"a list was expected, not {_shown(value)}")
+        # A vector has hundreds of components, and this check costs a fraction of a call for each.
+        if inner is _number and set(map(type, value)) == {float}:
+            return tuple(value)
         items = []
         try:
             for item in value:

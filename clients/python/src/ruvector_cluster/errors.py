@@ -8,7 +8,7 @@ from typing import Iterable, Mapping, Optional
 
 @dataclass(frozen=True)
 class BatchProgress:
-    """The progress of `put_many` or `delete_many` when it failed. Positions are zero-based indices into the input."""
+    """The progress of `put_many`, `put_array` or `delete_many` when it failed. Positions are zero-based indices into the input."""
 
     #: How many items were written or deleted.
     done: int
@@ -28,7 +28,7 @@ class BatchProgress:
 class ClusterError(Exception):
     """The base class of all errors of this package."""
 
-    #: Set if `put_many` or `delete_many` raised it.
+    #: Set if `put_many`, `put_array` or `delete_many` raised it.
     batch: Optional[BatchProgress] = None
 
     def __str__(self) -> str:
@@ -90,6 +90,10 @@ class Refused(ClusterError):
         self.request_id = request_id
         self.leader_url = leader_url
 
+    def reword(self, detail: str) -> None:
+        """Replaces `detail`, also in the message."""
+        self.detail, self.args = detail, (f"{self.status} {self.code}: {detail}",)
+
 
 class Malformed(Refused):
     """400: a wrong type, an unknown field or parameter, or an id with invalid characters. `detail` names it."""
@@ -131,6 +135,10 @@ class Invalid(Refused):
     """422: the request is well-formed, but can't be carried out. `detail` says why."""
 
 
+class Unsupported(Refused):
+    """501: a data node is too old for the call. `detail` names the node. Upgrade it."""
+
+
 #: The exception class for each HTTP status. Other statuses raise plain `Refused`.
 REFUSALS: Mapping[int, type[Refused]] = {
     400: Malformed,
@@ -142,6 +150,7 @@ REFUSALS: Mapping[int, type[Refused]] = {
     412: PreconditionFailed,
     413: TooLarge,
     422: Invalid,
+    501: Unsupported,
 }
 
 

@@ -138,6 +138,12 @@ class HeldMap:
             num_shards = self._num_shards
         return jump_hash(hash_of_key(key), num_shards) if num_shards else None
 
+    def shards_of(self, keys: Iterable[str]) -> list[int]:
+        """Returns the shard of each key. Call it only after a map has been loaded."""
+        with self._lock:
+            num_shards = self._num_shards
+        return [jump_hash(hash_of_key(key), num_shards) for key in keys]
+
     def routes(self, keys: Iterable[str]) -> Optional[list[Route]]:
         """Returns the routes of `keys` from one revision, or None until a map has been loaded."""
         shards = [(key, self.shard_of(key)) for key in keys]
@@ -163,6 +169,12 @@ class HeldMap:
         with self._lock:
             nodes = ((name, self._nodes.get(name)) for name in self._rows[shard].in_sync)
             return [NodeAddr(name, node.addr) for name, node in nodes if node is not None and node.status != "down"]
+
+    def node(self, name: str) -> Optional[NodeAddr]:
+        """The data node with this id, even if it is down."""
+        with self._lock:
+            node = self._nodes.get(name)
+        return None if node is None else NodeAddr(name, node.addr)
 
     def alive_nodes(self) -> list[NodeAddr]:
         """The data nodes that are not down."""

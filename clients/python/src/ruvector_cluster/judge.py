@@ -41,6 +41,8 @@ class Elsewhere:
     is_untrusted: bool = False
     #: Whether a data node responded instead of a control node.
     is_data_node: bool = False
+    #: Whether a data node is too old for the request.
+    is_too_old: bool = False
 
 
 def judge(answer: Answer) -> Union[Refused, Elsewhere]:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import math
-from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat
+from binascii import a2b_base64, b2a_base64
+from json.encoder import encode_basestring_ascii
+from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat, Union
 
 from .errors import ConfigError
 from .model import Point
+from .packing import packed, unpacked
 from .paths import encoded
 from .scalars import plain, to_json
 
@@ -20,13 +23,49 @@ class Row(NamedTuple):
     json: bytes
     #: The vector's length, or None if the item is only an id.
     components: Optional[int] = None
+    #: Whether the vector is base64.
+    is_packed: bool = False
 
 
-def point_row(point: Point) -> Row:
+class PackedPoint(NamedTuple):
+    """A point whose vector is known to consist of finite, little-endian 32-bit floats."""
+
+    id: str
+    vector: memoryview
+    metadata: Optional[Mapping[str, Any]]
+
+
+def point_row(point: Union[Point, PackedPoint]) -> Row:
     """Validates and encodes a point. Raises ConfigError."""
     id, metadata = _id_and_metadata(point)
-    vector = floats(point.vector)
-    return Row(id, b'{"id":%b,"vector":%b%b}' % (_json("id", id), _json("vector", vector), metadata), len(vector))
+    if isinstance(point, PackedPoint):
+        vector, components, is_packed = _base64_json(point.vector)
+    else:
+        vector, components, is_packed = vector_json(point.vector)
+    return Row(id, b'{"id":%b,"vector":%b%b}' % (encode_basestring_ascii(id).encode(), vector, metadata), components, is_packed)
+
+
+def vector_json(vector: Iterable[SupportsFloat]) -> tuple[bytes, int, bool]:
+    """Validates and encodes a vector. Returns its JSON, its length, and whether it is base64. Raises ConfigError."""
+    raw = packed(vector)
+    if raw is None:
+        components = floats(vector)
+        raw = packed(components)
+        if raw is None:
+            return checked_json("vector", components), len(components), False
+    return _base64_json(raw)
+
+
+def _base64_json(raw: Union[bytes, memoryview]) -> tuple[bytes, int, bool]:
+    return b'"%b"' % b2a_base64(raw, newline=False), len(raw) // 4, True
+
+
+def with_listed_vector(json: bytes) -> bytes:
+    """Replaces the base64 vector of an encoded point or search by a list of numbers, for nodes without the search API."""
+    # Only the id precedes the vector, and its quotes are escaped.
+    before, _, rest = json.partition(b'"vector":"')
+    text, _, after = rest.partition(b'"')
+    return b'%b"vector":%b%b' % (before, checked_json("vector", unpacked(a2b_base64(text))), after)
 
 
 def check_point(point: Point) -> None:
@@ -34,18 +73,20 @@ def check_point(point: Point) -> None:
     _id_and_metadata(point)
     vector: Iterable[float] = point.vector
     # An iterator can be read only once.
-    if not isinstance(vector, Iterator):
+    if packed(vector) is None and not isinstance(vector, Iterator):
         floats(vector)
 
 
 def id_row(id: str) -> Row:
     """Validates and encodes an id. Raises ConfigError."""
     id = checked_id(id)
-    return Row(id, _json("id", id))
+    return Row(id, checked_json("id", id))
 
 
 def checked_id(given: str) -> str:
     """Validates a vector id. Raises ConfigError."""
+    if type(given) is str and given.isascii() and 0 < len(given) <= _MAX_ID_BYTES:
+        return given
     id = given if type(given) is str else plain(given)
     if not isinstance(id, str) or not encoded("id", id) or len(id.encode()) > _MAX_ID_BYTES:
         hint = ", such as str(id)" if isinstance(id, int) else ""
@@ -68,19 +109,20 @@ def floats(vector: Iterable[SupportsFloat]) -> list[float]:
     return components
 
 
-def _id_and_metadata(point: Point) -> tuple[str, bytes]:
+def _id_and_metadata(point: Union[Point, PackedPoint]) -> tuple[str, bytes]:
     """The id, and the JSON member for the metadata with its leading comma."""
-    if not isinstance(point, Point):
+    if not isinstance(point, (Point, PackedPoint)):
         raise ConfigError(f"it is a {type(point).__name__}: give Point(id, vector, metadata)")
     id = checked_id(point.id)
     if point.metadata is None:
         return id, b""
-    if not isinstance(point.metadata, Mapping):
+    if type(point.metadata) is not dict and not isinstance(point.metadata, Mapping):
         raise ConfigError(f"the metadata is a {type(point.metadata).__name__}: give a dict")
-    return id, b',"metadata":' + _json("metadata", dict(point.metadata))
+    return id, b',"metadata":' + checked_json("metadata", dict(point.metadata))
 
 
-def _json(name: str, value: Any) -> bytes:
+def checked_json(name: str, value: Any) -> bytes:
+    """Encodes compact JSON. Raises ConfigError, which names the part of `name` that can't be encoded."""
     try:
         return to_json(name, value)
     except ValueError as error:

@@ -10,6 +10,8 @@ from typing import Any, Mapping
 #: `dtype.kind` of booleans, integers, floats, text and objects. Not of dates and durations, which `tolist` may turn into integers.
 _PLAIN_KINDS = frozenset("biufUTO")
 
+_ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
+
 
 def plain(value: Any) -> Any:
     """Converts a scalar to bool, int, float or str, an array or series to a list, and a missing value to None.
@@ -46,7 +48,7 @@ def to_json(name: str, value: object) -> bytes:
 
 
 def _dumps(value: object) -> bytes:
-    return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+    return _ENCODER.encode(value).encode()
 
 
 def _plain_tree(path: str, given: object) -> object:

@@ -1,26 +1,36 @@
-"""The methods for `vector-node`'s HTTP API. `rows` encodes the arguments, `batch` streams batches, and `data_caller` sends requests."""
+"""The methods for `vector-node`'s HTTP API.
+
+`rows` and `queries` encode the arguments, `batch` streams writes, `lookups` reads across shards, and `data_caller` sends requests.
+"""
 
 from __future__ import annotations
 
-from typing import Any, Iterable, Mapping, Optional, SupportsFloat
+from dataclasses import replace
+from typing import Any, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, cast
 
+from .arrays import Matrix, points_of
 from .batch import DELETE, PUT, Batch, Operation
 from .batch import MAX_BATCH_BYTES as MAX_BATCH_BYTES
 from .batch import MAX_BATCH_ROWS as MAX_BATCH_ROWS
+from .caller import bound
 from .data_caller import DataCall, DataCaller
 from .errors import ConfigError
-from .model import Hit, Point
-from .paths import Consistency, consistency_of, encoded, number
+from .lookups import Lookups, read_call
+from .model import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
+from .paths import Consistency, encoded, number
+from .queries import fields_of, filter_members, members_of, object_json, queries_of, query_of
 from .router import Router
-from .rows import checked_id, floats, point_row
-from .scalars import to_json
+from .rows import checked_id, point_row
+
+_MAX_PAGE_SIZE = 10_000
 
 
 class Vectors:
     """`Client.vectors`, for clusters whose data nodes run `vector-node`. Calls are retried across migrations and failovers.
 
     All methods may raise Refused, Unavailable, BadAnswer, UnknownHash, ConfigError and ClientClosed. Writes may also raise
-    DataOutcomeUnknown.
+    DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all but plain searches and `put`, `put_many`,
+    `put_array`, `get`, `delete` and `delete_many`.
     """
 
     def __init__(self, caller: DataCaller, router: Router) -> None:
@@ -31,7 +41,7 @@ class Vectors:
         """Writes or replaces a vector. Returns once every in-sync copy has it on disk."""
         id = checked_id(id)
         try:
-            row = point_row(Point(id, floats(vector), metadata))
+            row = point_row(Point(id, cast("Sequence[float]", vector), metadata))
         except ConfigError as error:
             raise ConfigError(f"point {id!r}: {error}") from error
         self._caller.call(PUT.call([row])).read_part(PUT.verb, int)
@@ -44,6 +54,16 @@ class Vectors:
         """
         return self._batch(PUT).run(points)
 
+    def put_array(
+        self, ids: Iterable[str], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]] = None
+    ) -> int:
+        """Writes the rows of a 2-D array, and returns their number. `ids` and `metadata` have one item for each row.
+
+        The array may have any numeric type and any layout. It is read in small blocks, so a memory map may be larger than memory.
+        Streams and fails as `put_many` does with a generator: `points[7]` in an error is row 7.
+        """
+        return self._batch(PUT).run(points_of(ids, vectors, metadata))
+
     def get(self, id: str, *, consistency: Consistency = "linearizable") -> Optional[Point]:
         """Reads a vector from its shard's primary. Returns None if it does not exist.
 
@@ -51,8 +71,18 @@ class Vectors:
         not acknowledged yet. The client's own `consistency` option applies only to reads from the control nodes.
         """
         id = checked_id(id)
-        response = self._caller.call(_read("GET", _path(id), id, None, consistency))
+        response = self._caller.call(read_call("GET", _path(id), id, None, consistency))
         return None if response.status == 404 else response.read(Point)
+
+    def get_many(
+        self, ids: Iterable[str], *, with_metadata: bool = True, with_vector: bool = True, consistency: Consistency = "linearizable"
+    ) -> dict[str, Point]:
+        """Reads any number of points, and returns them by id, in the order of `ids`. Ids that don't exist are left out."""
+        if isinstance(ids, str):
+            raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `get`")
+        distinct = list(dict.fromkeys(map(checked_id, ids)))
+        fields = fields_of(with_metadata=with_metadata, with_vector=with_vector)
+        return {point.id: point for point in Lookups(self._caller, consistency).get_many(distinct, fields)}
 
     def delete(self, id: str) -> None:
         """Deletes a vector. A missing vector is not an error."""
@@ -65,20 +95,125 @@ class Vectors:
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
         return self._batch(DELETE).run(ids)
 
-    def search(self, vector: Iterable[SupportsFloat], k: int, *, consistency: Consistency = "linearizable") -> tuple[Hit, ...]:
-        """Returns the `k` nearest vectors across all shards, nearest first. `k` is at most 10,000. `consistency` is as for `get`."""
-        body = to_json("search", {"vector": floats(vector), "k": number("k", k)})
-        response = self._caller.call(_read("POST", "/v1/search", None, body, consistency))
-        hits: tuple[Hit, ...] = response.read_part("results", tuple[Hit, ...])
-        return hits
+    def delete_where(self, filter: Filter, *, deadline: float = 3_600.0) -> int:
+        """Deletes the points whose metadata matches `filter`, and returns their number.
+
+        The call may take minutes, so it has its own `deadline`, in seconds. It is not atomic: after any error some points may be
+        deleted, and repeating the call is safe. If an attempt fails and a retry succeeds, the result counts only the retry's points.
+        """
+        members = filter_members(filter)
+        if not filter:
+            raise ConfigError(f"filter is {filter!r}, which matches every point: give a condition, or call `delete_all`")
+        return self._delete_matching(members, deadline)
+
+    def delete_all(self, *, deadline: float = 3_600.0) -> int:
+        """Deletes every point in the cluster, and returns their number. Runs and fails as `delete_where`."""
+        return self._delete_matching(members_of({"all": True}), deadline)
+
+    def search(
+        self,
+        vector: Iterable[SupportsFloat],
+        k: int,
+        *,
+        filter: Optional[Filter] = None,
+        with_metadata: bool = False,
+        with_vector: bool = False,
+        exact: bool = False,
+        ef: Optional[int] = None,
+        consistency: Consistency = "linearizable",
+    ) -> tuple[Hit, ...]:
+        """Returns the `k` nearest vectors across all shards, nearest first. `k` is at most 10,000. `consistency` is as for `get`.
+
+        `filter` applies before the nearest `k` are chosen. `with_metadata` and `with_vector` fill those fields of the hits. `exact`
+        scans instead of using the index. `ef` is the number of candidates of an indexed search: more give better recall, and cost time.
+        """
+        query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef))
+        return Lookups(self._caller, consistency).search(query)
+
+    def search_partial(
+        self,
+        vector: Iterable[SupportsFloat],
+        k: int,
+        *,
+        filter: Optional[Filter] = None,
+        with_metadata: bool = False,
+        with_vector: bool = False,
+        exact: bool = False,
+        ef: Optional[int] = None,
+        consistency: Consistency = "linearizable",
+    ) -> SearchResult:
+        """Like `search`, but does not wait for unavailable shards. The result lists them in `shards_missing`."""
+        query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef))
+        return Lookups(self._caller, consistency).search_one(query, is_partial=True)
+
+    def search_many(
+        self, searches: Iterable[Search], *, partial: bool = False, consistency: Consistency = "linearizable"
+    ) -> tuple[SearchResult, ...]:
+        """Runs any number of searches, up to 100 in one request, and returns their results in order.
+
+        With `partial`, each is like `search_partial`. `deadline` applies to each request.
+        """
+        return Lookups(self._caller, consistency).search_many(queries_of(searches), is_partial=bool(partial))
+
+    def count(self, filter: Optional[Filter] = None, *, consistency: Consistency = "linearizable") -> int:
+        """Returns the number of points, or of those that match `filter`."""
+        return Lookups(self._caller, consistency).count(filter_members(filter))
+
+    def scroll(
+        self,
+        filter: Optional[Filter] = None,
+        *,
+        with_metadata: bool = True,
+        with_vector: bool = True,
+        cursor: Optional[str] = None,
+        page_size: int = 1_000,
+        consistency: Consistency = "linearizable",
+    ) -> Iterator[Point]:
+        """Iterates over all points, or those that match `filter`, in ascending order of id. Requests pages as they are consumed.
+
+        A point that exists throughout appears exactly once, also across failovers and migrations. `page_size` is 1 to 10,000.
+        `cursor` is the `next_cursor` of a `scroll_page` to continue from.
+        """
+        members = _scroll_members(filter, fields_of(with_metadata=with_metadata, with_vector=with_vector), page_size)
+        return Lookups(self._caller, consistency).scroll(members, cursor)
+
+    def scroll_page(
+        self,
+        filter: Optional[Filter] = None,
+        *,
+        with_metadata: bool = True,
+        with_vector: bool = True,
+        cursor: Optional[str] = None,
+        page_size: int = 1_000,
+        consistency: Consistency = "linearizable",
+    ) -> Page:
+        """Returns one page of `scroll`. A short page need not be the last one: continue until `next_cursor` is None."""
+        members = _scroll_members(filter, fields_of(with_metadata=with_metadata, with_vector=with_vector), page_size)
+        return Lookups(self._caller, consistency).page(members, cursor)
+
+    def info(self, node: Optional[str] = None) -> NodeInfo:
+        """Returns the dimensions, the metric and the state of the index, from the data node with the id `node`, or from any."""
+        if node is not None and self._router.held.node(node) is None:
+            self._router.refresh()
+            if self._router.held.node(node) is None:
+                raise ConfigError(f"node is {node!r}, which the cluster does not have: give an id from `Client.nodes`")
+        response = self._caller.call(DataCall("GET", "/v1/info", None, node=node, needs_search_api=True))
+        return replace(response.read(NodeInfo), node=response.node)
+
+    def _delete_matching(self, members: list[bytes], deadline: float) -> int:
+        call = DataCall("POST", "/v1/delete", None, object_json(members), is_write=True, needs_search_api=True, is_slow=True)
+        deleted: int = self._caller.call(replace(call, deadline_s=bound("deadline", deadline))).read_part("deleted", int)
+        return deleted
 
     def _batch(self, operation: Operation) -> Batch:
         return Batch(operation, self._caller, self._router)
 
 
-def _read(method: str, path: str, key: Optional[str], body: Optional[bytes], consistency: str) -> DataCall:
-    is_stale = consistency_of(consistency) == "stale"
-    return DataCall(method, f"{path}?consistency=stale" if is_stale else path, key, body, is_stale=is_stale)
+def _scroll_members(filter: Optional[Filter], fields: list[str], page_size: int) -> list[bytes]:
+    limit = number("page_size", page_size)
+    if not 1 <= limit <= _MAX_PAGE_SIZE:
+        raise ConfigError(f"page_size is {limit}: give 1 to {_MAX_PAGE_SIZE}")
+    return [*members_of({"limit": limit, "with": fields}), *filter_members(filter)]
 
 
 def _path(id: str) -> str:

@@ -23,7 +23,7 @@ from .workers import Workers, run_to_end
 MAX_CALLS = 64
 #: Maximum number of concurrent watches and long polls. It matches the usual open-file limit.
 MAX_WAITS = 1_024
-#: Items of an async iterable to encode before yielding to the event loop. A point of 384 dimensions takes about 0.2 ms.
+#: Items of an async iterable to encode before yielding to the event loop. A point of 384 dimensions takes up to 0.1 ms.
 _ITEMS_PER_TURN = 16
 
 
@@ -36,6 +36,16 @@ class AsyncVectors(Mirror):
     get = awaited(Vectors.get)
     delete = awaited(Vectors.delete)
     search = awaited(Vectors.search)
+    search_partial = awaited(Vectors.search_partial)
+    search_many = awaited(Vectors.search_many)
+    put_array = awaited(Vectors.put_array)
+    get_many = awaited(Vectors.get_many)
+    count = awaited(Vectors.count)
+    scroll_page = awaited(Vectors.scroll_page)
+    delete_where = awaited(Vectors.delete_where)
+    delete_all = awaited(Vectors.delete_all)
+    info = awaited(Vectors.info)
+    scroll = paged(Vectors.scroll)
 
     async def put_many(self, points: Union[Iterable[Point], AsyncIterable[Point]]) -> int:
         """Like `Vectors.put_many`. A plain iterable is consumed on a worker thread, and an async iterable by the calling task."""
@@ -55,14 +65,16 @@ class AsyncVectors(Mirror):
             async for item in items:
                 count += 1
                 if batch.add(item):
-                    await self._calls.run(batch.flush)
+                    await self._calls.run(batch.send)
                 elif count % _ITEMS_PER_TURN == 0:
                     await asyncio.sleep(0)
+            return await self._calls.run(batch.flush)
         except Exception as error:
             if batch.failure is None:
                 await self._calls.run(partial(batch.interrupt, error))
             raise
-        return await self._calls.run(batch.flush)
+        finally:
+            batch.abandon()
 
 
 class AsyncClient(Mirror):

@@ -23,7 +23,7 @@ from .enums import (
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
 from .nodes import BlockedCopy, Drain, Node
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
-from .points import Hit, Point
+from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
 from .shards import AwaitedReport, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap
 
 __all__ = [
@@ -38,6 +38,7 @@ __all__ = [
     "EventOrder",
     "Explanation",
     "FieldChange",
+    "Filter",
     "Health",
     "HealthReason",
     "HealthStatus",
@@ -58,9 +59,11 @@ __all__ = [
     "Node",
     "NodeAddr",
     "NodeExplained",
+    "NodeInfo",
     "NodeIntent",
     "NodeStatus",
     "Origin",
+    "Page",
     "PendingMigration",
     "Plan",
     "Point",
@@ -68,6 +71,8 @@ __all__ = [
     "Reason",
     "ResumeReport",
     "Route",
+    "Search",
+    "SearchResult",
     "Settings",
     "Shard",
     "ShardCounts",

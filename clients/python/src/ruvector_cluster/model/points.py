@@ -1,11 +1,14 @@
-"""The points and search results of `vector-node`."""
+"""The points, searches and search results of `vector-node`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, Mapping, Optional, Sequence
+from typing import Any, Iterable, Mapping, Optional, Sequence, SupportsFloat
 
-from ..decode import Extra, extra_field
+from ..decode import Extra, extra_field, local
+
+#: A condition on metadata, in MongoDB's form: `{"tenant": "a", "year": {"$gte": 2020}}`.
+Filter = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
@@ -14,7 +17,7 @@ class Point:
 
     #: 1 to 512 bytes of UTF-8.
     id: str
-    #: Stored as 32-bit floats. Responses have a tuple.
+    #: Stored as 32-bit floats. Responses have a tuple, which is empty with `with_vector=False`.
     vector: Sequence[float] = field(hash=False)
     #: Any JSON object.
     metadata: Optional[Mapping[str, Any]] = field(default=None, hash=False)
@@ -26,6 +29,64 @@ class Hit:
     """One result of a search."""
 
     id: str
-    #: The Euclidean distance to the query.
+    #: The distance to the query by the cluster's metric: Euclidean, 1 - cosine, or minus the dot product.
     score: float
+    extra: Extra = extra_field()
+    #: None without `with_metadata=True`, and if the point has none.
+    metadata: Optional[Mapping[str, Any]] = field(default=None, hash=False)
+    #: None without `with_vector=True`.
+    vector: Optional[Sequence[float]] = field(default=None, hash=False)
+
+
+@dataclass(frozen=True)
+class Search:
+    """One search of `search_many`. The fields are the arguments of `search`."""
+
+    vector: Iterable[SupportsFloat] = field(hash=False)
+    k: int
+    filter: Optional[Filter] = field(default=None, hash=False)
+    with_metadata: bool = False
+    with_vector: bool = False
+    exact: bool = False
+    ef: Optional[int] = None
+
+
+@dataclass(frozen=True)
+class SearchResult:
+    """The hits of one search, and the shards that they come from."""
+
+    #: Nearest first.
+    hits: tuple[Hit, ...]
+    shards_searched: int
+    #: The shards that a partial search left out. They may have nearer points.
+    shards_missing: tuple[int, ...] = ()
+    extra: Extra = extra_field()
+
+
+@dataclass(frozen=True)
+class Page:
+    """One page of a scroll."""
+
+    #: In ascending order of the ids' UTF-8 bytes. The last page may be empty.
+    points: tuple[Point, ...]
+    #: The `cursor` of the next page, or None after the last page.
+    next_cursor: Optional[str]
+
+
+@dataclass(frozen=True)
+class NodeInfo:
+    """The configuration of one data node, and the state of its index."""
+
+    version: str
+    dimensions: int
+    #: `euclidean`, `cosine` or `dot`.
+    metric: str
+    #: `flat` or `hnsw`.
+    index: str
+    #: How many of this node's vectors are in an index.
+    indexed: int
+    #: How many of this node's vectors wait to be indexed. Searches find them too.
+    index_backlog: int
+    #: The id of the node that responded.
+    node: str = local("")
     extra: Extra = extra_field()

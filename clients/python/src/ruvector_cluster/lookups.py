@@ -1,0 +1,132 @@
+"""Sends the read requests of `vector-node` that span shards, and decodes their responses."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Iterator, Mapping, Optional, Sequence
+
+from .caller import Success
+from .data_caller import DataCall, DataCaller
+from .decode import Extra, extra_field
+from .errors import BadAnswer, Refused, TooLarge
+from .model import Hit, Page, Point, SearchResult
+from .paths import consistency_of
+from .queries import Query, members_of, object_json, requests_of
+from .rows import with_listed_vector
+
+#: Ids for one request of `get_many`. At 1,536 dimensions, their points are still within a node's limit of 64 MiB.
+_IDS_PER_REQUEST = 1_000
+
+
+@dataclass(frozen=True)
+class _Stored:
+    """A point in a response, which may lack the vector."""
+
+    id: str
+    vector: Sequence[float] = ()
+    metadata: Optional[Mapping[str, Any]] = None
+    extra: Extra = extra_field()
+
+
+@dataclass(frozen=True)
+class _Searched:
+    """The response to one search."""
+
+    results: tuple[Hit, ...]
+    shards_searched: int
+    shards_missing: tuple[int, ...] = ()
+    extra: Extra = extra_field()
+
+
+def read_call(method: str, path: str, key: Optional[str], body: Optional[bytes], consistency: str) -> DataCall:
+    """Builds a read request. Raises ConfigError."""
+    is_stale = consistency_of(consistency) == "stale"
+    return DataCall(method, f"{path}?consistency=stale" if is_stale else path, key, body, is_stale=is_stale)
+
+
+class Lookups:
+    """The reads of one call of `Vectors`. Its methods raise as `DataCaller.call` does, and BadAnswer."""
+
+    def __init__(self, caller: DataCaller, consistency: str) -> None:
+        self._caller = caller
+        self._consistency = consistency_of(consistency)
+
+    def search(self, query: Query) -> tuple[Hit, ...]:
+        # Old nodes ignore a filter in `/v1/search`, and the oldest don't even report that. All of them lack the batch route.
+        if not query.is_plain:
+            return self.search_one(query, is_partial=False).hits
+        call = read_call("POST", "/v1/search", None, query.json, self._consistency)
+        if query.is_packed:
+            call = replace(call, fallback_body=partial(with_listed_vector, query.json))
+        hits: tuple[Hit, ...] = self._caller.call(call).read_part("results", tuple[Hit, ...])
+        return hits
+
+    def search_one(self, query: Query, *, is_partial: bool) -> SearchResult:
+        try:
+            return self._search_batch([query], is_partial=is_partial)[0]
+        except Refused as error:
+            error.reword(re.sub(r"searches\[0\](: |\.)", "", error.detail, count=1))
+            raise
+
+    def search_many(self, queries: list[Query], *, is_partial: bool) -> tuple[SearchResult, ...]:
+        results = list[SearchResult]()
+        for request in requests_of(queries):
+            try:
+                results += self._search_batch(request, is_partial=is_partial)
+            except Refused as error:
+                error.reword(_shifted(error.detail, len(results)))
+                raise
+        return tuple(results)
+
+    def _search_batch(self, queries: list[Query], *, is_partial: bool) -> list[SearchResult]:
+        members = [b'"searches":[%b]' % b",".join(query.json for query in queries), *members_of({"partial": is_partial})]
+        call = self._call("/v1/search/batch", members, is_slow=is_partial or len(queries) > 1)
+        response = self._caller.call(replace(call, is_urgent=is_partial))
+        searched: tuple[_Searched, ...] = response.read_part("searches", tuple[_Searched, ...])
+        if len(searched) != len(queries):
+            raise BadAnswer(response.url, f"field `searches`: its length is {len(searched)}, not {len(queries)}")
+        return [SearchResult(one.results, one.shards_searched, one.shards_missing, one.extra) for one in searched]
+
+    def get_many(self, ids: list[str], fields: list[str]) -> Iterator[Point]:
+        start, size = 0, _IDS_PER_REQUEST
+        while request := ids[start : start + size]:
+            try:
+                response = self._caller.call(self._call("/v1/get", members_of({"ids": request, "with": fields}), is_slow=False))
+            except TooLarge:
+                if len(request) == 1:
+                    raise
+                size = len(request) // 2
+                continue
+            yield from _points(response)
+            start += len(request)
+
+    def count(self, members: list[bytes]) -> int:
+        count: int = self._caller.call(self._call("/v1/count", members, is_slow=bool(members))).read_part("count", int)
+        return count
+
+    def page(self, members: list[bytes], cursor: Optional[str]) -> Page:
+        position = [] if cursor is None else members_of({"cursor": cursor})
+        response = self._caller.call(self._call("/v1/scroll", [*members, *position], is_slow=True))
+        return Page(_points(response), response.read_part("next_cursor", Optional[str]))
+
+    def scroll(self, members: list[bytes], cursor: Optional[str]) -> Iterator[Point]:
+        while True:
+            page = self.page(members, cursor)
+            yield from page.points
+            if page.next_cursor is None:
+                return
+            cursor = page.next_cursor
+
+    def _call(self, path: str, members: list[bytes], *, is_slow: bool) -> DataCall:
+        return replace(read_call("POST", path, None, object_json(members), self._consistency), needs_search_api=True, is_slow=is_slow)
+
+
+def _shifted(detail: str, start: int) -> str:
+    """Translates the position of a rejected search from its request to the whole call."""
+    return re.sub(r"(?<=searches\[)\d+", lambda index: str(start + int(index[0])), detail, count=1)
+
+
+def _points(response: Success) -> tuple[Point, ...]:
+    return tuple(Point(one.id, one.vector, one.metadata, one.extra) for one in response.read_part("points", tuple[_Stored, ...]))
