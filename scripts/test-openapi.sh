@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks /openapi.json against a running cluster: the document is valid, a client generated from it reads the map, and schemathesis
-# finds no failure. Usage: scripts/test-openapi.sh BIN_DIR [SCHEMATHESIS_OPTION]...
+# finds no failure. Also checks vector-node's /v1/openapi.json against its routes and its responses.
+# Usage: scripts/test-openapi.sh BIN_DIR [SCHEMATHESIS_OPTION]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -12,7 +13,7 @@ tools="${CARGO_TARGET_DIR:-target}/openapi"
 [ -x "$tools/bin/python" ] || python3 -m venv "$tools"
 # The versions are pinned, since other versions generate different requests.
 "$tools/bin/python" -m pip install --quiet --disable-pip-version-check \
-    schemathesis==4.32.5 hypothesis==6.177.3 openapi-spec-validator==0.9.0 openapi-python-client==0.29.1
+    schemathesis==4.32.5 hypothesis==6.177.3 openapi-spec-validator==0.9.0 openapi-python-client==0.29.1 jsonschema==4.26.0
 
 begin_work openapi
 PATH="$(cd "$tools/bin" && pwd):$PATH" RUVECTOR_CLUSTER_BIN=$(cd "$1" && pwd)

@@ -8,6 +8,7 @@ import urllib.request
 from contextlib import closing
 from pathlib import Path
 
+import data_node
 from support.cluster import VectorCluster
 from support.secure import SecureCluster
 
@@ -44,6 +45,8 @@ with closing(VectorCluster()) as cluster:
     urllib.request.urlretrieve(f"http://{cluster.seeds[0]}/openapi.json", "openapi.json")
     subprocess.run(["openapi-spec-validator", "openapi.json"], check=True)
     read_with_a_generated_client(f"http://{cluster.seeds[0]}")
+    arguments = cluster.data["d1"].args
+    data_node.check(arguments[arguments.index("--listen") + 1])
     # They would connect to the addresses of made-up nodes.
     for node in cluster.data.values():
         node.kill()

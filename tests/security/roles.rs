@@ -89,6 +89,12 @@ const DATA_NODE: &str = "
     GET    /v1/stats                      reader writer operator admin control
     GET    /v1/vectors/{id}               reader writer operator admin control
     POST   /v1/search                     reader writer operator admin control
+    POST   /v1/search/batch               reader writer operator admin control
+    POST   /v1/get                        reader writer operator admin control
+    POST   /v1/count                      reader writer operator admin control
+    POST   /v1/scroll                     reader writer operator admin control
+    GET    /v1/info                       reader writer operator admin control
+    GET    /v1/openapi.json               reader writer operator admin control
     POST   /v1/vectors                    writer admin control
     POST   /v1/delete                     writer admin control
     DELETE /v1/vectors/{id}               writer admin control
