@@ -22,7 +22,7 @@ impl Cluster {
         let options = CoordinatorOptions { num_shards: SHARDS as u32, ..CoordinatorOptions::default() };
         let coordinator = Coordinator::start(options).await;
         coordinator.set_without_quorum(WithoutQuorum::Serve);
-        let cluster = Self::start_under(coordinator).await;
+        let cluster = Self::start_under(coordinator, Default::default()).await;
         cluster.write("d1", vec![point(0)]).await;
         let row = cluster.shard(shard_of_key(&point(0).id, SHARDS as u32).0 as usize);
         let name = |node: &NodeId| NODES.into_iter().find(|name| id(name) == *node).unwrap();

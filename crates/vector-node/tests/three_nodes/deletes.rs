@@ -46,3 +46,16 @@ async fn invalid_batch_is_rejected_and_deletes_nothing() {
     }
     assert_eq!(cluster.read("d3", &path_of(0)).await, Some(point(0)));
 }
+
+/// A node finds and deletes 4,096 points at a time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_by_filter_covers_several_pages_and_can_be_repeated() {
+    let cluster = Cluster::start_for_load().await;
+    cluster.write("d1", (0..4_200).map(point).collect()).await;
+    let by_filter = json!({"filter": {"n": {"$gte": 50}}});
+    assert_eq!(cluster.query("d2", "/v1/delete", &by_filter).await, json!({"deleted": 4_150}));
+    assert_eq!(cluster.query("d3", "/v1/delete", &by_filter).await, json!({"deleted": 0}));
+    assert_eq!(cluster.read("d1", &path_of(49)).await, Some(point(49)));
+    assert_eq!(cluster.query("d1", "/v1/delete", &json!({"all": true})).await, json!({"deleted": 50}));
+    assert_eq!(cluster.query("d2", "/v1/count", &json!({})).await, json!({"count": 0}));
+}

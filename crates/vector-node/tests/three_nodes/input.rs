@@ -1,4 +1,4 @@
-//! Tests how a node handles its clients' input: metadata, invalid vectors and request bodies.
+//! Tests how a node handles its clients' input: metadata, invalid vectors, filters, limits and request bodies.
 
 use serde_json::{Value, json};
 
@@ -14,6 +14,14 @@ impl Cluster {
         let request = self.http.post(self.url("d1", path)).header("content-type", "application/json");
         let response = request.header("content-encoding", encoding).body(body).send().await.unwrap();
         (response.status().as_u16(), response.json().await.unwrap())
+    }
+
+    /// Requires a rejection with this status, whose text contains `named`.
+    async fn assert_rejected(&self, path: &str, body: &Value, status: u16, named: &str) {
+        let (got, problem) = self.post("d1", path, body).await;
+        let code = if status == 400 { "malformed" } else { "invalid" };
+        assert_eq!((got, &problem["code"]), (status, &json!(code)), "{path}, {named}: {problem}");
+        assert!(problem["detail"].as_str().unwrap().contains(named), "{path}, {named}: {problem}");
     }
 
     async fn assert_metadata(&self, id: &str, metadata: &str) {
@@ -110,4 +118,123 @@ async fn compressed_and_utf16_bodies_are_decoded() {
     assert!(status == 400 && problem["detail"].as_str().unwrap().contains("Content-Encoding"), "{problem}");
     assert_eq!(cluster.post_bytes("/v1/delete", "gzip", GZIPPED_DELETE).await, (200, json!({"deleted": 1})));
     assert_eq!(cluster.read("d2", "a").await, None);
+}
+
+/// Returns the body of a valid search, with one field added or replaced.
+fn search_with(field: &str, value: Value) -> Value {
+    let mut search = json!({"vector": point(0).vector, "k": 1});
+    search[field] = value;
+    search
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_vectors_and_fields_are_rejected_by_name() {
+    let cluster = Cluster::start_indexed("cosine").await;
+    for (vector, status, named) in [
+        (json!([1, 2, 3]), 422, "must have 8 components"),
+        (json!(base64_of(&[1.0; 9])), 422, "but has 9"),
+        (json!(base64_of(&[f32::NAN; DIMENSIONS])), 422, "vector[0] is NaN"),
+        (json!(base64_of(&[f32::INFINITY; DIMENSIONS])), 422, "vector[0] is beyond the range"),
+        (json!(vec![0; DIMENSIONS]), 422, "the vector is zero"),
+        (json!("[1, 2]"), 400, "not base64"),
+        (json!("AAAAAAA="), 400, "has 5 bytes"),
+        (json!(7), 400, "an array of numbers, or base64"),
+    ] {
+        let write =
+            json!({"points": [{"id": "good", "vector": point(0).vector}, {"id": "bad", "vector": vector}]});
+        cluster.assert_rejected("/v1/vectors", &write, status, named).await;
+        cluster.assert_rejected("/v1/vectors", &write, status, "(id \"bad\")").await;
+        cluster.assert_rejected("/v1/search", &search_with("vector", vector), status, named).await;
+    }
+    for (field, value, status) in [
+        ("k", json!(10_001), 422),
+        ("ef", json!(10_001), 422),
+        ("ef", json!(-1), 400),
+        ("exact", json!("yes"), 400),
+        ("partial", json!(1), 400),
+        ("with", json!("metadata"), 400),
+        ("with", json!(["payload"]), 400),
+    ] {
+        let search = search_with(field, value);
+        cluster.assert_rejected("/v1/search", &search, status, &format!("field `{field}")).await;
+        let batch = json!({"searches": [search_with("k", json!(1)), search]});
+        cluster.assert_rejected("/v1/search/batch", &batch, status, "searches[1]").await;
+    }
+    let batch = |count: usize, k: usize| json!({"searches": vec![search_with("k", json!(k)); count]});
+    for (path, body, status, named) in [
+        ("/v1/search/batch", batch(101, 1), 422, "at most 100 searches"),
+        ("/v1/search/batch", batch(2, 5_001), 422, "sum of `k`"),
+        ("/v1/get", json!({}), 400, "`ids`"),
+        ("/v1/get", json!({"ids": ["a", ""]}), 422, "ids[1]"),
+        ("/v1/get", json!({"ids": vec!["a"; 10_001]}), 422, "10000 ids"),
+        ("/v1/get", json!({"ids": ["a"], "filter": {"n": 1}}), 422, "`filter`"),
+        ("/v1/scroll", json!({"limit": 0}), 422, "`limit`"),
+        ("/v1/scroll", json!({"limit": 10_001}), 422, "`limit`"),
+        ("/v1/scroll", json!({"cursor": "an id"}), 422, "`cursor`"),
+        ("/v1/count?consistency=eventual", json!({}), 400, "`consistency`"),
+    ] {
+        cluster.assert_rejected(path, &body, status, named).await;
+    }
+    for (path, body) in [
+        ("/v1/search", search_with("ef", json!(10_000))),
+        ("/v1/search/batch", batch(100, 100)),
+        ("/v1/get", json!({"ids": vec!["a"; 10_000]})),
+        ("/v1/scroll", json!({"limit": 10_000})),
+    ] {
+        cluster.query("d2", path, &body).await;
+    }
+    assert_eq!(cluster.query("d3", "/v1/count", &json!({})).await, json!({"count": 0}));
+}
+
+/// Returns filters that match `point(0)`, each with the name of a limit that it exceeds by `excess`.
+fn filters_at_the_limits(excess: usize) -> [(Value, &'static str); 5] {
+    let text = "x".repeat((1 << 20) - r#"{"n":{"$ne":""}}"#.len() + excess);
+    [
+        ((0..8 + excess).fold(json!({"n": 0}), |inner, _| json!({"$and": [inner]})), "8 levels"),
+        (json!({"$or": vec![json!({"n": 0}); 256 + excess]}), "256 conditions"),
+        (json!({"n": {"$in": Vec::from_iter(0..10_000 + excess)}}), "10000 values"),
+        (json!({"x".repeat(256 + excess): null}), "256 bytes"),
+        (json!({"n": {"$ne": text}}), "limit of 1048576"),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_filter_is_rejected_on_every_route_and_deletes_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.write("d1", vec![point(0)]).await;
+    let malformed = [
+        (json!("n = 0"), "`filter` must be an object"),
+        (json!({"n": {"$near": 0}}), "`filter.n.$near`"),
+        (json!({"$or": [{"n": 0}, {"n": {"$gt": true}}]}), "`filter.$or[1].n.$gt`"),
+    ];
+    let bad = malformed
+        .into_iter()
+        .chain(filters_at_the_limits(1))
+        .map(|(filter, named)| ("filter", filter, named));
+    let misnamed = ["filters", "where", "query_filter"].map(|field| (field, json!({"n": 1}), field));
+    for (field, filter, named) in bad.chain(misnamed) {
+        let (body, search) = (json!({ field: filter }), search_with(field, filter));
+        for path in ["/v1/count", "/v1/scroll"] {
+            cluster.assert_rejected(path, &body, 422, named).await;
+        }
+        // A delete with a misnamed filter must not fall back to its other selector.
+        let mut delete = body;
+        delete["all"] = json!(field != "filter");
+        cluster.assert_rejected("/v1/delete", &delete, 422, named).await;
+        cluster.assert_rejected("/v1/search", &search, 422, named).await;
+        cluster.assert_rejected("/v1/search/batch", &json!({"searches": [search]}), 422, named).await;
+    }
+    for (body, status, named) in [
+        (json!({"filter": {}}), 422, "empty filter"),
+        (json!({"filter": null}), 400, "`filter`"),
+        (json!({"all": false}), 400, "`filter`"),
+        (json!({"filter": {"n": 0}, "ids": [point(0).id]}), 422, "only one of"),
+        (json!({"filter": {"n": 0}, "all": true}), 422, "only one of"),
+    ] {
+        cluster.assert_rejected("/v1/delete", &body, status, named).await;
+    }
+    for (filter, limit) in filters_at_the_limits(0) {
+        let count = cluster.query("d2", "/v1/count", &json!({ "filter": filter })).await;
+        assert_eq!(count, json!({"count": 1}), "{limit}");
+    }
 }

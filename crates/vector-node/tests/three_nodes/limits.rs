@@ -3,7 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use ruvector_cluster_local::{flags, process};
+use ruvector_cluster_local::process;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::*;
@@ -130,6 +131,44 @@ async fn a_batch_of_large_points_of_one_shard_passes_through_any_node() {
         }
     }
     assert_eq!(cluster.shard(0).in_sync.len(), 2, "no copy was given up");
+}
+
+/// A node reads at most 4 MiB from each of the four shards at a time, so each of these requests needs several rounds.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_points_are_read_in_rounds_and_shorten_a_page() {
+    let cluster = Cluster::start_for_load().await;
+    // The ids of the small points lie between those of the large ones.
+    let mut points: Vec<IdPoint> = ids_of(0, 17).iter().map(|id| large(id, MIB)).collect();
+    points.extend(ids_of(1, 17).iter().map(|id| large(id, 1)));
+    points.sort_by(|a, b| a.id.cmp(&b.id));
+    for some in points.chunks(8) {
+        cluster.write("d1", some.to_vec()).await;
+    }
+    let is_large = |at: &usize| shard_of_key(&points[*at].id, SHARDS as u32).0 == 0;
+    let after_large: Vec<usize> = (0..points.len()).filter(is_large).map(|at| at + 1).collect();
+    let assert_points = |found: &Value, expected: &[IdPoint]| {
+        assert_eq!(ids_in(found), expected.iter().map(|point| point.id.as_str()).collect::<Vec<_>>());
+        assert!(Vec::<IdPoint>::deserialize(found).unwrap() == expected, "the contents differ");
+    };
+
+    let (first_page, last_page) = points.split_at(after_large[15]);
+    let page = cluster.query("d1", "/v1/scroll", &json!({})).await;
+    assert_points(&page["points"], first_page);
+    let page = cluster.query("d2", "/v1/scroll", &json!({"cursor": page["next_cursor"]})).await;
+    assert_points(&page["points"], last_page);
+    assert_eq!(page["next_cursor"], Value::Null);
+
+    let some = &points[..after_large[8]];
+    let ids: Vec<&String> = some.iter().map(|point| &point.id).collect();
+    assert_points(&cluster.query("d3", "/v1/get", &json!({ "ids": ids })).await["points"], some);
+    // All vectors are equal, so the hits are in the order of their ids.
+    let search = |k: usize| json!({"vector": point(0).vector, "k": k, "with": ["metadata", "vector"]});
+    assert_points(&cluster.query("d1", "/v1/search", &search(some.len())).await["results"], some);
+
+    // A point counts toward the limit of the response once for each search that finds it.
+    let batch = json!({"searches": vec![search(after_large[0]); 65]});
+    let (status, problem) = cluster.post("d1", "/v1/search/batch", &batch).await;
+    assert_eq!((status, &problem["code"]), (413, &json!("too_large")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,8 @@ mod deletes;
 mod files;
 mod input;
 mod limits;
+mod model;
+mod search;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,9 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use base64::Engine as _;
 use clap::Parser;
 use coordinator::Coordinator;
 use ruvector_cluster_data_node::testing::CoordinatorOptions;
+use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
@@ -26,13 +30,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use vector_node::CommandLine;
 use vector_node::api::{IdPoint, SearchRequest, SearchResponse, Stats, WriteRequest};
 use vector_node::node::{self, NodeError};
-use vector_node::options::Options;
 
 const DIMENSIONS: usize = 8;
 const SHARDS: usize = 4;
 const NODES: [&str; 3] = ["d1", "d2", "d3"];
+/// The flags that give every shard an index, however small it is.
+const HNSW: &str = "--index hnsw --index-threshold 1";
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -47,33 +53,25 @@ struct Process {
 }
 
 impl Process {
-    fn start(name: &str, coordinator: &str, dir: &Path, port: u16) -> Self {
+    fn start(name: &str, coordinator: &str, dir: &Path, port: u16, more_flags: &str) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let dir = dir.join(name);
-        let line = [
-            "vector-node",
-            "--node-id",
-            name,
-            "--listen",
-            &addr,
-            "--coordinators",
-            coordinator,
-            "--dimensions",
-            "8",
-        ];
-        let mut options =
-            Options::try_parse_from(line.into_iter().chain(["--data-dir", dir.to_str().unwrap()])).unwrap();
-        options.data_dir = dir;
+        let flags = flags::vector_node(name, &addr, &dir.join(name), coordinator, DIMENSIONS);
+        let flags = flags.iter().map(String::as_str).chain(more_flags.split_whitespace());
+        let line = CommandLine::try_parse_from(["vector-node"].into_iter().chain(flags)).unwrap();
         let shutdown = CancellationToken::new();
         let (tell, ended) = std::sync::mpsc::channel();
-        let stop = shutdown.clone();
+        let (stop, has_only_released_options) = (shutdown.clone(), more_flags.is_empty());
         runtime.spawn(async move {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            tell.send(node::run_on(listener, options, stop).await).unwrap_or_default();
+            let ended = match has_only_released_options {
+                true => node::run_on(listener, line.options, stop).await,
+                false => node::serve(listener, line, stop).await,
+            };
+            tell.send(ended).unwrap_or_default();
         });
         Self { runtime: Some(runtime), shutdown, ended, addr }
     }
@@ -107,6 +105,8 @@ struct Cluster {
     nodes: BTreeMap<&'static str, Process>,
     /// Reserved, so that a node can restart on its port.
     ports: BTreeMap<&'static str, PortPair>,
+    /// The additional flags of each node's next start.
+    flags: BTreeMap<&'static str, String>,
     http: reqwest::Client,
     dir: TempDir,
 }
@@ -118,19 +118,29 @@ impl Cluster {
 
     async fn start_with(options: CoordinatorOptions) -> Self {
         let options = CoordinatorOptions { num_shards: SHARDS as u32, ..options };
-        Self::start_under(Coordinator::start(options).await).await
+        Self::start_under(Coordinator::start(options).await, Default::default()).await
     }
 
-    async fn start_under(coordinator: Coordinator) -> Self {
+    /// Starts a cluster in which d1 scans, and the other nodes have indexes.
+    async fn start_indexed(metric: &str) -> Self {
+        Self::start_with_flags(["", HNSW, HNSW].map(|index| format!("--metric {metric} {index}"))).await
+    }
+
+    async fn start_with_flags(flags: [String; 3]) -> Self {
+        let options = CoordinatorOptions { num_shards: SHARDS as u32, ..CoordinatorOptions::default() };
+        Self::start_under(Coordinator::start(options).await, flags).await
+    }
+
+    async fn start_under(coordinator: Coordinator, flags: [String; 3]) -> Self {
         // RUST_LOG controls the nodes' logs. Another test in this process may have installed the subscriber already.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).try_init().unwrap_or_default();
         let dir = tempfile::tempdir().unwrap();
         let ports = BTreeMap::from(NODES.map(|name| (name, PortPair::reserve())));
-        let start = |name| (name, Process::start(name, &coordinator.addr, dir.path(), ports[name].port));
-        let nodes: BTreeMap<_, _> = ["d1", "d2", "d3"].map(start).into();
+        let flags = NODES.into_iter().zip(flags).collect();
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        let cluster = Self { coordinator, nodes, ports, http, dir };
+        let mut cluster = Self { coordinator, nodes: BTreeMap::new(), ports, flags, http, dir };
+        NODES.into_iter().for_each(|node| cluster.restart(node));
         let all = |c: &Self| NODES.iter().all(|node| c.coordinator.node(&id(node)).is_some());
         cluster.until("three registrations", all).await;
         cluster.coordinator.found();
@@ -163,6 +173,13 @@ impl Cluster {
         (answer.status().as_u16(), answer.json().await.unwrap())
     }
 
+    /// Like `post`, but requires success.
+    async fn query(&self, node: &str, path: &str, body: &serde_json::Value) -> serde_json::Value {
+        let (status, response) = self.post(node, path, body).await;
+        assert_eq!(status, 200, "{node}: {path}: {response}");
+        response
+    }
+
     async fn search(&self, node: &str, vector: Vec<f32>, k: usize) -> Vec<(String, f32)> {
         let request = SearchRequest { vector, k };
         let answer = self.http.post(self.url(node, "/v1/search")).json(&request).send().await.unwrap();
@@ -188,6 +205,29 @@ impl Cluster {
         self.http.get(self.url(node, "/v1/stats")).send().await.unwrap().json().await.unwrap()
     }
 
+    async fn vector_count(&self, node: &str) -> u64 {
+        self.stats(node).await.shards.iter().map(|shard| shard.vectors).sum()
+    }
+
+    async fn info(&self, node: &str) -> serde_json::Value {
+        self.http.get(self.url(node, "/v1/info")).send().await.unwrap().json().await.unwrap()
+    }
+
+    /// Waits until each node that has the flags [`HNSW`] has indexed all its vectors.
+    async fn until_indexed(&self) {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+        for node in NODES.into_iter().filter(|node| self.flags[node].ends_with(HNSW)) {
+            loop {
+                let (info, vectors) = (self.info(node).await, self.vector_count(node).await);
+                if info["indexed"] == vectors && info["index_backlog"] == 0 {
+                    break;
+                }
+                assert!(tokio::time::Instant::now() < deadline, "{node} has {vectors} vectors: {info}");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+
     /// Declares a crashed node down once its lease has run out.
     async fn fail_over(&mut self, node: &'static str) {
         self.nodes.get_mut(node).unwrap().kill();
@@ -211,7 +251,7 @@ impl Cluster {
 
     fn restart(&mut self, node: &'static str) {
         let port = self.ports[node].port;
-        let process = Process::start(node, &self.coordinator.addr, self.dir.path(), port);
+        let process = Process::start(node, &self.coordinator.addr, self.dir.path(), port, &self.flags[node]);
         self.nodes.insert(node, process);
     }
 }
@@ -224,6 +264,16 @@ fn point(n: usize) -> IdPoint {
     });
     let metadata = BTreeMap::from([("n".to_owned(), serde_json::json!(n))]);
     IdPoint { id: format!("p/{n} ü"), vector: vector.collect(), metadata: Some(metadata) }
+}
+
+fn base64_of(vector: &[f32]) -> String {
+    let bytes: Vec<u8> = vector.iter().flat_map(|component| component.to_le_bytes()).collect();
+    base64::engine::general_purpose::STANDARD.encode(bytes)
+}
+
+/// Returns the ids in an array of points or hits.
+fn ids_in(points: &serde_json::Value) -> Vec<&str> {
+    points.as_array().unwrap().iter().map(|point| point["id"].as_str().unwrap()).collect()
 }
 
 fn path_of(n: usize) -> String {
@@ -256,7 +306,7 @@ async fn any_node_takes_any_request_and_search_is_exact() {
     assert_eq!(cluster.search("d3", point(7).vector, 200).await.len(), 199);
     let mut copies = 0;
     for node in ["d1", "d2", "d3"] {
-        copies += cluster.stats(node).await.shards.iter().map(|shard| shard.vectors).sum::<u64>();
+        copies += cluster.vector_count(node).await;
     }
     assert_eq!(copies, 2 * 199, "each point is on two nodes");
 }
