@@ -9,6 +9,7 @@
 mod support;
 
 mod load;
+mod mixed;
 mod rolling;
 mod stored;
 

@@ -36,7 +36,7 @@ impl Stored {
 
     /// Starts a binary of this build with the data directory `dir`.
     fn spawn(&self, name: &str, arguments: &str, dir: &str) -> Process {
-        let mut arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        let mut arguments: Vec<String> = arguments.split_whitespace().map(str::to_owned).collect();
         arguments.extend(["--data-dir".to_owned(), self.path(dir).to_str().unwrap().to_owned()]);
         Process::spawn(name, &program(name), &arguments, &self.path(&format!("{name}.log")))
     }
@@ -45,9 +45,9 @@ impl Stored {
         format!("--node-id c1 --listen {}", self.control.addr())
     }
 
-    fn spawn_data_node(&self) -> Process {
+    fn spawn_data_node(&self, index: &str) -> Process {
         let (listen, control) = (self.data.addr(), self.control.addr());
-        let flags = format!("--node-id d1 --listen {listen} --coordinators {control} --dimensions 8");
+        let flags = format!("--node-id d1 --listen {listen} --coordinators {control} --dimensions 8 {index}");
         self.spawn("vector-node", &flags, "data")
     }
 
@@ -94,6 +94,39 @@ impl Stored {
         let hits: Value = api.post_as("/v1/search", &search).await.unwrap();
         assert_eq!(hits["results"].as_array().unwrap().len(), vectors.len());
     }
+
+    /// Requires a count, a scroll and a search with `filter` to cover the vectors whose field `n` is at least `first`.
+    async fn assert_queries(&self, filter: Value, first: u64) {
+        let api = Api::new(&self.data.addr());
+        let post = async |path: &str, body: Value| api.post_as::<Value>(path, &body).await.unwrap();
+        let mut expected = self.expected["vectors"].as_array().unwrap().clone();
+        expected.retain(|point| point["metadata"]["n"].as_u64().unwrap() >= first);
+        expected.sort_by_key(|point| point["id"].as_str().unwrap().to_owned());
+        assert_eq!(post("/v1/count", json!({ "filter": filter })).await, json!({"count": expected.len()}));
+
+        let (mut scrolled, mut cursor) = (Vec::new(), Value::Null);
+        loop {
+            let mut page = post("/v1/scroll", json!({"filter": filter, "limit": 7, "cursor": cursor})).await;
+            scrolled.append(page["points"].as_array_mut().unwrap());
+            cursor = page["next_cursor"].take();
+            if cursor.is_null() || scrolled.len() > expected.len() {
+                break;
+            }
+        }
+        assert_eq!(scrolled, expected);
+
+        let squared_length = |point: &Value| {
+            point["vector"].as_array().unwrap().iter().map(|x| x.as_f64().unwrap().powi(2)).sum::<f64>()
+        };
+        expected.sort_by(|a, b| squared_length(a).total_cmp(&squared_length(b)));
+        let search =
+            json!({"vector": vec![0; 8], "k": 1_000, "filter": filter, "with": ["metadata", "vector"]});
+        let mut hits = post("/v1/search", search).await["results"].take();
+        for hit in hits.as_array_mut().unwrap() {
+            hit.as_object_mut().unwrap().remove("score");
+        }
+        assert_eq!(hits, json!(expected));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,9 +142,28 @@ async fn the_directories_of_each_release_open_whole() {
         let events = stored.get(&stored.control, "/v1/events?limit=1000").await;
         let count = events["events"].as_array().unwrap().len() as u64;
         assert!(count >= stored.expected["events"].as_u64().unwrap(), "{count} events");
-        let _data = stored.spawn_data_node();
+        let _data = stored.spawn_data_node("");
         stored.assert_vectors().await;
         stored.assert_stop_until_chosen().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_directories_of_each_release_are_indexed_and_filtered() {
+    for release in crate::releases() {
+        let stored = Stored::copy_of(&release);
+        let _control =
+            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let _data = stored.spawn_data_node("--index hnsw --index-threshold 1");
+        let count = stored.expected["vectors"].as_array().unwrap().len();
+        wait_for("the index", DEADLINE, async || {
+            let info = stored.get(&stored.data, "/v1/info").await;
+            if info["indexed"] == count && info["index_backlog"] == 0 { Ok(()) } else { Err(info) }
+        })
+        .await;
+        stored.assert_vectors().await;
+        stored.assert_queries(Value::Null, 0).await;
+        stored.assert_queries(json!({"n": {"$gte": 40}, "t": "ä ☃"}), 40).await;
     }
 }
 
@@ -123,7 +175,7 @@ async fn the_backup_of_each_release_is_restored_whole() {
         let restore = format!("snapshot restore {} {flags}", backup.display());
         assert!(stored.spawn("ruvector-cluster", &restore, "restored").exit_status(DEADLINE).await.success());
         let _control = stored.spawn("ruvector-cluster", &format!("server {flags}"), "restored");
-        let _data = stored.spawn_data_node();
+        let _data = stored.spawn_data_node("");
         let (api, resume) = (Api::new(&stored.control.addr()), json!({"without": ["ghost"]}));
         wait_for("the resume", DEADLINE, async || api.post_as::<Value>("/v1/cluster/resume", &resume).await)
             .await;

@@ -1,0 +1,136 @@
+//! Data nodes of this build beside those of a release, and a downgrade to the release. The control node is the release's.
+
+use std::ops::Range;
+use std::path::Path;
+
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use serde_json::{Value, json};
+
+use crate::support::process::program;
+use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
+
+const SHARDS: u32 = 4;
+const HNSW: [&str; 4] = ["--index", "hnsw", "--index-threshold", "1"];
+
+async fn control_node_of(release: &Path, copies: &str) -> ControlCluster {
+    let options = Options { count: 1, ..Options::default() }.shards(SHARDS);
+    let mut cluster = ControlCluster::prepare(options.flags(&["--replication-factor", copies]));
+    cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
+    cluster.wait_for_leader().await;
+    cluster
+}
+
+/// Returns a point at the distance `n` from the origin.
+fn point(n: usize) -> Value {
+    json!({"id": format!("p{n}"), "vector": [n as f32, 0.0, 0.0, 0.0], "metadata": {"even": n.is_multiple_of(2)}})
+}
+
+/// Repeats a request until it succeeds, since the node may still be starting.
+async fn post(node: &DataNode, path: &str, body: &Value) -> Value {
+    wait_for(path, DEADLINE, async || node.api().post_as(path, body).await).await
+}
+
+async fn write(node: &DataNode, numbers: &[usize]) {
+    post(node, "/v1/vectors", &json!({"points": Vec::from_iter(numbers.iter().copied().map(point))})).await;
+}
+
+/// Searches from the origin with the additional `fields`, and requires exactly the points with these numbers.
+async fn assert_hits(node: &DataNode, path: &str, mut fields: Value, numbers: &[usize]) {
+    (fields["vector"], fields["k"]) = (json!([0, 0, 0, 0]), json!(100));
+    let hits: Vec<Value> =
+        numbers.iter().map(|n| json!({"id": point(*n)["id"], "score": *n as f32})).collect();
+    assert_eq!(post(node, path, &fields).await["results"], json!(hits), "{}: {fields}", node.name());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
+    for release in crate::releases() {
+        let cluster = control_node_of(&release, "2").await;
+        let [mut old, mut new] = ["released", "current"].map(|name| DataNode::prepare(&cluster, name));
+        old.spawn_program(&release.join("vector-node"), &[]);
+        new.spawn_program(&program("vector-node"), &HNSW);
+        cluster.wait_for_healthy(2).await;
+        wait_for("primaries on both nodes", DEADLINE, async || {
+            let map: Value = cluster.any().get_as("/v1/map").await?;
+            let leads =
+                |name: &&str| map["shards"].as_array().unwrap().iter().any(|row| row["primary"] == *name);
+            if [old.name(), new.name()].iter().all(leads) { Ok(()) } else { Err(map.to_string()) }
+        })
+        .await;
+        let all = Vec::from_iter(0..40);
+        write(&old, &all[..20]).await;
+        write(&new, &all[20..]).await;
+        assert_hits(&old, "/v1/search", json!({}), &all).await;
+        assert_hits(&new, "/v1/search", json!({}), &all).await;
+        assert_hits(&new, "/v1/search", json!({"exact": true, "ef": 8, "partial": true}), &all).await;
+
+        let (vector, filter) = ([0; 4], json!({"even": true}));
+        for (path, body) in [
+            ("/v1/search", json!({"vector": vector, "k": 9, "filter": filter})),
+            ("/v1/search", json!({"vector": vector, "k": 9, "filter": filter, "partial": true})),
+            ("/v1/search", json!({"vector": vector, "k": 40, "with": ["metadata"]})),
+            ("/v1/count", json!({})),
+            ("/v1/scroll", json!({})),
+            ("/v1/delete", json!({ "filter": filter })),
+        ] {
+            let response = new.api().post(path, &body).await.unwrap();
+            let (status, problem) = (response.status, response.body);
+            assert_eq!((status, &problem["code"]), (501, &json!("unsupported")), "{path} {body}: {problem}");
+            assert_eq!(problem["retryable"], false);
+            assert!(problem["detail"].as_str().unwrap().contains("data node released "), "{problem}");
+        }
+        // The new node has a copy of every shard, so a stale search doesn't need the old one.
+        let even = Vec::from_iter((0..40).step_by(2));
+        assert_hits(&new, "/v1/search?consistency=stale", json!({ "filter": filter }), &even).await;
+    }
+}
+
+/// Returns those of the first 40 points that belong to `shards`.
+fn numbers_in(shards: Range<u32>) -> Vec<usize> {
+    (0..40).filter(|n| shards.contains(&shard_of_key(&format!("p{n}"), SHARDS).0)).collect()
+}
+
+/// Returns the extension and the size of each database file of a shard.
+fn database_files(node: &DataNode, shard: u32) -> Vec<(String, u64)> {
+    let entries = std::fs::read_dir(node.folder().join(format!("shards/{shard:06}"))).unwrap();
+    let file = |entry: std::fs::DirEntry| {
+        let name = entry.file_name().into_string().unwrap();
+        let extension = name.strip_prefix("database-")?.split('.').nth(1).unwrap_or_default();
+        Some((extension.to_owned(), entry.metadata().unwrap().len()))
+    };
+    entries.map(Result::unwrap).filter_map(file).collect()
+}
+
+/// Each shard has one copy, so that no other node can make up for a file that doesn't open.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_release_opens_a_directory_of_this_build() {
+    for release in crate::releases() {
+        let cluster = control_node_of(&release, "1").await;
+        let mut node = DataNode::prepare(&cluster, "d1");
+        node.spawn_program(&program("vector-node"), &HNSW);
+        let written = numbers_in(0..2);
+        write(&node, &written).await;
+        wait_for("the index", DEADLINE, async || {
+            let info: Value = node.api().get_as("/v1/info").await?;
+            if info["indexed"] == written.len() { Ok(()) } else { Err(info.to_string()) }
+        })
+        .await;
+        assert_hits(&node, "/v1/search", json!({}), &written).await;
+        node.stop().await;
+        assert_eq!(database_files(&node, 3), [(String::new(), 0)]);
+        assert!(database_files(&node, 0).iter().any(|(extension, _)| extension == "hnsw"));
+
+        node.spawn_program(&release.join("vector-node"), &[]);
+        assert_hits(&node, "/v1/search", json!({}), &written).await;
+        let path = format!("/v1/vectors/p{}", written[0]);
+        assert_eq!(node.api().get_as::<Value>(&path).await, Ok(point(written[0])));
+        // The release doesn't update the saved index, so the index no longer fits the rows.
+        node.api().send("DELETE", &path, &[], None).await.unwrap().ok::<Value>().unwrap();
+        write(&node, &numbers_in(2..SHARDS)).await;
+        node.stop().await;
+
+        node.spawn_program(&program("vector-node"), &HNSW);
+        let remaining: Vec<usize> = (0..40).filter(|n| *n != written[0]).collect();
+        assert_hits(&node, "/v1/search", json!({}), &remaining).await;
+    }
+}
