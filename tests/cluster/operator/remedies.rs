@@ -16,6 +16,8 @@ use crate::support::process::program;
 enum Printer {
     Server,
     DataNode,
+    /// `vector-node import` and `vector-node export`.
+    FileCommands,
     Any,
 }
 
@@ -38,6 +40,7 @@ const FOREIGN: [&str; 2] = ["--ulimit", "close_notify"];
 struct Known {
     grammar: clap::Command,
     data_node_help: String,
+    file_commands_help: String,
     /// The words of all code, and the literals that are one word.
     names: BTreeSet<String>,
 }
@@ -117,8 +120,13 @@ impl Known {
     fn new(names: BTreeSet<String>) -> Self {
         let mut grammar = ruvector_cluster::cli::command();
         grammar.build();
-        let help = std::process::Command::new(program("vector-node")).arg("--help").output().unwrap();
-        Self { grammar, data_node_help: String::from_utf8(help.stdout).unwrap(), names }
+        let help = |command: Option<&str>| {
+            let output =
+                std::process::Command::new(program("vector-node")).args(command).arg("--help").output();
+            String::from_utf8(output.unwrap().stdout).unwrap()
+        };
+        let file_commands_help = help(Some("import")) + &help(Some("export"));
+        Self { grammar, data_node_help: help(None), file_commands_help, names }
     }
 
     /// What `message` names that does not exist.
@@ -136,6 +144,7 @@ impl Known {
             match printer {
                 Printer::Server => takes(self.grammar.find_subcommand("server").unwrap(), flag),
                 Printer::DataNode => of_data_node(),
+                Printer::FileCommands => flags(&self.file_commands_help).any(|known| known == *flag),
                 Printer::Any => of_data_node() || is_anywhere(&self.grammar, &|command| takes(command, flag)),
             }
         };
@@ -226,11 +235,13 @@ fn messages_name_only_what_exists() {
     let (known, mut missing, mut count) = (Known::new(names), Vec::new(), 0);
     for (files, printer) in &all {
         for (path, literals, _) in files {
+            let printer =
+                if path.contains("vector-node/src/files") { Printer::FileCommands } else { *printer };
             for message in literals.iter().filter(|literal| literal.contains(' ')) {
                 count += 1;
                 missing.extend(
                     known
-                        .missing(message, *printer)
+                        .missing(message, printer)
                         .iter()
                         .map(|name| format!("{path}: {name} in {message:?}")),
                 );
@@ -249,6 +260,7 @@ fn each_kind_of_mistake_is_found() {
         ("see `members promote`", Printer::Any, "members promote"),
         ("nodes remove --wait", Printer::Any, "remove --wait"),
         ("start it with --seeds", Printer::DataNode, "--seeds"),
+        ("correct --url or --listen", Printer::FileCommands, "--listen"),
         ("correct --coordinators", Printer::Server, "--coordinators"),
         ("use --force", Printer::Any, "--force"),
         ("end it (DELETE /v1/nodes/{node}/draining)", Printer::Any, "DELETE /v1/nodes/{node}/draining"),
