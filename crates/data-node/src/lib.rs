@@ -36,6 +36,7 @@
 //!   node returns a [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;
+mod control_thread;
 pub mod copies;
 mod files;
 pub mod handler;

@@ -38,6 +38,7 @@ use ruvector_cluster_security::{
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::control_thread::ControlThread;
 use refresh::{Refresher, Round};
 use stored::Stored;
 
@@ -108,7 +109,11 @@ impl NodeSecurity {
             ControlOptions::new(if coordinators.is_empty() { &stored.urls } else { coordinators }.to_vec());
         let http = Http::new(options.attempt_timeout_ms).map_err(SecurityError::new)?.secured(&credentials);
         let wanted = Arc::new(Notify::new());
-        let transport = WatchingTransport { http, version: Mutex::default(), wanted: wanted.clone() };
+        let transport = WatchingTransport {
+            http: ControlThread::new(http),
+            version: Mutex::default(),
+            wanted: wanted.clone(),
+        };
         let control = ControlClient::over(options, Arc::new(transport)).map_err(SecurityError::new)?;
         let refresher =
             Refresher::new(node.clone(), config, stored, credentials.clone(), control.clone()).into();
@@ -216,7 +221,7 @@ impl NodeSecurity {
 
 /// The transport to the control nodes. It triggers a security update when their heartbeat responses call for one.
 struct WatchingTransport {
-    http: Http,
+    http: ControlThread,
     version: Mutex<Option<HeaderValue>>,
     wanted: Arc<Notify>,
 }

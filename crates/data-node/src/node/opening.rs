@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
-use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions, Http};
 use ruvector_cluster_protocol::metrics::latencies;
 use ruvector_cluster_protocol::origin::host_of;
 use ruvector_cluster_protocol::router::Router;
@@ -19,6 +19,7 @@ use super::reachability::{Reachability, check_others};
 use super::shutdown::ServerState;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
 use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
+use crate::control_thread::ControlThread;
 use crate::copies::{Copies, Parts, TokioSpawn};
 use crate::security::{NodeSecurity, SecurityConfig};
 
@@ -43,8 +44,7 @@ impl<S: ShardStore> DataNode<S> {
     /// # Errors
     /// [`NodeError`], whose message suggests a fix.
     pub async fn open(config: NodeConfig, options: S::Options) -> Result<(Self, NodeTask<S>), NodeError> {
-        let control = ControlClient::new(ControlOptions::new(config.coordinators.clone()))?;
-        Self::open_under(control, config, options).await
+        Self::open_under(control_client(&config)?, config, options).await
     }
 
     /// Like [`DataNode::open`], but uses the caller's control client. Meant for tests over another transport.
@@ -85,8 +85,7 @@ impl<S: ShardStore> DataNode<S> {
                 security.join().await;
                 control.clone()
             }
-            None => ControlClient::new(ControlOptions::new(config.coordinators.clone()))
-                .map_err(NodeError::from)?,
+            None => control_client(&config)?,
         };
         Ok(Self::assemble(Arc::new(dir), control, security.map(Arc::new), config, options).await?)
     }
@@ -167,6 +166,13 @@ impl<S: ShardStore> DataNode<S> {
         let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
         Ok((node.clone(), NodeTask { node, agent, server_state, reach_checks, control, gossip, stop }))
     }
+}
+
+/// Creates the client of a node without security.
+fn control_client(config: &NodeConfig) -> Result<ControlClient, NodeError> {
+    let options = ControlOptions::new(config.coordinators.clone());
+    let transport = ControlThread::new(Http::new(options.attempt_timeout_ms)?);
+    Ok(ControlClient::over(options, Arc::new(transport))?)
 }
 
 fn no_threads(error: std::io::Error) -> NodeError {
