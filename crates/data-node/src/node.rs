@@ -80,13 +80,13 @@ pub use crate::security::SecurityConfig;
 pub use compat::CopyError;
 pub use dir::{DataDir, DataDirError, Identity};
 use gateway::Gateway;
-pub use gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead};
+pub use gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead, SearchOptions, Searched};
 pub use journaled::Kept;
 pub use limits::{ReceivedBody, raise_open_files};
 use node_store::NodeCopies;
 pub use node_store::{keep_cluster_id, keep_generation};
 pub use opening::OpenError;
-use peers::{Consistency, Peers};
+use peers::Peers;
 pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
 pub use row::{Row, Stamp, StoreFault};
 use shutdown::ServerState;
@@ -323,7 +323,7 @@ impl<S: ShardStore> DataNode<S> {
     /// # Errors
     /// [`RequestError`], with [`GatewayError::Unavailable`] if a shard could not be searched in time.
     pub async fn try_search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
-        self.inner.gateway.search(query, Consistency::Linearizable).await
+        Ok(self.try_search_with(query, &SearchOptions::default()).await?.found)
     }
 
     /// Like [`DataNode::try_search`], but searches any in-sync copy of each shard, as [`DataNode::try_read_stale`] does.
@@ -331,7 +331,20 @@ impl<S: ShardStore> DataNode<S> {
     /// # Errors
     /// The same as for `try_search`.
     pub async fn try_search_stale(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
-        self.inner.gateway.search(query, Consistency::Stale).await
+        let options = SearchOptions { stale: true, ..SearchOptions::default() };
+        Ok(self.try_search_with(query, &options).await?.found)
+    }
+
+    /// Like [`DataNode::try_search`], but `options` can select the shards, and allow stale or partial results.
+    ///
+    /// # Errors
+    /// The same as for `try_search`. A partial search lists the unavailable shards instead of failing.
+    pub async fn try_search_with(
+        &self,
+        query: S::Query,
+        options: &SearchOptions,
+    ) -> Result<Searched<S::Found>, RequestError> {
+        self.inner.gateway.search(query, options).await
     }
 
     /// Returns the node's TLS credentials, for its listener. Returns `None` in an open (unsecured) cluster.

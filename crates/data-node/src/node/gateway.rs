@@ -37,6 +37,7 @@ use super::request_error::{GatewayError, RequestError};
 use super::shutdown::ServerState;
 use super::store::ShardStore;
 use forward::AbandonOnce;
+pub use search::{SearchOptions, Searched};
 
 /// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an
 /// unresponsive copy.

@@ -364,7 +364,11 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
         let Ok(copy) = self.copy() else { return Ok(()) };
         copy.flush_most()?;
-        copy.rebase()
+        copy.rebase()?;
+        if let Ok(database) = copy.database() {
+            database.before_shutdown();
+        }
+        Ok(())
     }
 }
 

@@ -18,6 +18,11 @@ use crate::agent::ShardHost;
 impl<S: ShardStore> DataNode<S> {
     /// Returns the response to `GET /metrics` (docs/operating/monitoring.md).
     pub fn metrics(&self, request: &HeaderMap) -> Response<Bytes> {
+        self.metrics_with(request, |_| {})
+    }
+
+    /// Like [`DataNode::metrics`], with the metrics that `add` adds, such as those of your database.
+    pub fn metrics_with(&self, request: &HeaderMap, add: impl FnOnce(&mut Scrape)) -> Response<Bytes> {
         let (inner, held) = (&self.inner, self.held());
         let trouble = inner.for_agent.trouble();
         let mut scrape = Scrape::new("data", inner.for_agent.dir.space());
@@ -55,6 +60,7 @@ impl<S: ShardStore> DataNode<S> {
         scrape.add("node_write_duration_seconds", help, inner.write_seconds.clone());
         let help = "Duration of one fsync of a copy's journal";
         scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
+        add(&mut scrape);
         response(request, scrape.text() + "# EOF\n")
     }
 

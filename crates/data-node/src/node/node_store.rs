@@ -2,7 +2,9 @@
 //! and searches on a local copy.
 
 use std::marker::PhantomData;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -143,23 +145,33 @@ pub(super) async fn read<S: ShardStore>(
 }
 
 /// Searches `shard`, if this node's copy may serve the search. The search takes a thread only once the copy may serve, so a
-/// shard that has to wait delays no other.
+/// shard that has to wait delays no other. `max_wait` limits that wait, but not the search itself.
 pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
     threads: &StoreThreads,
-    shard: ShardId,
-    epoch: Option<Epoch>,
+    (shard, epoch): (ShardId, Option<Epoch>),
     query: Arc<S::Query>,
     consistency: Consistency,
+    max_wait: Option<Duration>,
 ) -> Outcome<S::Found> {
     let search = move |store: &Kept<S>| logged(shard, store, store.try_search(&query));
+    let has_started = AtomicBool::new(false);
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        has_started.store(true, Ordering::Relaxed);
         let search = search.clone();
         async move { threads.search(async move { store.run(search).await.flatten() }).await.flatten() }
     };
-    match consistency {
-        Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
-        Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+    let mut searching = pin!(async {
+        match consistency {
+            Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
+            Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+        }
+    });
+    let Some(max_wait) = max_wait else { return searching.await };
+    match tokio::time::timeout(max_wait, &mut searching).await {
+        Ok(outcome) => outcome,
+        Err(_) if has_started.load(Ordering::Relaxed) => searching.await,
+        Err(_) => Outcome::Unavailable,
     }
 }
 

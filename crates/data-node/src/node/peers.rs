@@ -105,6 +105,12 @@ pub(super) struct SearchCall<Q> {
     /// Which copies may serve it.
     #[serde(default, skip_serializing_if = "Consistency::is_default")]
     pub(super) consistency: Consistency,
+    /// The search doesn't wait long for a copy that can't serve yet. Older builds ignore this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) partial: bool,
+    /// The database layout of the calling node; `None` from older builds.
+    #[serde(default)]
+    pub(super) layout: Option<LayoutHash>,
 }
 
 /// The response to `POST /peer/v1/hello`.

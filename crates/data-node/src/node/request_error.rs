@@ -69,6 +69,11 @@ pub enum RequestError {
     /// The caller is unauthenticated (401), lacks permission (403), or can't be looked up now (503).
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// The search needs a shard on this node, which can't decode the query: 501.
+    #[error(
+        "data node {0} does not support this request, probably because it runs an older version: upgrade it"
+    )]
+    Unsupported(NodeId),
     /// The request was attempted, and failed.
     #[error(transparent)]
     Failed(#[from] GatewayError),
@@ -88,6 +93,7 @@ impl RequestError {
             Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
             Self::ForeignPage(_) => StatusCode::FORBIDDEN,
             Self::Denied(denied) => denied.status(),
+            Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
             Self::Failed(GatewayError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed(GatewayError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
@@ -103,7 +109,8 @@ impl RequestError {
             | Self::BrokenOff
             | Self::Undecodable(_)
             | Self::Misdirected(_)
-            | Self::ForeignPage(_) => false,
+            | Self::ForeignPage(_)
+            | Self::Unsupported(_) => false,
             Self::Denied(denied) => denied.status().is_server_error(),
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
         }

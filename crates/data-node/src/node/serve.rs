@@ -75,8 +75,9 @@ impl<S: ShardStore> Inner<S> {
                 }
             }
             ["search"] => {
-                let SearchCall { query, shards, consistency } = read::<SearchCall<S::Query>>(body)?;
-                to_json(&self.gateway.search_here(shards, query.into(), consistency).await)
+                let call: SearchCall<S::Query> = read(body)?;
+                self.check_layout(call.layout)?;
+                to_json(&self.gateway.search_here(call).await)
             }
             _ => Err(unknown()),
         }

@@ -31,13 +31,18 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The result of a search in one shard.
     type Found: Serialize + DeserializeOwned + Send + 'static;
 
+    /// The maximum number of keys that one [`write`](ShardStore::write) removes. The default suits a database in which each
+    /// removal is a transaction of its own. Until a removal is written, every search has to skip that key.
+    const REMOVALS_PER_WRITE: usize = 16;
+
     /// Describes the options that must not change once data exists, such as "64 dimensions". The data directory is bound to this
     /// description, and other nodes must have the same one.
     fn layout(_options: &Self::Options) -> String {
         String::new()
     }
 
-    /// Opens or creates the database at `path`, as a file or a directory. The path is never reused for another copy.
+    /// Opens or creates the database at `path`, as a file or a directory. The path is never reused for another copy. Files whose
+    /// paths start with `path` belong to the database, and are removed with it.
     ///
     /// # Errors
     /// If it can't be read or created.
@@ -66,6 +71,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// # Errors
     /// If it can't be searched. The shard then counts as unavailable for the search.
     fn search(view: &View<'_, Self>, query: &Self::Query) -> Result<Self::Found, StoreFault>;
+
+    /// Called when the node shuts down gracefully, after the last write. A database may save what shortens its next
+    /// [`open`](ShardStore::open), such as a search index. It must also open correctly after a crash, without this call.
+    fn before_shutdown(&self) {}
 }
 
 /// The content of a shard during a search: the database, and the rows that were unflushed when the view was created. Writes
@@ -105,6 +114,11 @@ impl<'a, S: ShardStore> View<'a, S> {
         self.outdated.len()
     }
 
+    /// Iterates over the keys whose row in the database may be outdated, in ascending order.
+    pub fn outdated_keys(&self) -> impl Iterator<Item = &Key> {
+        self.outdated.iter()
+    }
+
     /// Iterates over all current rows in key order, for databases without an index. Rows are read lazily.
     ///
     /// # Errors
@@ -115,7 +129,7 @@ impl<'a, S: ShardStore> View<'a, S> {
         keys.into_iter().filter_map(move |key| row(&key).transpose())
     }
 
-    /// Returns the rows that are not yet flushed to the database.
+    /// Returns the rows that are not yet flushed to the database, in key order.
     pub fn fresh(&self) -> &[Row] {
         &self.fresh
     }

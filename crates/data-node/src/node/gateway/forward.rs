@@ -21,7 +21,7 @@ const SUPERSEDED_WAIT_MS: u64 = 300;
 /// When a call is abandoned, besides the case that its node is superseded and suspected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AbandonOnce {
-    /// Once the node is suspected. For stale reads and searches, which another copy can serve.
+    /// Once the node is suspected. For stale reads and searches, which another copy can serve, and for partial searches.
     Suspected,
     /// Shortly after the node is superseded for all shards of the call, or is down. For linearizable reads and searches, which can
     /// be retried at the new primary.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
+use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
@@ -21,6 +22,45 @@ use crate::node::peer_error::PeerError;
 use crate::node::peers::{Consistency, SearchCall};
 use crate::node::request_error::{GatewayError, RequestError};
 use crate::node::store::ShardStore;
+use crate::replica::Key;
+
+/// How long a partial search waits for a shard whose node is up, but can't serve yet. That covers a handover.
+const PARTIAL_WAIT: Duration = Duration::from_millis(500);
+
+/// Which shards and copies a search uses. The default is the primaries of all shards.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct SearchOptions {
+    /// Lets any in-sync copy serve the search.
+    pub stale: bool,
+    /// Skips the shards that can't serve, instead of waiting for a failover.
+    pub partial: bool,
+    /// Searches only the shards that these keys belong to.
+    pub keys: Option<Vec<Key>>,
+}
+
+impl SearchOptions {
+    fn consistency(&self) -> Consistency {
+        if self.stale { Consistency::Stale } else { Consistency::Linearizable }
+    }
+
+    fn shards(&self, count: u32) -> BTreeSet<ShardId> {
+        match &self.keys {
+            Some(keys) => keys.iter().map(|key| shard_of_key(key, count)).collect(),
+            None => (0..count).map(ShardId).collect(),
+        }
+    }
+}
+
+/// The result of a search.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Searched<F> {
+    /// The result of each shard that was searched, in any order.
+    pub found: Vec<F>,
+    /// The shards that a partial search has skipped, in ascending order.
+    pub missing: Vec<ShardId>,
+}
 
 /// The shards that one node is asked to search.
 struct NodeShards {
@@ -38,6 +78,8 @@ struct Routes {
     untried: BTreeMap<ShardId, Vec<NodeAddr>>,
     /// The shards that an overloaded node has rejected since the search last backed off.
     overloaded: BTreeSet<ShardId>,
+    /// The shards that were sent to a node that can't decode the query, and that node.
+    unsupported: BTreeMap<ShardId, NodeId>,
 }
 
 /// What a search does after a round of calls.
@@ -48,83 +90,91 @@ enum NextStep {
     BackOff,
     /// All copies were tried, and an overloaded node has rejected a shard that is still pending.
     Overloaded,
+    /// All copies were tried, and this node can't decode the query for a shard that is still pending.
+    Unsupported(NodeId),
 }
 
 impl Routes {
     /// Decides how to continue with the `pending` shards. Once all their copies were tried, each may be tried again.
-    fn next_step(&mut self, pending: &[ShardId]) -> NextStep {
+    fn next_step(&mut self, pending: &BTreeSet<ShardId>) -> NextStep {
         let has_untried = |shard: &ShardId| self.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
         if pending.is_empty() || pending.iter().any(has_untried) {
             return NextStep::Continue;
         }
         self.untried.clear();
         let overloaded = std::mem::take(&mut self.overloaded);
-        if pending.iter().any(|shard| overloaded.contains(shard)) {
-            NextStep::Overloaded
-        } else {
+        if let Some(node) = pending.iter().find_map(|shard| self.unsupported.remove(shard)) {
+            NextStep::Unsupported(node)
+        } else if pending.is_disjoint(&overloaded) {
             NextStep::BackOff
+        } else {
+            NextStep::Overloaded
         }
     }
 }
 
 /// The result of a call to one node.
 enum NodeAnswer<F> {
-    Searched(Vec<(Target, ShardId, Outcome<F>)>),
-    /// The node has too many searches, and has rejected these shards.
-    Overloaded(Vec<ShardId>),
+    /// The outcome of each shard of the call, in order. Empty if the call failed.
+    Searched(Vec<Outcome<F>>),
+    /// The node has too many searches.
+    Overloaded,
+    /// The node can't decode the query.
+    Unsupported,
 }
 
 impl<S: ShardStore> Gateway<S> {
-    /// Searches all shards, and returns each shard's result. Never returns partial results.
+    /// Searches the shards that `options` selects, and returns each shard's result.
     ///
     /// # Errors
-    /// [`RequestError::Overloaded`] if this node or another has too many searches; [`GatewayError::Unavailable`] if a shard could
-    /// not be searched in time.
+    /// [`RequestError::Overloaded`] if this node or another has too many searches; [`RequestError::Unsupported`];
+    /// [`GatewayError::Unavailable`] if a shard could not be searched in time, unless the search is partial.
     pub(in crate::node) async fn search(
         &self,
         query: S::Query,
-        consistency: Consistency,
-    ) -> Result<Vec<S::Found>, RequestError> {
-        let (held, running) = match consistency {
+        options: &SearchOptions,
+    ) -> Result<Searched<S::Found>, RequestError> {
+        let (held, running) = match options.consistency() {
             Consistency::Linearizable => (&self.limits.searches, &self.limits.running_searches),
             Consistency::Stale => (&self.limits.stale_searches, &self.limits.running_stale_searches),
         };
         let _permit = held.take()?;
         let mut attempts = Attempts::new(&self.server_state);
-        let count = self.num_shards(&attempts).await?;
-        let mut pending: Vec<ShardId> = (0..count).map(ShardId).collect();
+        let mut pending = options.shards(self.num_shards(&attempts).await?);
         let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.take_waiting()).await else { break };
             let permit = permit?;
-            let by_node = self.by_node(&pending, consistency, &mut routes, &mut attempts)?;
-            let calls =
-                by_node.into_values().map(|shards| self.search_node(shards, &query, consistency, &attempts));
+            let asked = self.by_node(&pending, options, &mut routes, &mut attempts)?;
+            let calls = asked.values().map(|shards| self.search_node(shards, &query, options, &attempts));
             let answers = join_all(calls).await;
             drop(permit);
-            for answer in answers {
-                let outcomes = match answer {
-                    NodeAnswer::Searched(outcomes) => outcomes,
-                    NodeAnswer::Overloaded(shards) => {
-                        routes.overloaded.extend(shards);
-                        continue;
-                    }
-                };
-                for (target, shard, outcome) in outcomes {
-                    if let Some(next) =
-                        target.after(&outcome).filter(|_| consistency == Consistency::Linearizable)
-                    {
-                        attempts.hint = Some(next.clone());
-                        routes.hints.insert(shard, next);
-                    }
-                    if let Outcome::Done { body, .. } = outcome {
-                        found.push(body);
-                        pending.retain(|other| *other != shard);
+            for (NodeShards { at, shards }, answer) in asked.values().zip(answers) {
+                let ids = shards.iter().map(|(shard, _)| *shard);
+                match answer {
+                    NodeAnswer::Overloaded => routes.overloaded.extend(ids),
+                    NodeAnswer::Unsupported => routes.unsupported.extend(ids.map(|id| (id, at.node.clone()))),
+                    NodeAnswer::Searched(outcomes) => {
+                        for (&(shard, epoch), outcome) in shards.iter().zip(outcomes) {
+                            if let Outcome::Done { body, .. } = outcome {
+                                found.push(body);
+                                pending.remove(&shard);
+                            } else if let Some(epoch) = epoch
+                                && let Some(next) = (Target { at: at.clone(), epoch }).after(&outcome)
+                            {
+                                attempts.hint = Some(next.clone());
+                                routes.hints.insert(shard, next);
+                            }
+                        }
                     }
                 }
             }
+            let was_refused =
+                asked.values().flat_map(|node| &node.shards).any(|(id, _)| pending.contains(id));
             match routes.next_step(&pending) {
                 NextStep::Continue => {}
+                NextStep::Unsupported(node) => return Err(RequestError::Unsupported(node)),
+                _ if options.partial && (!was_refused || attempts.have_lasted(PARTIAL_WAIT)) => break,
                 NextStep::Overloaded if attempts.have_lasted(PERMIT_WAIT) => {
                     return Err(RequestError::Overloaded("searches"));
                 }
@@ -132,26 +182,27 @@ impl<S: ShardStore> Gateway<S> {
             }
         }
         match pending.first() {
-            Some(shard) => Err(self.unavailable(*shard, consistency).into()),
-            None => Ok(found),
+            Some(shard) if !options.partial => Err(self.unavailable(*shard, options.consistency()).into()),
+            Some(_) | None => Ok(Searched { found, missing: pending.into_iter().collect() }),
         }
     }
 
     /// Groups the shards by the node to ask next. Omits a shard that has no such node.
     fn by_node(
         &self,
-        shards: &[ShardId],
-        consistency: Consistency,
+        shards: &BTreeSet<ShardId>,
+        options: &SearchOptions,
         routes: &mut Routes,
         attempts: &mut Attempts,
     ) -> Result<BTreeMap<NodeId, NodeShards>, GatewayError> {
         let mut by_node: BTreeMap<NodeId, NodeShards> = BTreeMap::new();
         for &shard in shards {
             attempts.hint = routes.hints.remove(&shard);
-            let next = match consistency {
-                Consistency::Linearizable => {
-                    self.target(shard, attempts, None)?.map(|target| (target.at, Some(target.epoch)))
-                }
+            let next = match options.consistency() {
+                Consistency::Linearizable => self
+                    .target(shard, attempts, None)?
+                    .filter(|target| !(options.partial && self.copies.suspects().check(&target.at)))
+                    .map(|target| (target.at, Some(target.epoch))),
                 Consistency::Stale => {
                     let untried =
                         routes.untried.entry(shard).or_insert_with(|| self.copies_to_try(shard, attempts));
@@ -167,26 +218,25 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Searches shards on this node for another node, and returns their outcomes in order.
-    pub(in crate::node) async fn search_here(
-        &self,
-        shards: Vec<(ShardId, Option<Epoch>)>,
-        query: Arc<S::Query>,
-        consistency: Consistency,
-    ) -> Vec<Outcome<S::Found>> {
-        self.search_until(shards, query, consistency, Instant::now() + Duration::from_millis(HOLD_MS)).await
+    pub(in crate::node) async fn search_here(&self, call: SearchCall<S::Query>) -> Vec<Outcome<S::Found>> {
+        let SearchCall { query, shards, consistency, partial, .. } = call;
+        let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
+        let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
+        self.search_until(shards, &Arc::new(query), &options, deadline).await
     }
 
     /// Searches shards on this node. A shard that is not searched by `deadline` counts as unavailable.
     async fn search_until(
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
-        query: Arc<S::Query>,
-        consistency: Consistency,
+        query: &Arc<S::Query>,
+        options: &SearchOptions,
         deadline: Instant,
     ) -> Vec<Outcome<S::Found>> {
-        let each = shards.into_iter().map(|(shard, epoch)| {
+        let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
+        let each = shards.into_iter().map(|shard| {
             let search =
-                node_store::search(&self.copies, &self.threads, shard, epoch, query.clone(), consistency);
+                node_store::search(&self.copies, &self.threads, shard, query.clone(), consistency, max_wait);
             async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await
@@ -194,34 +244,31 @@ impl<S: ShardStore> Gateway<S> {
 
     async fn search_node(
         &self,
-        NodeShards { at, shards }: NodeShards,
+        NodeShards { at, shards }: &NodeShards,
         query: &Arc<S::Query>,
-        consistency: Consistency,
+        options: &SearchOptions,
         attempts: &Attempts,
     ) -> NodeAnswer<S::Found> {
-        let searched = shards.clone();
-        let outcomes = if at.node == self.node {
-            self.search_until(shards, query.clone(), consistency, attempts.deadline).await
-        } else {
-            let call = SearchCall { query: &**query, shards, consistency };
-            let search = self.peers.search(&at.node, &at.addr, &call, attempts.left_ms().min(HOLD_MS / 2));
-            let abandon = match consistency {
-                Consistency::Linearizable => AbandonOnce::Superseded,
-                Consistency::Stale => AbandonOnce::Suspected,
-            };
-            match self.forward(&at, &searched, abandon, search).await {
-                Some(Ok(outcomes)) => outcomes,
-                Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
-                    return NodeAnswer::Overloaded(searched.iter().map(|(shard, _)| *shard).collect());
-                }
-                None | Some(Err(_)) => searched.iter().map(|_| Outcome::Unavailable).collect(),
-            }
+        if at.node == self.node {
+            let outcomes = self.search_until(shards.clone(), query, options, attempts.deadline).await;
+            return NodeAnswer::Searched(outcomes);
+        }
+        let call = SearchCall {
+            query: &**query,
+            shards: shards.clone(),
+            consistency: options.consistency(),
+            partial: options.partial,
+            layout: Some(self.peers.layout_hash()),
         };
-        let target = |epoch: Option<Epoch>| Target { at: at.clone(), epoch: epoch.unwrap_or_default() };
-        let outcomes = searched.into_iter().zip(outcomes);
-        NodeAnswer::Searched(
-            outcomes.map(|((shard, epoch), outcome)| (target(epoch), shard, outcome)).collect(),
-        )
+        let search = self.peers.search(&at.node, &at.addr, &call, attempts.left_ms().min(HOLD_MS / 2));
+        let abandon =
+            if options.stale || options.partial { AbandonOnce::Suspected } else { AbandonOnce::Superseded };
+        match self.forward(at, shards, abandon, search).await {
+            Some(Ok(outcomes)) => NodeAnswer::Searched(outcomes),
+            Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => NodeAnswer::Overloaded,
+            Some(Err(PeerError::Status(StatusCode::BAD_REQUEST))) => NodeAnswer::Unsupported,
+            None | Some(Err(_)) => NodeAnswer::Searched(Vec::new()),
+        }
     }
 }
 
@@ -235,10 +282,26 @@ mod tests {
         let other = NodeAddr { node: NodeId::new("d2").unwrap(), addr: "h:1".to_owned() };
         routes.overloaded.insert(shard);
         routes.untried.insert(shard, vec![other]);
-        assert_eq!(routes.next_step(&[shard]), NextStep::Continue);
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Continue);
         routes.untried.insert(shard, Vec::new());
-        assert_eq!(routes.next_step(&[shard]), NextStep::Overloaded);
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Overloaded);
         routes.overloaded.insert(shard);
-        assert_eq!(routes.next_step(&[ShardId(1)]), NextStep::BackOff, "another copy has served the shard");
+        assert_eq!(
+            routes.next_step(&[ShardId(1)].into()),
+            NextStep::BackOff,
+            "another copy has served the shard"
+        );
+    }
+
+    #[test]
+    fn stale_search_tries_every_copy_before_it_reports_an_older_node() {
+        let (mut routes, shard, older) = (Routes::default(), ShardId(0), NodeId::new("d1").unwrap());
+        routes.unsupported.insert(shard, older.clone());
+        routes
+            .untried
+            .insert(shard, vec![NodeAddr { node: NodeId::new("d2").unwrap(), addr: "h:1".to_owned() }]);
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Continue);
+        routes.untried.insert(shard, Vec::new());
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Unsupported(older));
     }
 }

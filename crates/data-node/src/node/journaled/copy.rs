@@ -36,8 +36,6 @@ const MAX_READ_BYTES: usize = 32 << 20;
 const FLUSH_AT: usize = 256;
 /// The maximum number of rows in one flush. Range reads wait for a flush to complete.
 const FLUSH_ROWS: usize = 512;
-/// The maximum number of deletes in one flush. In some databases each delete is a transaction with its own fsync.
-const FLUSH_DELETES: usize = 16;
 /// The journal growth at which a new journal is due, in bytes.
 const JOURNAL_BYTES: u64 = 8 << 20;
 /// The journal growth at which writes wait for a new journal, in bytes. It bounds the replay when the copy is opened.

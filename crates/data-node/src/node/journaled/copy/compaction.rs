@@ -205,14 +205,24 @@ pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
         let is_other =
             name.to_str().is_some_and(|name| name.starts_with(DATABASE) && !name.starts_with(named));
         if is_other {
-            remove_database(&entry.path());
+            remove_path(&entry.path());
         }
     }
     Ok(())
 }
 
-/// Removes a database. If that fails, the next open removes it.
+/// Removes a database, and the files whose names start with its name. If that fails, the next open removes them.
 fn remove_database(path: &Path) {
+    remove_path(path);
+    let Some(Ok(entries)) = path.parent().map(std::fs::read_dir) else { return };
+    let prefix = path.as_os_str().as_encoded_bytes();
+    let paths = entries.flatten().map(|entry| entry.path());
+    paths
+        .filter(|other| other.as_os_str().as_encoded_bytes().starts_with(prefix))
+        .for_each(|own| remove_path(&own));
+}
+
+fn remove_path(path: &Path) {
     let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
     if let Err(error) = removed
         && error.kind() != io::ErrorKind::NotFound
