@@ -13,10 +13,10 @@ apt_install() {
         fail "could not install: $*"
 }
 
-# need_toolchain COMPONENT...: cargo, cc, and rustup components such as clippy.
+# need_toolchain COMPONENT...: cargo, the C and C++ compilers, and rustup components such as clippy.
 need_toolchain() {
     if ! command -v cargo >/dev/null && [ -x "$HOME/.cargo/bin/cargo" ]; then PATH="$HOME/.cargo/bin:$PATH"; fi
-    command -v cc >/dev/null || apt_install gcc libc6-dev
+    command -v cc >/dev/null && command -v c++ >/dev/null || apt_install g++ libc6-dev
     if ! command -v cargo >/dev/null; then
         command -v curl >/dev/null || apt_install curl ca-certificates
         say "installing Rust with rustup"

@@ -1,10 +1,14 @@
 //! The HTTP API of `vector-node` (docs/operating/data-nodes.md): `/v1` for clients, `/peer/v1` for other data nodes.
 //!
-//! Handlers only validate the request, pass it to the [`DataNode`], and map the result to a status.
+//! Handlers validate the request, pass it to the [`DataNode`], and map the result to a status. `openapi.json` describes them.
 
 mod batch;
 mod body;
+mod points;
 mod problem;
+mod search;
+mod shards;
+mod vector;
 
 use std::collections::BTreeMap;
 
@@ -12,24 +16,28 @@ use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use ruvector_cluster_data_node::node::{DataNode, PointRead};
+use ruvector_cluster_data_node::node::{DataNode, PointRead, SearchOptions};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_process::log::last_lines;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::store::{DamagedRow, Found, Nearest, Vectors, nearest_of};
-use crate::value;
-use batch::{Batch, RawPoint};
+use crate::store::{Found, Metric, Points, StoreOptions};
+use batch::Batch;
 use body::{Answer, parse_request};
+use points::{PointJson, WHOLE};
+use shards::Shards;
 
+#[expect(deprecated, reason = "the released paths")]
+pub use crate::compat::{App, router};
 pub use problem::ApiError;
+pub(crate) use shards::Store;
 
 /// The header with the shard's epoch. In a request, it is the epoch that the client routed by.
 pub const SHARD_EPOCH: &str = "x-shard-epoch";
@@ -37,16 +45,32 @@ pub const SHARD_EPOCH: &str = "x-shard-epoch";
 pub const SERVED_BY: &str = "x-served-by";
 /// Maximum length of an id.
 const MAX_ID_BYTES: usize = 512;
-/// Maximum number of results of a search.
-const MAX_RESULTS: usize = 10_000;
+const OPENAPI: &str = include_str!("../openapi.json");
 
 /// Shared state of the handlers.
-#[derive(Clone)]
-pub struct App {
-    /// The node.
-    pub node: DataNode<Vectors>,
-    /// Components of each vector.
-    pub dimensions: usize,
+struct Service<S: Store> {
+    node: DataNode<S>,
+    options: StoreOptions,
+}
+
+impl<S: Store> Clone for Service<S> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), options: self.options.clone() }
+    }
+}
+
+impl<S: Store> Service<S> {
+    /// Returns the shards, to be queried with the consistency that the request asks for.
+    fn shards(&self, uri: &Uri) -> Result<Shards<'_, S>, ApiError> {
+        let mut options = SearchOptions::default();
+        options.stale = matches!(requested_consistency(uri)?, Consistency::Stale);
+        Ok(Shards { node: &self.node, options })
+    }
+
+    /// Returns how many of this node's vectors are in an index, and how many wait for one.
+    fn index_counts(&self) -> (u64, u64) {
+        self.options.indexer().map_or((0, 0), |indexer| (indexer.indexed(), indexer.backlog()))
+    }
 }
 
 /// A point with its id, for clients in Rust. The node itself keeps the metadata as text.
@@ -75,7 +99,7 @@ pub struct WriteResponse {
     pub written: usize,
 }
 
-/// `POST /v1/delete`.
+/// `POST /v1/delete`, by id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeleteRequest {
     /// Each has 1 to 512 bytes. An id that does not exist is not an error.
@@ -89,7 +113,7 @@ pub struct DeleteResponse {
     pub deleted: usize,
 }
 
-/// `POST /v1/search`.
+/// `POST /v1/search`, without its optional fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SearchRequest {
     /// The query.
@@ -103,7 +127,7 @@ pub struct SearchRequest {
 pub struct SearchResponse {
     /// Ascending by score.
     pub results: Vec<Found>,
-    /// The number of shards searched, which is always all of them.
+    /// The number of shards searched: all of them, unless the search is partial.
     pub shards_searched: u32,
 }
 
@@ -129,6 +153,17 @@ pub struct Stats {
     pub shards: Vec<ShardStats>,
 }
 
+/// `GET /v1/info`.
+#[derive(Serialize)]
+struct Info {
+    version: &'static str,
+    dimensions: usize,
+    metric: Metric,
+    index: &'static str,
+    indexed: u64,
+    index_backlog: u64,
+}
+
 /// The query parameters of reads and searches.
 #[derive(Deserialize)]
 struct ReadParameters {
@@ -143,15 +178,26 @@ enum Consistency {
     Stale,
 }
 
-/// Builds the router with all routes.
-pub fn router(app: App) -> Router {
+/// Builds the router with all routes. `options` must be those that `node` was opened with.
+pub fn routes(node: DataNode<Points>, options: StoreOptions) -> Router {
+    routes_for(node, options)
+}
+
+pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
+    let service = Service { node, options };
     Router::new()
         .route("/v1/vectors", post(write_points))
         .route("/v1/vectors/{id}", get(read_point).delete(delete_point))
-        .route("/v1/delete", post(delete_points))
-        .route("/v1/search", post(search))
+        .route("/v1/delete", post(points::delete))
+        .route("/v1/get", post(points::get))
+        .route("/v1/count", post(points::count))
+        .route("/v1/scroll", post(points::scroll))
+        .route("/v1/search", post(search::search))
+        .route("/v1/search/batch", post(search::search_batch))
+        .route("/v1/info", get(info))
         .route("/v1/stats", get(stats))
-        .route("/v1/debug", get(async |State(app): State<App>| Json(app.node.debug_report(last_lines()))))
+        .route("/v1/debug", get(debug))
+        .route("/v1/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI)))
         .route("/metrics", get(metrics))
         .route("/readyz", get(ready))
         .route("/livez", get(|| async { "ok" }))
@@ -159,17 +205,37 @@ pub fn router(app: App) -> Router {
         .fallback(async || ApiError::not_found("such path"))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::disable())
-        .layer(from_fn_with_state(app.clone(), body::receive))
-        .with_state(app)
+        .layer(from_fn_with_state(service.clone(), body::receive::<S>))
+        .with_state(service)
 }
 
-async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
-    app.node.metrics(&headers).map(Body::from)
+async fn info<S: Store>(State(service): State<Service<S>>) -> Json<Info> {
+    let StoreOptions { dimensions, metric, .. } = service.options;
+    let index = if service.options.indexer().is_some() { "hnsw" } else { "flat" };
+    let (indexed, index_backlog) = service.index_counts();
+    Json(Info { version: env!("CARGO_PKG_VERSION"), dimensions, metric, index, indexed, index_backlog })
+}
+
+async fn debug<S: Store>(State(service): State<Service<S>>) -> Response {
+    Json(service.node.debug_report(last_lines())).into_response()
+}
+
+async fn metrics<S: Store>(State(service): State<Service<S>>, headers: HeaderMap) -> Response {
+    let (indexed, backlog) = service.index_counts();
+    let response = service.node.metrics_with(&headers, |scrape| {
+        scrape.gauge("node_indexed_vectors", "Vectors in this data node's search indexes", indexed);
+        scrape.gauge(
+            "node_index_backlog",
+            "Vectors that wait to be indexed, and that searches scan",
+            backlog,
+        );
+    });
+    response.map(Body::from)
 }
 
 /// Serves `/readyz`. The CLI recognizes a data node by the response text.
-async fn ready(State(app): State<App>) -> (StatusCode, &'static str) {
-    match app.node.is_ready() {
+async fn ready<S: Store>(State(service): State<Service<S>>) -> (StatusCode, &'static str) {
+    match service.node.is_ready() {
         true => (StatusCode::OK, "data node: ready"),
         false => (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -178,19 +244,30 @@ async fn ready(State(app): State<App>) -> (StatusCode, &'static str) {
     }
 }
 
-async fn answer_peer(State(app): State<App>, head: Parts, body: Bytes) -> Response {
-    app.node.answer_peer(&head, &body).await.map(Body::from)
+async fn answer_peer<S: Store>(State(service): State<Service<S>>, head: Parts, body: Bytes) -> Response {
+    service.node.answer_peer(&head, &body).await.map(Body::from)
 }
 
-async fn write_points(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
-    let take = move |request| Batch::of_points(request, app.dimensions);
-    let (batch, ignored) = parse_request(&headers, body, take).await?;
-    let (written, epoch) = batch.write(&app.node, requested_epoch(&headers)?).await?;
+async fn write_points<S: Store>(
+    State(service): State<Service<S>>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let options = service.options.clone();
+    let (batch, ignored) =
+        parse_request(&headers, body, move |body| Batch::of_points(body, &options)).await?;
+    if let Some(indexer) = service.options.indexer() {
+        let copies = service.node.router().cache().load().map_or(1, |map| map.replication_factor);
+        if !indexer.admit(batch.len() as u64 * u64::from(copies)).await {
+            return Err(ApiError::index_behind(indexer.backlog()));
+        }
+    }
+    let (written, epoch) = batch.write(&service.node, requested_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, Json(Answer { answer: WriteResponse { written }, ignored })))
 }
 
-async fn read_point(
-    State(app): State<App>,
+async fn read_point<S: Store>(
+    State(service): State<Service<S>>,
     id: Result<Path<String>, PathRejection>,
     uri: Uri,
     headers: HeaderMap,
@@ -199,9 +276,9 @@ async fn read_point(
     check_id(&id)?;
     let (key, epoch) = (Key::from(id.as_str()), requested_epoch(&headers)?);
     let read = match requested_consistency(&uri)? {
-        Consistency::Linearizable => app.node.try_read_linearizable(&key, epoch).await?,
+        Consistency::Linearizable => service.node.try_read_linearizable(&key, epoch).await?,
         // The client's epoch only says which primary it expects, and a stale read needs no primary.
-        Consistency::Stale => app.node.try_read_stale(&key).await?,
+        Consistency::Stale => service.node.try_read_stale(&key).await?,
     };
     let mut response = with_epoch(Some(read.epoch), point_response(id, &read));
     if let Ok(node) = HeaderValue::from_str(read.served_by.as_str()) {
@@ -212,60 +289,22 @@ async fn read_point(
 
 fn point_response(id: String, read: &PointRead) -> Result<Response, ApiError> {
     let value = read.value.as_ref().ok_or_else(|| ApiError::not_found(&format!("vector {id}")))?;
-    let (vector, metadata) = value::decode(value).map_err(|cause| {
-        ApiError::damaged(DamagedRow { id: id.clone(), cause: cause.to_string() }.to_string())
-    })?;
-    Ok(Json(RawPoint { id, vector, metadata }).into_response())
+    Ok(Json(PointJson::new(id, Some(value), WHOLE)?).into_response())
 }
 
-async fn delete_point(
-    State(app): State<App>,
+async fn delete_point<S: Store>(
+    State(service): State<Service<S>>,
     id: Result<Path<String>, PathRejection>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let Path(id) = id?;
     check_id(&id)?;
-    let epoch = app.node.try_delete(vec![Key::from(id)], requested_epoch(&headers)?).await?;
+    let epoch = service.node.try_delete(vec![Key::from(id)], requested_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, axum::http::StatusCode::NO_CONTENT))
 }
 
-async fn delete_points(
-    State(app): State<App>,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Result<Response, ApiError> {
-    let (batch, ignored) = parse_request(&headers, body, Batch::of_ids).await?;
-    let (deleted, epoch) = batch.write(&app.node, requested_epoch(&headers)?).await?;
-    Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
-}
-
-async fn search(
-    State(app): State<App>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Result<Json<Answer<SearchResponse>>, ApiError> {
-    let consistency = requested_consistency(&uri)?;
-    let take = move |request: SearchRequest| {
-        check_vector(&request.vector, app.dimensions)?;
-        if request.k > MAX_RESULTS {
-            return Err(ApiError::invalid(format!("field `k` must be at most {MAX_RESULTS}")));
-        }
-        Ok(Nearest { vector: request.vector, k: request.k })
-    };
-    let (query, ignored) = parse_request(&headers, body, take).await?;
-    let k = query.k;
-    let by_shard = match consistency {
-        Consistency::Linearizable => app.node.try_search(query).await?,
-        Consistency::Stale => app.node.try_search_stale(query).await?,
-    };
-    let shards_searched = u32::try_from(by_shard.len()).unwrap_or(u32::MAX);
-    let results = nearest_of(by_shard.into_iter().flatten().collect(), k);
-    Ok(Json(Answer { answer: SearchResponse { results, shards_searched }, ignored }))
-}
-
-async fn stats(State(app): State<App>) -> Json<Stats> {
-    let held = app.node.held().into_iter();
+async fn stats<S: Store>(State(service): State<Service<S>>) -> Json<Stats> {
+    let held = service.node.held().into_iter();
     let shards = held.map(|copy| ShardStats {
         id: copy.shard,
         role: copy.status.role,
@@ -282,19 +321,6 @@ fn check_id(id: &str) -> Result<(), ApiError> {
             "an id must have 1 to {MAX_ID_BYTES} bytes, but this one has {}",
             id.len()
         )));
-    }
-    Ok(())
-}
-
-fn check_vector(vector: &[f32], dimensions: usize) -> Result<(), ApiError> {
-    if vector.len() != dimensions {
-        let noun = if dimensions == 1 { "component" } else { "components" };
-        let detail =
-            format!("the vector must have {dimensions} {noun} (--dimensions), but has {}", vector.len());
-        return Err(ApiError::invalid(detail));
-    }
-    if let Some(at) = vector.iter().position(|component| !component.is_finite()) {
-        return Err(ApiError::invalid(format!("vector[{at}] is beyond the range of a 32-bit float")));
     }
     Ok(())
 }

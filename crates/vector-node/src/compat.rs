@@ -3,16 +3,23 @@
 #![allow(deprecated, reason = "defines the deprecated items")]
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use axum::Router;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use ruvector_cluster_data_node::node::{
+    DataNode, GatewayError, RequestError, Row, ShardStore, Stamp, StoreFault, View,
+};
+use ruvector_cluster_data_node::replica::{Key, Value};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::ApiError;
+use crate::api::{self, ApiError, Store};
 use crate::node::{NodeError, run_with};
 use crate::options::Options;
+use crate::query::{Query, Reply};
+use crate::store::{Content, Found, Metric, Nearest, Points, StoreOptions};
 use crate::value::{self, PointError};
 
 /// Like [`run_with`], but takes only the options of version 0.1.0.
@@ -22,6 +29,72 @@ use crate::value::{self, PointError};
 #[deprecated(note = "use `run_with(options.into(), shutdown)`")]
 pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), NodeError> {
     run_with(options.into(), shutdown).await
+}
+
+/// One shard's vectors, with the Euclidean metric and exact searches without filters.
+#[deprecated(note = "use `store::Points`, which opens the same files")]
+pub struct Vectors(Points);
+
+impl ShardStore for Vectors {
+    /// Components of each vector.
+    type Options = usize;
+    type Query = Nearest;
+    /// Ascending by score, then by id.
+    type Found = Vec<Found>;
+
+    const REMOVALS_PER_WRITE: usize = Points::REMOVALS_PER_WRITE;
+
+    fn layout(dimensions: &usize) -> String {
+        Points::layout(&StoreOptions::new(*dimensions, Metric::Euclidean))
+    }
+
+    fn open(path: &Path, dimensions: &usize) -> Result<Self, StoreFault> {
+        Points::open(path, &StoreOptions::new(*dimensions, Metric::Euclidean)).map(Self)
+    }
+
+    fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
+        self.0.stamps()
+    }
+
+    fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
+        self.0.get(key)
+    }
+
+    fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
+        self.0.write(put, remove)
+    }
+
+    fn search(view: &View<'_, Self>, query: &Nearest) -> Result<Vec<Found>, StoreFault> {
+        Content { points: &view.store().0, view }.search(&query.clone().into())
+    }
+}
+
+impl Store for Vectors {
+    fn query(query: Query) -> Option<Nearest> {
+        query.into_nearest()
+    }
+
+    fn reply(found: Vec<Found>) -> Reply {
+        Reply::Hits(vec![found])
+    }
+}
+
+/// The arguments of [`router`].
+#[deprecated(note = "use `api::routes`")]
+#[derive(Clone)]
+pub struct App {
+    /// The node.
+    pub node: DataNode<Vectors>,
+    /// Components of each vector.
+    pub dimensions: usize,
+}
+
+/// Like [`api::routes`], but the requests that [`Vectors`] doesn't support get 501.
+#[deprecated(note = "use `api::routes`")]
+// Only a program that calls this function then compiles the data node for a second store.
+#[inline]
+pub fn router(app: App) -> Router {
+    api::routes_for(app.node, StoreOptions::new(app.dimensions, Metric::Euclidean))
 }
 
 impl From<GatewayError> for ApiError {

@@ -1,5 +1,5 @@
-//! `vector-node`, a complete data node for ruvector-cluster. It stores each copy of a shard in a database of the crate
-//! ruvector-core.
+//! `vector-node`, a complete data node for ruvector-cluster. It stores each copy of a shard in a database file of the crate
+//! ruvector-core, and searches it exactly or with an HNSW index.
 //!
 //! The data node library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal,
 //! and routing between nodes. This crate adds the parts that are specific to the vector database: [`store`] (one shard's
@@ -8,11 +8,14 @@
 pub mod api;
 mod command_line;
 mod compat;
+mod filter;
 mod metadata;
+mod metric;
 pub mod node;
 pub mod options;
+mod query;
 mod startup;
 pub mod store;
 pub mod value;
 
-pub use command_line::CommandLine;
+pub use command_line::{CommandLine, Index};

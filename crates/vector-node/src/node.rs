@@ -11,11 +11,11 @@ use ruvector_cluster_security::OwnCertificate;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, App};
 #[expect(deprecated, reason = "the released path")]
 pub use crate::compat::run;
 use crate::options::{Gossip, Options};
-use crate::{CommandLine, startup};
+use crate::store::StoreOptions;
+use crate::{CommandLine, Index, api, startup};
 
 /// Why a node ended.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ pub async fn run_with(line: CommandLine, shutdown: CancellationToken) -> Result<
     serve(listener, line, shutdown).await
 }
 
-/// Runs a node on an open listener. `--listen` then only determines the advertised address.
+/// Like [`serve`], but takes only the options of version 0.1.0.
 ///
 /// # Errors
 /// [`NodeError`].
@@ -80,14 +80,22 @@ pub async fn run_on(
     serve(listener, options.into(), shutdown).await
 }
 
-async fn serve(
+/// Runs a node on an open listener. `--listen` then only determines the advertised address.
+///
+/// # Errors
+/// [`NodeError`].
+pub async fn serve(
     listener: TcpListener,
     line: CommandLine,
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    let CommandLine { options, accept_data_loss } = line;
+    let CommandLine { options, accept_data_loss, metric, index, index_threshold } = line;
     let addr = options.advertised().map_err(NodeError::Options)?;
-    let dimensions = options.dimensions as usize;
+    let store = StoreOptions::new(options.dimensions as usize, metric);
+    let store = match index {
+        Index::Flat => store,
+        Index::Hnsw => store.with_hnsw(index_threshold).map_err(node::NodeError::Serving)?,
+    };
     let mut config = NodeConfig::new(options.node_id, addr, options.coordinators, options.data_dir);
     config.zone = options.zone;
     config.rack = options.rack;
@@ -101,11 +109,11 @@ async fn serve(
     let own = options.tls_cert.zip(options.tls_key);
     security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
     let mut listener = StartingListener::new(listener);
-    let opening = listener.answer_probes_during(startup::open(config, security, dimensions));
+    let opening = listener.answer_probes_during(startup::open(config, security, store.clone()));
     let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
     let (node, task) = opened?;
     let credentials = node.credentials();
-    let server = serve_started(listener, api::router(App { node, dimensions }), credentials, task.closing());
+    let server = serve_started(listener, api::routes(node, store), credentials, task.closing());
     Ok(task.run(shutdown, server).await.map_err(with_option_names)?)
 }
 

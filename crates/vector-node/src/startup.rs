@@ -14,7 +14,7 @@ use ruvector_cluster_data_node::security::NodeSecurity;
 use ruvector_cluster_process::supervisor;
 
 use crate::node::NodeError;
-use crate::store::Vectors;
+use crate::store::{Points, StoreOptions};
 
 /// How long a node tries to join with a systemd credential before it exits. systemd copies credentials only when a unit starts, so
 /// the node would never see a new join token.
@@ -24,9 +24,9 @@ const JOIN_WITHIN: Duration = Duration::from_secs(60);
 pub(crate) async fn open(
     config: NodeConfig,
     security: SecurityConfig,
-    dimensions: usize,
-) -> Result<(DataNode<Vectors>, NodeTask<Vectors>), NodeError> {
-    let layout = Vectors::layout(&dimensions);
+    store: StoreOptions,
+) -> Result<(DataNode<Points>, NodeTask<Points>), NodeError> {
+    let layout = Points::layout(&store);
     drop(DataDir::open(&config.data_dir, &config.node_id, &layout).map_err(node::NodeError::from)?);
     has_to_join(&config, &security)?;
     supervisor::notify_ready();
@@ -39,7 +39,7 @@ pub(crate) async fn open(
         let access = access.display();
         tracing::info!(%access, "systemd copied the access file at this start: restart the unit after changing it");
     }
-    let opening = DataNode::open_secure(config.clone(), security.clone(), dimensions);
+    let opening = DataNode::open_secure(config.clone(), security.clone(), store);
     let is_stuck = || credential.is_some() && has_to_join(&config, &security).unwrap_or(false);
     match unless_stuck(opening, is_stuck).await {
         Some(Ok(opened)) => Ok(opened),

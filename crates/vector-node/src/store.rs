@@ -1,42 +1,52 @@
-//! Stores one copy's vectors in a ruvector-core database. Each vector is stored with its stamp, the position of its last write.
+//! Stores and searches the points of one shard's copy. A *point* is a vector with its id and its metadata.
 //!
-//! According to the source of ruvector-core 2.4, each call of its methods `insert_batch` and `delete` is one transaction of the
-//! underlying store, redb. The transaction is durable when the call returns. The search index is in memory, and is rebuilt when
-//! the database is opened. This module works around what ruvector-core lacks:
+//! The rows are durable in a ruvector-core database file (`rows`). Everything else is derived from them when the copy is opened,
+//! and is kept in memory (`table`): the vectors, an inverted index of the metadata (`postings`), and optionally an HNSW index
+//! (`graph`). A write changes the file first, and then the table. The crate `ruvector-cluster-data-node` puts a write-ahead
+//! journal in front of all this, so a query also considers the rows that have not arrived here yet (`content`).
 //!
-//! - ruvector-core has no write positions. So the stamp is stored in the vector's metadata, which is written in the same
-//!   transaction as the vector.
-//! - ruvector-core has no write log, no atomicity across keys and no fast deletes. The crate `ruvector-cluster-data-node`
-//!   provides all three with a write-ahead journal in front of the database.
-//! - ruvector-core does not overwrite cleanly. Its HNSW index keeps the old vector of an overwritten id, and still returns the
-//!   old vector in searches. Also, an insert without metadata keeps the old metadata. So this module uses ruvector-core's flat
-//!   index (exact search) instead of HNSW, and stores metadata with every vector.
-//!
-//! ruvector-core shares one open database among all users of the same path. The sharing does no harm, because each copy gets its
-//! own path.
+//! The HNSW index is built in the background (`indexer`), and saved next to the rows. It is only a cache, so it may differ between
+//! the copies of a shard.
 
+mod content;
+mod graph;
+mod indexer;
+mod memory;
+mod postings;
+mod rows;
+mod slab;
+mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use ruvector_cluster_data_node::node::{Row, ShardStore, Stamp, StoreFault, View};
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
-use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_core::distance::euclidean_distance;
-use ruvector_core::types::DbOptions;
-use ruvector_core::{DistanceMetric, RuvectorError, SearchQuery, SearchResult, VectorDB, VectorEntry};
 use serde::{Deserialize, Deserializer, Serialize};
 
+#[expect(deprecated, reason = "the released path")]
+pub use crate::compat::Vectors;
+pub use crate::metric::Metric;
+pub use crate::query::{Query, Response};
 use crate::value;
+pub(crate) use content::Content;
+use graph::Saved;
+pub(crate) use indexer::Indexer;
+use memory::{Indexing, Memory};
+use postings::PointTerms;
+use rows::Rows;
+use table::Table;
 
-/// The metadata fields of a row: the stamp, and the point's own metadata, stored as JSON text to preserve it exactly.
-const EPOCH: &str = "epoch";
-const N: &str = "n";
-const TEXT: &str = "metadata";
+/// Scanning vectors with this many components in total takes about as long as searching a graph.
+const SCANNED_COMPONENTS: usize = 1_000_000;
+/// The fixed cost of scanning a vector, in components.
+const SCAN_OVERHEAD: usize = 32;
+
+/// The number of a point within its shard's table.
+type Slot = u32;
 
 /// A nearest-neighbour query.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,15 +62,49 @@ pub struct Nearest {
 pub struct Found {
     /// Its id.
     pub id: String,
-    /// The Euclidean distance, capped at the largest `f32` so that JSON can represent it.
+    /// The distance by the node's [`Metric`], limited to the range of `f32` so that JSON can represent it.
     #[serde(deserialize_with = "finite")]
     pub score: f32,
 }
 
-/// One shard's vectors.
-pub struct Vectors {
-    db: VectorDB,
-    /// Rate-limits the log messages about rows that searches skip.
+/// The options of all shards of a node.
+#[derive(Clone)]
+pub struct StoreOptions {
+    pub(crate) dimensions: usize,
+    pub(crate) metric: Metric,
+    /// The node's indexer, and the number of vectors at which a shard gets an index.
+    index: Option<(Arc<Indexer>, usize)>,
+}
+
+impl StoreOptions {
+    /// Creates options for shards that are searched exactly, by scanning.
+    #[must_use]
+    pub fn new(dimensions: usize, metric: Metric) -> Self {
+        Self { dimensions, metric, index: None }
+    }
+
+    /// Gives an HNSW index to each shard that has at least `threshold` vectors, and starts the threads that build them. By
+    /// default, the threshold is the size at which an index is faster than a scan.
+    ///
+    /// # Errors
+    /// If the threads can't be started.
+    pub fn with_hnsw(self, threshold: Option<usize>) -> std::io::Result<Self> {
+        let threshold = threshold.unwrap_or(SCANNED_COMPONENTS / (self.dimensions + SCAN_OVERHEAD));
+        Ok(Self { index: Some((Indexer::start()?, threshold)), ..self })
+    }
+
+    pub(crate) fn indexer(&self) -> Option<&Indexer> {
+        self.index.as_ref().map(|(indexer, _)| &**indexer)
+    }
+}
+
+/// The points of one shard's copy.
+pub struct Points {
+    dimensions: usize,
+    metric: Metric,
+    rows: Rows,
+    memory: Arc<Memory>,
+    /// Rate-limits the log messages about rows that queries skip.
     unreadable: Recurring,
 }
 
@@ -93,131 +137,112 @@ pub(crate) struct DamagedRow {
     pub(crate) cause: String,
 }
 
-impl Vectors {
-    /// The distance of a row from `query`. `None` if the row can't be compared with it.
-    fn measure(&self, row: &Row, query: &[f32]) -> Option<Found> {
-        let cause = match value::split(&row.value) {
-            Ok((vector, _)) if vector.len() == query.len() => {
-                return Some(Found { id: row.key.to_string(), score: distance(query, &vector) });
-            }
-            Ok((vector, _)) => {
-                format!("it has {} dimensions, but the query has {}", vector.len(), query.len())
-            }
-            Err(error) => error.to_string(),
-        };
-        self.report(&DamagedRow { id: row.key.to_string(), cause });
-        None
-    }
-
-    fn report(&self, error: &DamagedRow) {
-        if let Some(times) = self.unreadable.came(SystemClock.boot_ms()) {
-            tracing::error!(%error, times, "a search skipped an unreadable vector");
+impl Points {
+    /// Returns the bytes of the components and of the metadata of a value.
+    fn parts<'v>(&self, id: &str, value: &'v [u8]) -> Result<(&'v [u8], &'v [u8]), DamagedRow> {
+        let damaged = |cause| DamagedRow { id: id.to_owned(), cause };
+        let (components, metadata) = value::parts(value).map_err(|error| damaged(error.to_string()))?;
+        if components.len() != self.dimensions * 4 {
+            return Err(damaged(format!(
+                "it has {} dimensions instead of {}",
+                components.len() / 4,
+                self.dimensions
+            )));
         }
+        Ok((components, metadata))
     }
 }
 
-impl ShardStore for Vectors {
-    /// Components of each vector.
-    type Options = usize;
-    type Query = Nearest;
-    /// Ascending by score, then by id.
-    type Found = Vec<Found>;
+impl ShardStore for Points {
+    type Options = StoreOptions;
+    type Query = Query;
+    type Found = Response;
 
-    fn layout(dimensions: &usize) -> String {
-        format!("vectors of {dimensions} dimensions")
+    const REMOVALS_PER_WRITE: usize = 4_096;
+
+    /// Names the metric only if it is not Euclidean, since the directories of older versions name none.
+    fn layout(StoreOptions { dimensions, metric, .. }: &StoreOptions) -> String {
+        match metric {
+            Metric::Euclidean => format!("vectors of {dimensions} dimensions"),
+            Metric::Cosine | Metric::Dot => {
+                format!("vectors of {dimensions} dimensions with --metric {metric}")
+            }
+        }
     }
 
-    fn open(path: &Path, dimensions: &usize) -> Result<Self, StoreFault> {
-        let options = DbOptions {
-            dimensions: *dimensions,
-            distance_metric: DistanceMetric::Euclidean,
-            storage_path: path.to_string_lossy().into_owned(),
-            hnsw_config: None,
-            quantization: None,
-        };
-        let db = VectorDB::new(options)?;
-        let has = db.options().dimensions;
-        if has != *dimensions {
-            return Err(VectorsError::Dimensions { has, wants: *dimensions }.into());
-        }
-        Ok(Self { db, unreadable: Recurring::default() })
+    fn open(path: &Path, options: &StoreOptions) -> Result<Self, StoreFault> {
+        let StoreOptions { dimensions, metric, ref index } = *options;
+        let rows = Rows::open(path, dimensions, metric)?;
+        let file = path.with_added_extension("hnsw");
+        let loaded = if index.is_some() { Saved::load(&file, dimensions, metric) } else { Ok(None) };
+        let mut saved = loaded.unwrap_or_else(|error| {
+            tracing::warn!(file = %file.display(), %error, "cannot load the saved index, so it is rebuilt");
+            None
+        });
+        let mut table = Table::new(dimensions, metric);
+        rows.scan(|id, vector, metadata| {
+            table.insert(
+                id.into(),
+                &metric.prepare(vector),
+                PointTerms::of(metadata.as_bytes()),
+                saved.as_mut(),
+            );
+        })?;
+        saved.into_iter().for_each(|saved| table.adopt(saved));
+        let indexing = index
+            .as_ref()
+            .map(|(indexer, threshold)| Indexing::new(file, *threshold, indexer.counts.clone()));
+        let memory = Arc::new(Memory::new(table, indexing));
+        options.indexer().into_iter().for_each(|indexer| indexer.register(&memory));
+        Ok(Self { dimensions, metric, rows, memory, unreadable: Recurring::default() })
     }
 
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
-        let mut stamps = Vec::new();
-        for key in self.db.keys()? {
-            let entry = self.db.get(&key)?.ok_or_else(|| VectorsError::Missing(key.clone()))?;
-            let bytes = value::encoded_bytes(entry.vector.len(), text(&entry).unwrap_or(""));
-            let position = stamp(&entry).ok_or_else(|| VectorsError::Unstamped(key.clone()))?;
-            stamps.push(Stamp { key: Key::from(key), position, bytes });
-        }
+        let (table, mut stamps) = (self.memory.read(), Vec::new());
+        self.rows.stamps(|id, position, bytes| {
+            let key = table.shared_id(id).cloned().unwrap_or_else(|| id.into());
+            stamps.push(Stamp { key, position, bytes });
+        })?;
         Ok(stamps)
     }
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
-        let entry = match self.db.get(key) {
-            Ok(Some(entry)) => entry,
-            Ok(None) => return Ok(None),
-            Err(RuvectorError::SerializationError(cause)) => {
-                return Err(DamagedRow { id: key.to_owned(), cause }.into());
-            }
-            Err(error) => return Err(error.into()),
-        };
-        Ok(Some(value::encode(&entry.vector, text(&entry).unwrap_or(""))?))
+        self.rows.get(key)
     }
 
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
-        if !put.is_empty() {
-            let entries: Result<Vec<VectorEntry>, StoreFault> = put.iter().map(entry).collect();
-            self.db.insert_batch(entries?)?;
-        }
-        for key in remove {
-            self.db.delete(key)?;
-        }
+        let parts: Vec<_> =
+            put.iter().map(|row| self.parts(&row.key, &row.value)).collect::<Result<_, _>>()?;
+        let previous = self.rows.write(put, remove)?;
+        // Searches wait while the table changes, so everything else is computed first.
+        let mut old_terms: Vec<_> = previous.iter().map(|text| PointTerms::of(text.as_bytes())).collect();
+        let removed = remove.iter().zip(old_terms.split_off(put.len()));
+        let prepare = |(components, metadata)| {
+            (self.metric.prepare(value::floats(components)), PointTerms::of(metadata))
+        };
+        let prepared: Vec<_> = parts.into_iter().map(prepare).collect();
+        self.memory.change(|table| {
+            for ((row, (vector, terms)), old_terms) in put.iter().zip(prepared).zip(old_terms) {
+                table.put(&row.key, &vector, terms, old_terms);
+            }
+            removed.for_each(|(id, terms)| table.remove(id, terms));
+        });
         Ok(())
     }
 
-    /// Returns the exact `k` nearest neighbours. A row that can't be decoded is skipped and logged.
-    fn search(view: &View<'_, Self>, query: &Nearest) -> Result<Vec<Found>, StoreFault> {
-        let Nearest { vector, k } = query;
-        let asked = k.saturating_add(view.outdated());
-        let all = SearchQuery { vector: vector.clone(), k: asked, filter: None, ef_search: None };
-        let hits = view.store().db.search(all)?;
-        if hits.len() == asked && hits.last().is_some_and(|hit| !hit.score.is_finite()) {
-            // Distances overflowed, so the index dropped arbitrary rows among those.
-            return search_each(view, query);
-        }
-        let score = |hit: &SearchResult| match &hit.vector {
-            Some(other) if !hit.score.is_finite() => distance(vector, other),
-            _ => hit.score.min(f32::MAX),
-        };
-        let current = hits.into_iter().filter(|hit| view.is_current(&hit.id));
-        let mut found: Vec<Found> = current.map(|hit| Found { score: score(&hit), id: hit.id }).collect();
-        found.extend(view.fresh().iter().filter_map(|row| view.store().measure(row, vector)));
-        Ok(nearest_of(found, *k))
+    fn search(view: &View<'_, Self>, Query(request): &Query) -> Result<Response, StoreFault> {
+        Content { points: view.store(), view }.answer(request).map(Response)
+    }
+
+    fn before_shutdown(&self) {
+        self.memory.save();
     }
 }
 
-/// Searches by scanning every row.
-fn search_each(view: &View<'_, Vectors>, Nearest { vector, k }: &Nearest) -> Result<Vec<Found>, StoreFault> {
-    let mut found = Vec::new();
-    for row in view.rows() {
-        match row {
-            Ok(row) => found.extend(view.store().measure(&row, vector)),
-            Err(fault) => view.store().report(&*fault.downcast::<DamagedRow>()?),
-        }
+impl Drop for Points {
+    fn drop(&mut self) {
+        self.memory.close();
     }
-    Ok(nearest_of(found, *k))
-}
-
-/// Returns the Euclidean distance, even if its square overflows `f32`.
-fn distance(a: &[f32], b: &[f32]) -> f32 {
-    let near = euclidean_distance(a, b);
-    if near.is_finite() {
-        return near;
-    }
-    let squares = a.iter().zip(b).map(|(a, b)| (f64::from(*a) - f64::from(*b)).powi(2));
-    (squares.sum::<f64>().sqrt() as f32).min(f32::MAX)
 }
 
 /// Deserializes a score. Data nodes of older builds send `null` for a distance that overflows `f32`.
@@ -231,25 +256,4 @@ pub fn nearest_of(mut found: Vec<Found>, k: usize) -> Vec<Found> {
     found.sort_by(|a, b| a.score.total_cmp(&b.score).then_with(|| a.id.cmp(&b.id)));
     found.truncate(k);
     found
-}
-
-fn text(entry: &VectorEntry) -> Option<&str> {
-    entry.metadata.as_ref()?.get(TEXT)?.as_str()
-}
-
-fn stamp(entry: &VectorEntry) -> Option<Position> {
-    let metadata = entry.metadata.as_ref()?;
-    Some(Position { epoch: Epoch(metadata.get(EPOCH)?.as_u64()?), n: metadata.get(N)?.as_u64()? })
-}
-
-fn entry(row: &Row) -> Result<VectorEntry, StoreFault> {
-    let (vector, own) = value::split(&row.value)?;
-    let mut metadata = HashMap::from([
-        (EPOCH.to_owned(), row.position.epoch.0.into()),
-        (N.to_owned(), row.position.n.into()),
-    ]);
-    if !own.is_empty() {
-        metadata.insert(TEXT.to_owned(), std::str::from_utf8(own)?.into());
-    }
-    Ok(VectorEntry { id: Some(row.key.to_string()), vector, metadata: Some(metadata) })
 }

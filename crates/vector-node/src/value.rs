@@ -1,10 +1,10 @@
 //! Encodes a vector and its metadata as the *value* of a key: the opaque bytes that are replicated.
 //!
 //! Layout, little endian: a format byte, the number of dimensions (u32), the components (f32 each), then the metadata as JSON
-//! text. The text is empty if the vector has no metadata. The node never parses that text, so a value has the same bytes on every
-//! copy.
+//! text. The text is empty if the vector has no metadata. The node never rewrites that text, so a value has the same bytes on
+//! every copy.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 #[expect(deprecated, reason = "the released path")]
@@ -31,30 +31,42 @@ pub enum PointError {
 /// # Errors
 /// [`PointError::Layout`] for more components than the layout can count.
 pub(crate) fn encode(vector: &[f32], metadata: &str) -> Result<Bytes, PointError> {
-    let dimensions = u32::try_from(vector.len()).map_err(|_| PointError::Layout(vector.len()))?;
-    let mut out = BytesMut::with_capacity(HEAD_BYTES + vector.len() * 4 + metadata.len());
-    out.put_u8(FORMAT);
-    out.put_u32_le(dimensions);
-    for component in vector {
-        out.put_f32_le(*component);
-    }
-    out.extend_from_slice(metadata.as_bytes());
-    Ok(out.freeze())
+    let components: Vec<[u8; 4]> = vector.iter().map(|component| component.to_le_bytes()).collect();
+    join(components.as_flattened(), metadata.as_bytes())
 }
 
-/// Decodes the vector of a value, and returns the bytes of its metadata without looking at them.
+/// Like [`encode`], for components that are little-endian bytes already.
+///
+/// # Errors
+/// The same as for `encode`.
+pub(crate) fn join(components: &[u8], metadata: &[u8]) -> Result<Bytes, PointError> {
+    let dimensions = u32::try_from(components.len() / 4).map_err(|_| PointError::Layout(components.len()))?;
+    Ok([&[FORMAT][..], &dimensions.to_le_bytes(), components, metadata].concat().into())
+}
+
+/// Returns the bytes of a value's components and of its metadata, without looking at them.
 ///
 /// # Errors
 /// [`PointError::Layout`].
-pub(crate) fn split(bytes: &[u8]) -> Result<(Vec<f32>, &[u8]), PointError> {
+pub(crate) fn parts(bytes: &[u8]) -> Result<(&[u8], &[u8]), PointError> {
     let layout = || PointError::Layout(bytes.len());
     let (head, rest) = bytes.split_at_checked(HEAD_BYTES).ok_or_else(layout)?;
     let [FORMAT, a, b, c, d] = *head else { return Err(layout()) };
     let dimensions = usize::try_from(u32::from_le_bytes([a, b, c, d])).map_err(|_| layout())?;
-    let length = dimensions.checked_mul(4).ok_or_else(layout)?;
-    let (components, metadata) = rest.split_at_checked(length).ok_or_else(layout)?;
-    let vector = components.chunks_exact(4).map(|c| f32::from_le_bytes([c[0], c[1], c[2], c[3]])).collect();
-    Ok((vector, metadata))
+    rest.split_at_checked(dimensions.checked_mul(4).ok_or_else(layout)?).ok_or_else(layout)
+}
+
+/// Decodes little-endian components.
+pub(crate) fn floats(components: &[u8]) -> Vec<f32> {
+    components.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect()
+}
+
+/// Decodes the vector of a value, and returns the bytes of its metadata.
+///
+/// # Errors
+/// [`PointError::Layout`].
+pub(crate) fn split(bytes: &[u8]) -> Result<(Vec<f32>, &[u8]), PointError> {
+    parts(bytes).map(|(components, metadata)| (floats(components), metadata))
 }
 
 /// Decodes a value, with its metadata as `M`.

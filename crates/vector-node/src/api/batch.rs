@@ -9,12 +9,13 @@ use ruvector_cluster_protocol::ids::Epoch;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{ApiError, DeleteRequest, check_id, check_vector};
-use crate::store::Vectors;
+use super::vector::Components;
+use super::{ApiError, Store, check_id};
+use crate::store::StoreOptions;
 use crate::{metadata, value};
 
 /// Maximum number of points or ids per request. With 384 dimensions, their JSON still fits the node's body limit.
-const MAX_POINTS: usize = 10_000;
+pub(super) const MAX_POINTS: usize = 10_000;
 /// Characters of an id that the text of an error shows.
 const SHOWN_CHARS: usize = 64;
 
@@ -26,13 +27,13 @@ pub(super) struct RawWriteRequest {
 }
 
 /// A point with its metadata as text.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(expecting = "an object with `id` and `vector`")]
-pub(super) struct RawPoint {
-    pub(super) id: String,
-    pub(super) vector: Vec<f32>,
+struct RawPoint {
+    id: String,
+    vector: Components,
     #[serde(default)]
-    pub(super) metadata: Option<Box<RawValue>>,
+    metadata: Option<Box<RawValue>>,
 }
 
 /// The progress of a failed batch. All ids in neither list were written or deleted.
@@ -58,20 +59,36 @@ pub(super) struct Batch {
 impl Batch {
     /// # Errors
     /// For the first point that can't be stored.
-    pub(super) fn of_points(request: RawWriteRequest, dimensions: usize) -> Result<Self, ApiError> {
+    pub(super) fn of_points(request: RawWriteRequest, options: &StoreOptions) -> Result<Self, ApiError> {
         let mut batch = Self::new("points", "written", request.points.len())?;
-        for point in request.points {
-            let value = value_of(&point, dimensions);
-            batch.push(&point.id, value.map(Some))?;
+        for RawPoint { id, vector, metadata } in request.points {
+            batch.push(&id, value_of(&id, vector, metadata.as_deref(), options).map(Some))?;
         }
         Ok(batch)
     }
 
     /// # Errors
     /// For the first id that is not valid.
-    pub(super) fn of_ids(request: DeleteRequest) -> Result<Self, ApiError> {
-        let mut batch = Self::new("ids", "deleted", request.ids.len())?;
-        for id in request.ids {
+    pub(super) fn of_ids(ids: Vec<String>) -> Result<Self, ApiError> {
+        Self::validate_ids(ids, "deleted")
+    }
+
+    /// Validates the ids of a read, which has the same limits as a delete.
+    ///
+    /// # Errors
+    /// For the first id that is not valid.
+    pub(super) fn ids_to_read(ids: Vec<String>) -> Result<Vec<Key>, ApiError> {
+        Ok(Self::validate_ids(ids, "read")?.ids)
+    }
+
+    /// Returns the number of distinct points.
+    pub(super) fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    fn validate_ids(ids: Vec<String>, verb: &'static str) -> Result<Self, ApiError> {
+        let mut batch = Self::new("ids", verb, ids.len())?;
+        for id in ids {
             batch.push(&id, check_id(&id).map(|()| None))?;
         }
         Ok(batch)
@@ -102,9 +119,9 @@ impl Batch {
     ///
     /// # Errors
     /// Those of [`DataNode::try_write_batch`], with the progress.
-    pub(super) async fn write(
+    pub(super) async fn write<S: Store>(
         mut self,
-        node: &DataNode<Vectors>,
+        node: &DataNode<S>,
         epoch: Option<Epoch>,
     ) -> Result<(usize, Option<Epoch>), ApiError> {
         let writes = std::mem::take(&mut self.writes).into_iter().collect();
@@ -141,14 +158,19 @@ impl Batch {
     }
 }
 
-fn value_of(point: &RawPoint, dimensions: usize) -> Result<Value, ApiError> {
-    check_id(&point.id)?;
-    check_vector(&point.vector, dimensions)?;
-    let metadata = point.metadata.as_deref().map(metadata::compact).transpose();
+fn value_of(
+    id: &str,
+    vector: Components,
+    metadata: Option<&RawValue>,
+    options: &StoreOptions,
+) -> Result<Value, ApiError> {
+    check_id(id)?;
+    let vector = vector.validate(options)?;
+    let metadata = metadata.map(metadata::compact).transpose();
     let metadata = metadata.map_err(|error| ApiError::malformed(error.to_string()))?;
-    let value = value::encode(&point.vector, metadata.as_deref().unwrap_or(""));
+    let value = value::encode(&vector, metadata.as_deref().unwrap_or(""));
     let value = value.map_err(|error| ApiError::invalid(error.to_string()))?;
-    let bytes = point.id.len() + value.len();
+    let bytes = id.len() + value.len();
     if bytes > MAX_VALUE_BYTES {
         return Err(ApiError::too_large(format!(
             "the point has {bytes} bytes, more than the limit of {MAX_VALUE_BYTES}"

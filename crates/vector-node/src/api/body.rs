@@ -1,13 +1,14 @@
 //! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
 //!
 //! An unknown field is not an error, because newer clients may send more fields. The response lists the unknown fields, so that
-//! the client can notice typos.
+//! the client can notice typos. The exception is a misnamed filter: ignoring it would return or delete other tenants' points.
 
+use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::node::PEER_PATH;
 use ruvector_cluster_security::Need;
 use serde::Serialize;
@@ -16,14 +17,17 @@ use serde_ignored::Path;
 use serde_path_to_error::Track;
 
 use super::batch::id_at;
-use super::{ApiError, App};
+use super::{ApiError, Service, Store};
 
-/// Longer bodies are parsed on a blocking thread, so that they don't stall the async runtime.
+/// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
 /// Maximum number of unknown fields listed in a response.
 const MAX_NAMED: usize = 16;
 /// Maximum length of a listed field name.
 const MAX_NAME_BYTES: usize = 128;
+
+/// What other databases call a filter.
+const FILTER_NAMES: [&str; 4] = ["filter", "filters", "where", "query_filter"];
 
 /// A response, with the fields of the request that were ignored.
 #[derive(Serialize)]
@@ -35,8 +39,8 @@ pub(super) struct Answer<T> {
 }
 
 /// Middleware that reads the body before the handler runs, and counts it against the node's limits until the response.
-pub(super) async fn receive(
-    State(app): State<App>,
+pub(super) async fn receive<S: Store>(
+    State(Service { node, .. }): State<Service<S>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -44,14 +48,15 @@ pub(super) async fn receive(
     let received = match parts.uri.path() {
         // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
-        "/v1/search" => app.node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
-        "/v1/debug" => app.node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
-        _ => app.node.receive(&parts, body.into_data_stream()).await?,
+        "/v1/search" | "/v1/search/batch" | "/v1/get" | "/v1/count" | "/v1/scroll" => {
+            node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?
+        }
+        "/v1/debug" => node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
+        _ => node.receive(&parts, body.into_data_stream()).await?,
     };
     // Other nodes send plain JSON.
     let is_from_client = parts.method == Method::POST && !parts.uri.path().starts_with(PEER_PATH);
-    let received =
-        if is_from_client { app.node.decode_json(&parts.headers, received).await? } else { received };
+    let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 
@@ -74,12 +79,30 @@ where
             format!("the request needs `Content-Type: application/json`, but has {given}; nothing was done");
         return Err(ApiError::malformed(detail));
     }
-    let is_short = body.len() <= SHORT_BYTES;
-    let work = move || {
+    off_runtime(body.len(), move || {
         let (request, ignored) = parse(&body)?;
         Ok((take(request)?, ignored))
-    };
-    if is_short {
+    })
+    .await
+}
+
+/// Responds with the JSON of what `build` returns. `bytes` estimates its size.
+///
+/// # Errors
+/// Those of `build`.
+pub(super) async fn respond<T: Serialize>(
+    bytes: usize,
+    build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<Response, ApiError> {
+    off_runtime(bytes, move || Ok(Json(build()?).into_response())).await
+}
+
+/// Runs `work`, on a blocking thread if it processes many bytes.
+async fn off_runtime<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    if bytes <= SHORT_BYTES {
         return work();
     }
     let worked = tokio::task::spawn_blocking(work).await;
@@ -93,8 +116,11 @@ fn is_json(headers: &HeaderMap) -> bool {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError> {
-    let mut ignored = Vec::new();
+    let (mut ignored, mut misnamed_filter) = (Vec::new(), None);
     let name = |path: Path<'_>| {
+        if is_filter(&path) {
+            misnamed_filter = Some(name_of(&path));
+        }
         if ignored.len() < MAX_NAMED {
             ignored.push(name_of(&path));
         }
@@ -113,7 +139,18 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
         };
         ApiError::malformed(format!("{why}: {error}; nothing was done"))
     })?;
-    Ok((request, ignored))
+    match misnamed_filter {
+        None => Ok((request, ignored)),
+        Some(name) => Err(ApiError::invalid(format!(
+            "field `{name}` is not supported here: a search, count, scroll or delete takes `filter`; nothing was done"
+        ))),
+    }
+}
+
+/// Whether an unknown field looks like a filter. The fields of a point to write don't.
+fn is_filter(path: &Path<'_>) -> bool {
+    let is_named = matches!(path, Path::Map { key, .. } if FILTER_NAMES.iter().any(|name| name.eq_ignore_ascii_case(key)));
+    is_named && !name_of(path).starts_with("points[")
 }
 
 /// Formats a path as `points[0].metdata`.

@@ -67,6 +67,19 @@ impl ApiError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "damaged", detail)
     }
 
+    /// The node indexes vectors more slowly than clients write them.
+    pub(super) fn index_behind(backlog: u64) -> Self {
+        let detail = format!("{backlog} vectors are waiting to be indexed on this node; nothing was written");
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "overloaded", detail)
+    }
+
+    /// The program that embeds this API uses the store of version 0.1.0.
+    pub(super) fn unsupported_by_store() -> Self {
+        let detail =
+            "this node supports only single searches without a filter or `with`: build it on `store::Points`";
+        Self::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail.to_owned())
+    }
+
     /// Rewrites the error's text with `reword`.
     pub(super) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
         self.detail = reword(&self.detail);
@@ -95,6 +108,7 @@ impl From<RequestError> for ApiError {
             StatusCode::REQUEST_TIMEOUT => "too_slow",
             StatusCode::MISDIRECTED_REQUEST => "misdirected",
             StatusCode::SERVICE_UNAVAILABLE => "unavailable",
+            StatusCode::NOT_IMPLEMENTED => "unsupported",
             StatusCode::CONFLICT => "stale_epoch",
             StatusCode::GATEWAY_TIMEOUT => "outcome_unknown",
             StatusCode::UNAUTHORIZED => "unauthenticated",

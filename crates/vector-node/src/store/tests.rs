@@ -1,7 +1,12 @@
+mod files;
+mod model;
+
 use ruvector_cluster_data_node::copies::{BlockingStore, Idle};
 use ruvector_cluster_data_node::node::Kept;
 use ruvector_cluster_data_node::replica::store::ReplicaStore as _;
 use ruvector_cluster_data_node::replica::wire::Write;
+
+use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use super::*;
 
@@ -20,12 +25,27 @@ fn write(epoch: u64, n: u64, key: &str, x: Option<f32>) -> Write {
     Write { position: at(epoch, n), key: key.into(), value: x.map(value) }
 }
 
-fn open(dir: &Path) -> Kept<Vectors> {
-    Kept::open(dir.join("7"), DIMENSIONS)
+fn open(dir: &Path) -> Kept<Points> {
+    Kept::open(dir.join("7"), StoreOptions::new(DIMENSIONS, Metric::Euclidean))
 }
 
-fn search(store: &Kept<Vectors>, k: usize) -> Vec<Found> {
-    store.try_search(&Nearest { vector: vec![0.0; 3], k }).unwrap()
+fn search(store: &Kept<Points>, k: usize) -> Vec<Found> {
+    search_at(store, vec![0.0; 3], k)
+}
+
+fn search_at(store: &Kept<Points>, vector: Vec<f32>, k: usize) -> Vec<Found> {
+    store.try_search(&Nearest { vector, k }.into()).unwrap().into_hits().unwrap()
+}
+
+/// Options with an index for every shard, and without threads, so that the test decides when vectors are indexed.
+fn indexed(dimensions: usize, metric: Metric) -> StoreOptions {
+    StoreOptions { dimensions, metric, index: Some((Arc::default(), 1)) }
+}
+
+/// Returns reproducible components between -1 and 1.
+fn scattered(seed: u64, dimensions: usize) -> Vec<f32> {
+    let hash = |at| ruvector_cluster_protocol::hashing::hash_of_key(&format!("{seed} {at}"));
+    (0..dimensions).map(|at| (hash(at) % 2_001) as f32 / 1_000.0 - 1.0).collect()
 }
 
 fn ids(hits: &[Found]) -> Vec<&str> {
@@ -78,7 +98,7 @@ fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
             let decoded: Vec<Found> = serde_json::from_str(&serde_json::to_string(&hits).unwrap()).unwrap();
             assert_eq!(decoded, hits);
         }
-        let all = store.try_search(&Nearest { vector: vec![f32::MAX, 0.0, 0.0], k: 5 }).unwrap();
+        let all = search_at(&store, vec![f32::MAX, 0.0, 0.0], 5);
         assert_eq!(ids(&all), ["a", "b", "c", "d", "near"], "flushed: {flushed}");
         assert!(all.iter().all(|hit| hit.score.is_finite()));
     }
@@ -130,7 +150,7 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
         .zip(&odd)
         .map(|(n, (key, value))| Write { value: Some(value.clone()), ..write(1, n, key, None) });
     store.append(&writes.chain([write(1, 5, "plain", Some(3.0))]).collect::<Vec<_>>()).unwrap();
-    let check = |store: &Kept<Vectors>| {
+    let check = |store: &Kept<Points>| {
         assert_eq!(ids(&search(store, 9)), ["reserved", "not json", "plain"]);
         for (key, value) in &odd {
             assert_eq!(store.get(key).unwrap().as_ref(), Some(value), "{key}");

@@ -1,0 +1,262 @@
+//! Serves the requests that read many points, or select them by a filter: get, count, scroll and delete.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ruvector_cluster_data_node::node::SearchOptions;
+use ruvector_cluster_data_node::replica::{Key, Value};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::batch::{Batch, MAX_POINTS};
+use super::body::{Answer, parse_request, respond};
+use super::shards::{Shards, Store, size_of_point};
+use super::{ApiError, DeleteResponse, Service, requested_epoch, with_epoch};
+use crate::filter::{Condition, Filter};
+use crate::query::With;
+use crate::store::DamagedRow;
+use crate::value;
+
+/// The number of points in a page, unless the request sets `limit`.
+const DEFAULT_LIMIT: usize = 100;
+/// The number of points that a delete by filter finds and deletes at a time.
+const DELETES_AT_A_TIME: usize = 4_096;
+/// Starts each cursor, so that an id given as a cursor is noticed.
+const CURSOR_PREFIX: &str = "c1.";
+pub(super) const WHOLE: With = With { vector: true, metadata: true };
+
+/// An element of `with`.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Part {
+    Metadata,
+    Vector,
+}
+
+/// A point or a hit in a response.
+#[derive(Serialize)]
+pub(super) struct PointJson {
+    pub(super) id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) score: Option<f32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) vector: Option<Vec<f32>>,
+    /// `Some(None)` if the metadata were requested, and the point has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) metadata: Option<Option<Box<RawValue>>>,
+}
+
+impl PointJson {
+    /// Decodes the requested parts of a point. `value` is `None` if its shard could not read it.
+    pub(super) fn new(id: String, value: Option<&Value>, with: With) -> Result<Self, ApiError> {
+        let mut point = Self { id, score: None, vector: None, metadata: None };
+        if with != With::default() {
+            let decoded = value.ok_or("its row is damaged".to_owned());
+            let decoded = decoded.and_then(|value| value::decode(value).map_err(|cause| cause.to_string()));
+            let damaged = |cause| ApiError::damaged(DamagedRow { id: point.id.clone(), cause }.to_string());
+            let (vector, metadata) = decoded.map_err(damaged)?;
+            (point.vector, point.metadata) =
+                (with.vector.then_some(vector), with.metadata.then_some(metadata));
+        }
+        Ok(point)
+    }
+}
+
+pub(super) fn with_of(parts: &[Part]) -> With {
+    With { vector: parts.contains(&Part::Vector), metadata: parts.contains(&Part::Metadata) }
+}
+
+/// Parses a request's filter. The empty filter matches everything, so it becomes `None`.
+pub(super) fn parse_filter(json: Option<Box<RawValue>>) -> Result<Option<Filter>, ApiError> {
+    let filter = json.map(Filter::parse).transpose().map_err(ApiError::invalid)?;
+    Ok(filter.filter(|filter| !matches!(filter.root(), Condition::All(parts) if parts.is_empty())))
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `ids`")]
+struct GetBody {
+    ids: Vec<String>,
+    with: Option<Vec<Part>>,
+}
+
+#[derive(Serialize)]
+struct GetResponse {
+    points: Vec<PointJson>,
+    missing: Vec<Key>,
+}
+
+pub(super) async fn get<S: Store>(
+    State(service): State<Service<S>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let take = |GetBody { ids, with }| Ok((Batch::ids_to_read(ids)?, with.as_deref().map_or(WHOLE, with_of)));
+    let ((mut ids, with), ignored) = parse_request(&headers, body, take).await?;
+    let mut distinct = BTreeSet::new();
+    ids.retain(|id| distinct.insert(id.clone()));
+    let values = service.shards(&uri)?.get(distinct, with).await?;
+    respond(values.iter().map(size_of_point).sum(), move || {
+        let (found, missing): (Vec<Key>, _) = ids.into_iter().partition(|id| values.contains_key(id));
+        let points = found.iter().map(|id| PointJson::new(id.to_string(), values[id].as_ref(), with));
+        Ok(Answer { answer: GetResponse { points: points.collect::<Result<_, _>>()?, missing }, ignored })
+    })
+    .await
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object, such as {}")]
+struct CountBody {
+    filter: Option<Box<RawValue>>,
+}
+
+#[derive(Serialize)]
+struct CountResponse {
+    count: u64,
+}
+
+pub(super) async fn count<S: Store>(
+    State(service): State<Service<S>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let (filter, ignored) =
+        parse_request(&headers, body, |CountBody { filter }| parse_filter(filter)).await?;
+    let count = service.shards(&uri)?.count(filter).await?;
+    Ok(Json(Answer { answer: CountResponse { count }, ignored }).into_response())
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object, such as {}")]
+struct ScrollBody {
+    cursor: Option<String>,
+    limit: Option<usize>,
+    filter: Option<Box<RawValue>>,
+    with: Option<Vec<Part>>,
+}
+
+#[derive(Serialize)]
+struct ScrollResponse {
+    points: Vec<PointJson>,
+    next_cursor: Option<String>,
+}
+
+pub(super) async fn scroll<S: Store>(
+    State(service): State<Service<S>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let take = |ScrollBody { cursor, limit, filter, with }| {
+        let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_POINTS).contains(limit));
+        let limit =
+            limit.ok_or_else(|| ApiError::invalid(format!("field `limit` must be 1 to {MAX_POINTS}")))?;
+        let after = cursor.as_deref().map(id_of_cursor).transpose()?;
+        Ok((after, limit, parse_filter(filter)?, with.as_deref().map_or(WHOLE, with_of)))
+    };
+    let ((after, limit, filter, with), ignored) = parse_request(&headers, body, take).await?;
+    let (values, last) = service.shards(&uri)?.scroll(after, limit, filter.as_ref(), with).await?;
+    respond(values.iter().map(size_of_point).sum(), move || {
+        let points = values.iter().map(|(id, value)| PointJson::new(id.to_string(), value.as_ref(), with));
+        let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
+        Ok(Answer {
+            answer: ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor },
+            ignored,
+        })
+    })
+    .await
+}
+
+fn id_of_cursor(cursor: &str) -> Result<Key, ApiError> {
+    let bytes = cursor.strip_prefix(CURSOR_PREFIX).and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
+    let id = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    id.map(Key::from).ok_or_else(|| {
+        ApiError::invalid(
+            "field `cursor` must be the `next_cursor` of the previous page; omit it for the first page"
+                .to_owned(),
+        )
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `ids` or `filter`")]
+struct DeleteBody {
+    ids: Option<Vec<String>>,
+    filter: Option<Box<RawValue>>,
+    all: Option<bool>,
+}
+
+enum Deletion {
+    Ids(Batch),
+    /// Without a filter, all points.
+    Matching(Option<Filter>),
+}
+
+impl DeleteBody {
+    fn validate(self) -> Result<Deletion, ApiError> {
+        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was deleted")));
+        match (self.ids, self.filter, self.all == Some(true)) {
+            (Some(ids), None, false) => Batch::of_ids(ids).map(Deletion::Ids),
+            (None, json @ Some(_), false) => match parse_filter(json)? {
+                None => refuse(
+                    r#"an empty filter would delete every point: if you mean that, send {"all": true}"#,
+                ),
+                filter => Ok(Deletion::Matching(filter)),
+            },
+            (None, None, true) => Ok(Deletion::Matching(None)),
+            (None, None, false) => Err(ApiError::malformed(
+                "the body needs the field `ids` or `filter`; nothing was done".to_owned(),
+            )),
+            _ => refuse("the body may have only one of `ids`, `filter` and `all`"),
+        }
+    }
+}
+
+pub(super) async fn delete<S: Store>(
+    State(service): State<Service<S>>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let (deletion, ignored) = parse_request(&headers, body, DeleteBody::validate).await?;
+    let (deleted, epoch) = match deletion {
+        Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?).await?,
+        Deletion::Matching(filter) => {
+            let (shards, mut deleted) =
+                (Shards { node: &service.node, options: SearchOptions::default() }, 0);
+            delete_matching(&shards, filter.as_ref(), &mut deleted).await.map_err(|error| {
+                error.reworded(|why| format!("{why}; matching points deleted so far: at least {deleted}"))
+            })?;
+            (deleted, None)
+        }
+    };
+    Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
+}
+
+/// Deletes the matching points page by page, and counts them in `deleted`.
+async fn delete_matching<S: Store>(
+    shards: &Shards<'_, S>,
+    filter: Option<&Filter>,
+    deleted: &mut usize,
+) -> Result<(), ApiError> {
+    let mut after = None;
+    loop {
+        let (page, last) = shards.scroll(after, DELETES_AT_A_TIME, filter, With::default()).await?;
+        // Whether an unreadable point matches is unknown.
+        let matching = page.into_iter().filter(|(_, value)| value.is_some() || filter.is_none());
+        let ids: Vec<Key> = matching.map(|(id, _)| id).collect();
+        let count = ids.len();
+        shards.node.try_delete(ids, None).await?;
+        *deleted += count;
+        after = last;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Serves `POST /v1/search` and `POST /v1/search/batch`.
+//!
+//! Shards return only ids and scores. If the client wants metadata or vectors, the node then reads the final hits. A hit may have
+//! changed in between, for example to another tenant's point. So each one is checked again, and the search is repeated if any has
+//! changed.
+
+use std::collections::BTreeSet;
+
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::ids::ShardId;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::body::{Answer, parse_request, respond};
+use super::points::{Part, PointJson, parse_filter, with_of};
+use super::shards::{Hits, Shards, Store, Values, size_of_point};
+use super::vector::Components;
+use super::{ApiError, Service};
+use crate::query::{Search, With};
+use crate::store::{Found, Metric, StoreOptions};
+use crate::value;
+
+/// The maximum of `k` and of `ef`, and of the sum of `k` in a batch.
+const MAX_RESULTS: usize = 10_000;
+/// The maximum number of searches in a batch.
+const MAX_SEARCHES: usize = 100;
+/// How often a search runs if its hits keep changing. After that, hits that no longer exist or match are left out.
+const ATTEMPTS: usize = 3;
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `vector` and `k`")]
+struct SearchBody {
+    vector: Components,
+    k: usize,
+    filter: Option<Box<RawValue>>,
+    with: Option<Vec<Part>>,
+    exact: Option<bool>,
+    ef: Option<usize>,
+    partial: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `searches`")]
+struct BatchBody {
+    searches: Vec<SearchBody>,
+    partial: Option<bool>,
+}
+
+/// Validated searches, with one entry per search in each list.
+#[derive(Default)]
+struct Searches {
+    queries: Vec<Search>,
+    with: Vec<With>,
+    partial: Vec<bool>,
+}
+
+#[derive(Serialize)]
+struct Results {
+    results: Vec<PointJson>,
+    shards_searched: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards_missing: Option<Vec<ShardId>>,
+}
+
+#[derive(Serialize)]
+struct BatchResults {
+    searches: Vec<Results>,
+}
+
+pub(super) async fn search<S: Store>(
+    State(service): State<Service<S>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let (shards, options) = (service.shards(&uri)?, service.options.clone());
+    let take = move |body| Searches::default().and(body, &options);
+    let (searches, ignored) = parse_request(&headers, body, take).await?;
+    run(shards, searches, service.options.metric, |mut results| Answer { answer: results.pop(), ignored })
+        .await
+}
+
+pub(super) async fn search_batch<S: Store>(
+    State(service): State<Service<S>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let (shards, options) = (service.shards(&uri)?, service.options.clone());
+    let (searches, ignored) =
+        parse_request(&headers, body, move |body| Searches::of_batch(body, &options)).await?;
+    run(shards, searches, service.options.metric, |searches| Answer {
+        answer: BatchResults { searches },
+        ignored,
+    })
+    .await
+}
+
+impl Searches {
+    fn and(mut self, body: SearchBody, options: &StoreOptions) -> Result<Self, ApiError> {
+        let SearchBody { vector, k, filter, with, exact, ef, partial } = body;
+        let vector = vector.validate(options)?;
+        if let Some((name, _)) =
+            [("k", Some(k)), ("ef", ef)].iter().find(|(_, value)| *value > Some(MAX_RESULTS))
+        {
+            return Err(ApiError::invalid(format!("field `{name}` must be at most {MAX_RESULTS}")));
+        }
+        self.queries.push(Search {
+            vector,
+            k,
+            filter: parse_filter(filter)?,
+            exact: exact == Some(true),
+            ef,
+        });
+        self.with.push(with_of(&with.unwrap_or_default()));
+        self.partial.push(partial == Some(true));
+        Ok(self)
+    }
+
+    fn of_batch(
+        BatchBody { searches, partial }: BatchBody,
+        options: &StoreOptions,
+    ) -> Result<Self, ApiError> {
+        if searches.len() > MAX_SEARCHES {
+            let detail = format!(
+                "a batch may have at most {MAX_SEARCHES} searches, but this one has {}",
+                searches.len()
+            );
+            return Err(ApiError::invalid(detail));
+        }
+        let batch = searches.into_iter().enumerate().try_fold(Self::default(), |batch, (at, search)| {
+            let search = SearchBody { partial: search.partial.or(partial), ..search };
+            batch.and(search, options).map_err(|error| error.reworded(|why| format!("searches[{at}]: {why}")))
+        })?;
+        match batch.queries.iter().map(|search| search.k).sum() {
+            0..=MAX_RESULTS => Ok(batch),
+            all => Err(ApiError::invalid(format!(
+                "the sum of `k` in a batch must be at most {MAX_RESULTS}, but is {all}"
+            ))),
+        }
+    }
+
+    /// Returns the ids of the hits whose points must be read, and the parts to read.
+    fn to_read(&self, hits: &Hits) -> (BTreeSet<Key>, With) {
+        let (mut ids, mut parts) = (BTreeSet::new(), With { vector: true, metadata: false });
+        for ((search, with), hits) in self.queries.iter().zip(&self.with).zip(&hits.by_search) {
+            if *with != With::default() {
+                ids.extend(hits.iter().map(|hit| Key::from(hit.id.as_str())));
+                parts.metadata |= with.metadata || search.filter.is_some();
+            }
+        }
+        (ids, parts)
+    }
+
+    /// Checks the hits against the points that were read, and corrects them. Returns whether all were unchanged.
+    fn confirm(&self, hits: &mut Hits, values: &Values, metric: Metric) -> bool {
+        let mut is_unchanged = true;
+        for ((search, with), hits) in self.queries.iter().zip(&self.with).zip(&mut hits.by_search) {
+            if *with == With::default() {
+                continue;
+            }
+            let query = metric.prepare(search.vector.clone());
+            hits.retain_mut(|hit| {
+                let value = values.get(hit.id.as_str()).and_then(Option::as_ref);
+                let score = value.and_then(|value| score_of(value, search, &query, metric));
+                // Another kind of processor may round differently.
+                let is_same =
+                    score.is_some_and(|score| (score - hit.score).abs() <= 1e-5 * score.abs().max(1.0));
+                is_unchanged &= is_same;
+                hit.score = score.filter(|_| !is_same).unwrap_or(hit.score);
+                score.is_some()
+            });
+            *hits = crate::store::nearest_of(std::mem::take(hits), search.k);
+        }
+        is_unchanged
+    }
+}
+
+/// Returns the score of a point, if it matches the filter. `query` is the prepared vector of `search`.
+fn score_of(value: &Value, search: &Search, query: &[f32], metric: Metric) -> Option<f32> {
+    let (vector, metadata) = value::split(value).ok()?;
+    let matches = search.filter.as_ref().is_none_or(|filter| filter.matches(metadata));
+    matches.then(|| metric.score(query, &metric.prepare(vector)))
+}
+
+/// Runs the searches, and responds with the body that `body_of` builds from their results.
+async fn run<S: Store, T: Serialize>(
+    mut shards: Shards<'_, S>,
+    searches: Searches,
+    metric: Metric,
+    body_of: impl FnOnce(Vec<Results>) -> T + Send + 'static,
+) -> Result<Response, ApiError> {
+    shards.options.partial = !searches.partial.is_empty() && searches.partial.iter().all(|partial| *partial);
+    let mut attempts = 1..=ATTEMPTS;
+    let (hits, values) = loop {
+        let mut hits = shards.search(&searches.queries).await?;
+        if hits.shards_searched == 0 {
+            return Err(
+                RequestError::from(GatewayError::Unavailable("no shard can be searched".to_owned())).into()
+            );
+        }
+        let (ids, parts) = searches.to_read(&hits);
+        let values = shards.get(ids, parts).await?;
+        if searches.confirm(&mut hits, &values, metric) || attempts.next() == Some(ATTEMPTS) {
+            break (hits, values);
+        }
+    };
+    let Hits { by_search, shards_searched, shards_missing } = hits;
+    let bytes = values.iter().map(size_of_point).sum();
+    respond(bytes, move || {
+        let results =
+            by_search.into_iter().zip(searches.with).zip(searches.partial).map(|((hits, with), partial)| {
+                Results {
+                    results: hits.into_iter().filter_map(|hit| hit_json(hit, with, &values)).collect(),
+                    shards_searched,
+                    shards_missing: partial.then(|| shards_missing.clone()),
+                }
+            });
+        Ok(body_of(results.collect()))
+    })
+    .await
+}
+
+/// Returns `None` for a hit whose stored metadata are not JSON, since one such point must not fail a search.
+fn hit_json(Found { id, score }: Found, with: With, values: &Values) -> Option<PointJson> {
+    let value = values.get(id.as_str()).and_then(Option::as_ref);
+    let point = PointJson::new(id, value, with)
+        .inspect_err(|error| tracing::debug!(?error, "a search skipped a hit"));
+    Some(PointJson { score: Some(score), ..point.ok()? })
+}

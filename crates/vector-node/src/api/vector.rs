@@ -1,0 +1,69 @@
+//! Parses and validates the vectors in requests. A vector is an array of numbers, or base64 of little-endian `f32`.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::{self, Deserialize, Deserializer, SeqAccess, Visitor};
+
+use super::ApiError;
+use crate::store::{Metric, StoreOptions};
+use crate::value;
+
+/// The components of a vector, before they are validated.
+pub(super) struct Components(Vec<f32>);
+
+impl Components {
+    /// # Errors
+    /// 422 if a node with these options can't store or compare the vector.
+    pub(super) fn validate(self, options: &StoreOptions) -> Result<Vec<f32>, ApiError> {
+        let (Self(vector), dimensions) = (self, options.dimensions);
+        let why = if vector.len() != dimensions {
+            let noun = if dimensions == 1 { "component" } else { "components" };
+            format!("the vector must have {dimensions} {noun} (--dimensions), but has {}", vector.len())
+        } else if let Some(at) = vector.iter().position(|component| !component.is_finite()) {
+            let what = if vector[at].is_nan() { "NaN" } else { "beyond the range of a 32-bit float" };
+            format!("vector[{at}] is {what}")
+        } else if options.metric == Metric::Cosine && vector.iter().all(|component| *component == 0.0) {
+            "the vector is zero, so it has no cosine distance to any other (--metric)".to_owned()
+        } else {
+            return Ok(vector);
+        };
+        Err(ApiError::invalid(why))
+    }
+}
+
+impl<'de> Deserialize<'de> for Components {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ComponentsVisitor).map(Self)
+    }
+}
+
+struct ComponentsVisitor;
+
+impl<'de> Visitor<'de> for ComponentsVisitor {
+    type Value = Vec<f32>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of numbers, or base64 of little-endian 32-bit floats")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| numbers.next_element().transpose()).collect()
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+        let bytes = STANDARD.decode(text).map_err(|error| {
+            E::custom(format_args!(
+                "expected an array of numbers, or base64, but the string is not base64 ({error})"
+            ))
+        })?;
+        if !bytes.len().is_multiple_of(4) {
+            return Err(E::custom(format_args!(
+                "the base64 has {} bytes, but each 32-bit float needs 4",
+                bytes.len()
+            )));
+        }
+        Ok(value::floats(&bytes))
+    }
+}

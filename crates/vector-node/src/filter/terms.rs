@@ -1,0 +1,94 @@
+//! Flattens a point's metadata into *terms*, the form that filters match and that shards index.
+//!
+//! `{"a": {"b": [1, {"c": "x"}]}}` has these terms: `a` is nested, `a.b` is nested, `a.b` is 1, and `a.b.c` is "x". So a condition
+//! on an array holds if it holds for any element. As in MongoDB, an array directly inside another array is not entered.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use serde_json::value::RawValue;
+
+/// The maximum length of a filter's path. Longer paths in metadata have no terms.
+pub(crate) const MAX_PATH_BYTES: usize = 256;
+/// The maximum number of keys in a filter's path. Each level parses its text again, so this bounds the cost of a walk.
+pub(crate) const MAX_PATH_KEYS: usize = 16;
+
+/// A value in the metadata. Values of one type are adjacent in the order of terms.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Term {
+    /// An object or an array. Only `$exists` matches it.
+    Nested,
+    Null,
+    Bool(bool),
+    Number(Number),
+    Text(Box<str>),
+}
+
+/// A number, ordered by its value. Integers of up to 64 bits are exact, and all other numbers are rounded to an `f64`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Number {
+    /// The nearest `f64`, as an integer with the same order.
+    rounded: i64,
+    /// The difference between an integer and the nearest `f64`.
+    rest: i16,
+}
+
+impl Number {
+    fn parse(text: &str) -> Option<Self> {
+        // Adding zero turns -0 into 0.
+        let float = text.parse::<f64>().ok()? + 0.0;
+        let integer =
+            text.parse::<i128>().ok().filter(|integer| u64::try_from(integer.unsigned_abs()).is_ok());
+        let rest = integer.and_then(|integer| i16::try_from(integer - float as i128).ok()).unwrap_or(0);
+        let bits = float.to_bits().cast_signed();
+        Some(Self { rounded: if bits < 0 { bits ^ i64::MAX } else { bits }, rest })
+    }
+}
+
+impl Term {
+    /// Converts a JSON value. A string that is not Unicode text counts as nested, so no operand equals it.
+    pub(crate) fn of(value: &RawValue) -> Self {
+        match value.get() {
+            "null" => Self::Null,
+            "true" => Self::Bool(true),
+            "false" => Self::Bool(false),
+            text if text.starts_with('"') => serde_json::from_str(text).map_or(Self::Nested, Self::Text),
+            text => Number::parse(text).map_or(Self::Nested, Self::Number),
+        }
+    }
+}
+
+/// Calls `visit` with the path and the value of each term, until it breaks. Text that is not a JSON object has no terms. Of two
+/// equal keys in an object, the last one counts.
+pub(crate) fn walk(metadata: &[u8], mut visit: impl FnMut(&str, &RawValue) -> ControlFlow<()>) {
+    if let Ok(text) = std::str::from_utf8(metadata) {
+        walk_object(text, &mut String::new(), 1, &mut visit).continue_value();
+    }
+}
+
+fn walk_object(
+    object: &str,
+    path: &mut String,
+    depth: usize,
+    visit: &mut impl FnMut(&str, &RawValue) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    if !object.starts_with('{') || depth > MAX_PATH_KEYS {
+        return ControlFlow::Continue(());
+    }
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(object).unwrap_or_default();
+    let parent_bytes = path.len();
+    for (key, value) in fields.into_iter().filter(|(key, _)| parent_bytes + key.len() <= MAX_PATH_BYTES) {
+        path.push_str(&key);
+        let is_array = value.get().starts_with('[');
+        let elements: Option<Vec<&RawValue>> =
+            is_array.then(|| serde_json::from_str(value.get()).ok()).flatten();
+        for value in std::iter::once(value).chain(elements.into_iter().flatten()) {
+            visit(path, value)?;
+            path.push('.');
+            walk_object(value.get(), path, depth + 1, visit)?;
+            path.pop();
+        }
+        path.truncate(parent_bytes);
+    }
+    ControlFlow::Continue(())
+}

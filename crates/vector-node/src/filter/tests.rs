@@ -1,0 +1,79 @@
+use super::*;
+
+fn parse(json: &str) -> Result<Filter, String> {
+    Filter::parse(RawValue::from_string(json.to_owned()).unwrap())
+}
+
+#[test]
+fn filters_follow_the_rules_of_mongodb() {
+    let metadata = r#"{"tenant":"a","year":2020,"big":9007199254740993,"tags":["x","y"],"none":null,"empty":[],
+        "doc":{"lang":"de","parts":[{"n":1},{"n":5}]},"flat.key":true,"deep":[[7]],"twice":1,"twice":2,"zero":-0.0}"#;
+    let matching = [
+        "{}",
+        r#"{"tenant":"a","year":{"$gte":2020,"$lt":2021}}"#,
+        r#"{"year":2.02e3,"zero":0,"twice":2}"#,
+        r#"{"big":{"$gt":9007199254740992,"$lt":9007199254740994}}"#,
+        r#"{"tags":"y","doc.lang":"de","doc.parts.n":{"$gt":4},"flat.key":true}"#,
+        r#"{"tags":{"$in":["q","x"],"$nin":["z"]},"tenant":{"$gt":"","$lte":"a"}}"#,
+        r#"{"none":null,"absent":null,"tenant":{"$ne":null}}"#,
+        r#"{"absent":{"$ne":1,"$nin":[2],"$exists":false}}"#,
+        r#"{"none":{"$exists":true},"empty":{"$exists":true},"doc":{"$exists":true}}"#,
+        r#"{"$or":[{"tenant":"b"},{"$and":[{"year":{"$gt":-1.5}},{"tags":"x"}]}]}"#,
+    ];
+    let others = [
+        r#"{"tenant":"b"}"#,
+        r#"{"tenant":"b","tenant":"a"}"#,
+        r#"{"year":"2020"}"#,
+        r#"{"year":{"$lt":"z"}}"#,
+        r#"{"tenant":{"$gt":0}}"#,
+        r#"{"flat.key":{"$lt":5}}"#,
+        r#"{"big":9007199254740992}"#,
+        r#"{"tags":{"$ne":"x"}}"#,
+        r#"{"tags":{"$in":[]}}"#,
+        r#"{"deep":7}"#,
+        r#"{"twice":1}"#,
+        r#"{"lang":"de"}"#,
+        r#"{"empty":null}"#,
+        r#"{"absent":{"$lt":1}}"#,
+    ];
+    for (filters, expected) in [(&matching[..], true), (&others[..], false)] {
+        for json in filters {
+            assert_eq!(parse(json).unwrap().matches(metadata.as_bytes()), expected, "{json}");
+        }
+    }
+}
+
+#[test]
+fn missing_or_unreadable_metadata_have_no_fields() {
+    for metadata in [&b""[..], b"{", b"[1]", b"\xff"] {
+        assert!(parse(r#"{"a":{"$exists":false}}"#).unwrap().matches(metadata));
+    }
+}
+
+#[test]
+fn malformed_filter_is_refused_with_its_place() {
+    let nested = format!("{}{{\"a\":1}}{}", r#"{"$or":["#.repeat(9), "]}".repeat(9));
+    let many = format!(r#"{{"$or":[{}]}}"#, vec![r#"{"a":1}"#; 257].join(","));
+    let values = format!(r#"{{"a":{{"$in":[{}]}}}}"#, vec!["1"; 10_001].join(","));
+    for (json, message) in [
+        (r#""tenant = a""#, "`filter` must be an object"),
+        (r#"{"$not":{"a":1}}"#, "`filter.$not` is an unknown operator"),
+        (r#"{"$or":[{"a":1},{"b":{"$regex":"x"}}]}"#, "`filter.$or[1].b.$regex` is an unknown operator"),
+        (r#"{"a":{"b":1}}"#, "a dotted path"),
+        (r#"{"a":[1,2]}"#, "use `$in`"),
+        (r#"{"a":{}}"#, "`filter.a` needs a value"),
+        (r#"{"$and":[]}"#, "at least one filter"),
+        (r#"{"$or":[{}]}"#, "`filter.$or[0]` is empty"),
+        (r#"{"a":{"$in":1}}"#, "`filter.a.$in` must be an array"),
+        (r#"{"a":{"$gt":true}}"#, "must be a number or a string"),
+        (r#"{"a":{"$exists":1}}"#, "must be true or false"),
+        (&format!(r#"{{"{}":1}}"#, "k".repeat(257)), "at most 256 bytes"),
+        (&format!(r#"{{"a":"{}"}}"#, "k".repeat(1 << 20)), "more than the limit"),
+        (&nested, "at most 8 levels"),
+        (&many, "more than 256 conditions"),
+        (&values, "more than 10000 values"),
+    ] {
+        let error = parse(json).unwrap_err();
+        assert!(error.contains(message), "{error}");
+    }
+}

@@ -1,0 +1,178 @@
+//! Answers queries on the content of one shard, which has two parts. The table has the rows that were flushed to the database. The
+//! data node library has the newer, *fresh* rows, and knows which of the table's rows are outdated.
+//!
+//! A row that can't be decoded is logged. Searches and counts skip it, and a page lists it without a value.
+
+use std::collections::BTreeSet;
+
+use roaring::RoaringBitmap;
+use ruvector_cluster_data_node::node::{ShardStore, StoreFault, View};
+use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::ids::Position;
+
+use super::table::{Table, Top};
+use super::{DamagedRow, Found, Points};
+use crate::filter::Filter;
+use crate::query::{Page, Payload, Reply, Request, Search, With};
+use crate::value;
+
+/// A shard as one query sees it.
+pub(crate) struct Content<'a, S> {
+    pub(crate) points: &'a Points,
+    pub(crate) view: &'a View<'a, S>,
+}
+
+/// The result of reading a point.
+enum Stored {
+    Absent,
+    Unreadable,
+    /// A valid value.
+    Point(Value),
+}
+
+impl<S: ShardStore> Content<'_, S> {
+    pub(super) fn answer(&self, request: &Request) -> Result<Reply, StoreFault> {
+        match request {
+            Request::Search(searches) => {
+                searches.iter().map(|search| self.search(search)).collect::<Result<_, _>>().map(Reply::Hits)
+            }
+            Request::Count(filter) => {
+                let mut others = 0;
+                let slots = self.select(&self.points.memory.read(), filter.as_ref(), |_, _| others += 1)?;
+                Ok(Reply::Count(slots.len() + others))
+            }
+            Request::Get { ids, payload } => {
+                let table = self.points.memory.read();
+                let may_have = |id: &&Key| !self.view.is_current(id) || table.shared_id(id).is_some();
+                let ids: Vec<Key> = ids.iter().filter(may_have).cloned().collect();
+                drop(table);
+                self.page(ids, None, *payload).map(Reply::Page)
+            }
+            Request::Scroll { after, limit, filter, payload } => {
+                self.scroll(after.as_ref(), *limit, filter.as_ref(), *payload).map(Reply::Page)
+            }
+        }
+    }
+
+    pub(crate) fn search(&self, search: &Search) -> Result<Vec<Found>, StoreFault> {
+        let Points { metric, dimensions, memory, .. } = self.points;
+        if search.vector.len() != *dimensions {
+            return Err(
+                format!("the query has {} dimensions instead of {dimensions}", search.vector.len()).into()
+            );
+        }
+        let (query, mut top) = (metric.prepare(search.vector.clone()), Top::new(search.k));
+        let table = memory.read();
+        let slots = self.select(&table, search.filter.as_ref(), |id, components| {
+            top.offer(metric.score(&query, &metric.prepare(value::floats(components))), id);
+        })?;
+        table.nearest(search, &query, &slots, &mut top);
+        Ok(top.into_hits())
+    }
+
+    /// Returns the slots of the matching points, as far as the table can tell. Calls `other` with the id and the components of
+    /// each further matching point.
+    fn select(
+        &self,
+        table: &Table,
+        filter: Option<&Filter>,
+        mut other: impl FnMut(&Key, &[u8]),
+    ) -> Result<RoaringBitmap, StoreFault> {
+        let (slots, undecided) = table.select(filter, self.view.outdated_keys());
+        let fresh = self.view.fresh().iter().map(|row| &row.key);
+        for id in fresh.chain(undecided.iter().map(|slot| table.id(slot))) {
+            let Stored::Point(value) = self.point(id)? else { continue };
+            let (components, metadata) = value::parts(&value)?;
+            if filter.is_none_or(|filter| filter.matches(metadata)) {
+                other(id, components);
+            }
+        }
+        Ok(slots)
+    }
+
+    fn scroll(
+        &self,
+        after: Option<&Key>,
+        limit: usize,
+        filter: Option<&Filter>,
+        payload: Payload,
+    ) -> Result<Page, StoreFault> {
+        let (mut after, mut page) = (after.cloned(), Page::default());
+        // Some candidates may turn out not to match. The page is short only if the shard has no further ones.
+        while page.points.is_empty() {
+            let candidates = self.candidates(after.as_ref(), limit, filter);
+            let has_more = candidates.len() == limit;
+            after = candidates.last().cloned();
+            page = self.page(candidates, filter, payload)?;
+            page.is_full |= has_more;
+            if !has_more || after.is_none() {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
+    fn candidates(&self, after: Option<&Key>, limit: usize, filter: Option<&Filter>) -> Vec<Key> {
+        let table = self.points.memory.read();
+        let (slots, undecided) = table.select(filter, self.view.outdated_keys());
+        let slots = slots | undecided;
+        let flushed = table.ids_after(after).filter(|(_, slot)| slots.contains(*slot)).map(|(id, _)| id);
+        let fresh = self.view.fresh().iter().map(|row| &row.key).filter(|id| Some(*id) > after);
+        let ids: BTreeSet<&Key> = flushed.take(limit).chain(fresh.take(limit)).collect();
+        ids.into_iter().take(limit).cloned().collect()
+    }
+
+    /// Reads those of `ids` that exist and match. A point is checked as it is read, since it may have changed after it was selected.
+    fn page(&self, ids: Vec<Key>, filter: Option<&Filter>, payload: Payload) -> Result<Page, StoreFault> {
+        let Payload { with: With { vector, metadata }, max_bytes } = payload;
+        let (mut points, mut bytes) = (Vec::new(), 0);
+        for key in ids {
+            if bytes >= max_bytes && !points.is_empty() {
+                return Ok(Page { points, is_full: true });
+            }
+            let value = match self.point(&key)? {
+                Stored::Absent => continue,
+                Stored::Unreadable => None,
+                Stored::Point(value) => {
+                    let (components, text) = value::parts(&value)?;
+                    if filter.is_some_and(|filter| !filter.matches(text)) {
+                        continue;
+                    }
+                    Some(value::join(
+                        if vector { components } else { &[] },
+                        if metadata { text } else { &[] },
+                    )?)
+                }
+            };
+            let point = Write { position: Position::default(), key, value };
+            bytes += point.size_bytes();
+            points.push(point);
+        }
+        Ok(Page { points, is_full: false })
+    }
+
+    /// Reads the current state of a point.
+    fn point(&self, id: &Key) -> Result<Stored, StoreFault> {
+        let fresh = self.view.fresh();
+        let value = match fresh.binary_search_by(|row| row.key.cmp(id)) {
+            Ok(at) => Ok(Some(fresh[at].value.clone())),
+            Err(_) if self.view.is_current(id) => self.points.get(id),
+            Err(_) => Ok(None),
+        };
+        let error = match value {
+            Ok(None) => return Ok(Stored::Absent),
+            Ok(Some(value)) => match self.points.parts(id, &value) {
+                Ok(_) => return Ok(Stored::Point(value)),
+                Err(error) => error,
+            },
+            Err(fault) => *fault.downcast::<DamagedRow>()?,
+        };
+        if let Some(times) = self.points.unreadable.came(SystemClock.boot_ms()) {
+            tracing::error!(%error, times, "a query met an unreadable vector");
+        }
+        Ok(Stored::Unreadable)
+    }
+}

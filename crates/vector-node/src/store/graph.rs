@@ -1,0 +1,131 @@
+//! Wraps one shard's HNSW index, which the library usearch implements. The *graph* holds the vectors that it indexes, so each
+//! vector is in memory once. It knows a vector by a *label*.
+//!
+//! usearch's methods take `&self`, but not all of them may run concurrently. Here, every change takes `&mut self`.
+//!
+//! A removed vector stays in the graph as a waypoint that searches never return, until a new vector takes over its node. The links
+//! that led to the old vector then lead somewhere else, which lowers the recall. So searches keep more candidates in such a graph.
+
+mod file;
+
+use std::num::NonZeroUsize;
+
+use ruvector_cluster_data_node::node::StoreFault;
+use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
+
+use super::Slot;
+use crate::metric::{self, Metric};
+pub(super) use file::Saved;
+
+/// The number of links per vector on the upper levels, called M in the HNSW paper. The lowest level has twice as many.
+const CONNECTIVITY: usize = 16;
+/// The number of candidates for a new vector's links, called efConstruction in the paper.
+const EXPANSION_ADD: usize = 128;
+/// The largest squared length for which no distance overflows an `f32`. usearch can't order infinite distances.
+const MAX_SQUARED_LENGTH: f32 = f32::MAX / 8.0;
+
+pub(super) type Label = u32;
+
+/// An HNSW index, and the owners of its vectors.
+pub(super) struct Graph {
+    index: Index,
+    /// By label. `None` for a label in `free`.
+    owners: Vec<Option<Slot>>,
+    free: Vec<Label>,
+    /// How many vectors took over the node of a removed one.
+    reused: usize,
+}
+
+/// Whether a vector can be added to a graph, or be the query of a search in it.
+pub(super) fn accepts(vector: &[f32]) -> bool {
+    metric::dot(vector, vector) <= MAX_SQUARED_LENGTH
+}
+
+impl Graph {
+    pub(super) fn new(dimensions: usize, metric: Metric) -> Result<Self, StoreFault> {
+        let index = Index::new(&IndexOptions {
+            dimensions,
+            metric: match metric {
+                Metric::Euclidean => MetricKind::L2sq,
+                // The vectors of the cosine metric have unit length.
+                Metric::Cosine | Metric::Dot => MetricKind::IP,
+            },
+            quantization: ScalarKind::F32,
+            connectivity: CONNECTIVITY,
+            expansion_add: EXPANSION_ADD,
+            // A search keeps at least as many candidates as it returns, so each search can choose their number.
+            expansion_search: 1,
+            multi: false,
+        })?;
+        Ok(Self { index, owners: Vec::new(), free: Vec::new(), reused: 0 })
+    }
+
+    /// Returns the number of vectors.
+    pub(super) fn len(&self) -> usize {
+        self.owners.len() - self.free.len()
+    }
+
+    /// Returns the number of vectors, including the removed ones that searches still pass through.
+    pub(super) fn nodes(&self) -> usize {
+        self.owners.len()
+    }
+
+    /// Makes room for `nodes` vectors, and for one search on each core.
+    fn reserve(&mut self, nodes: usize) -> Result<(), StoreFault> {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        Ok(self.index.reserve_capacity_and_threads(nodes, cores)?)
+    }
+
+    pub(super) fn add(&mut self, owner: Slot, vector: &[f32]) -> Result<Label, StoreFault> {
+        if self.free.is_empty() {
+            if self.nodes() >= self.index.capacity() {
+                self.reserve(self.nodes() + self.nodes() / 4 + 1_024)?;
+            }
+            self.free.push(self.nodes().try_into()?);
+            self.owners.push(None);
+        } else {
+            self.reused += 1;
+        }
+        let label = self.free[self.free.len() - 1];
+        self.index.add(label.into(), vector)?;
+        self.free.pop();
+        self.owners[label as usize] = Some(owner);
+        Ok(label)
+    }
+
+    pub(super) fn remove(&mut self, label: Label) {
+        self.owners[label as usize] = None;
+        // A removal fails only without memory. Searches skip the vector then, since its label has no owner.
+        if self.index.remove(label.into()).is_ok() {
+            self.free.push(label);
+        }
+    }
+
+    /// Copies a vector into `buffer`. Returns false if the graph has none with this label.
+    pub(super) fn read(&self, label: Label, buffer: &mut [f32]) -> bool {
+        matches!(self.index.get(label.into(), buffer), Ok(1))
+    }
+
+    /// Returns the owners of approximately the `count` or more nearest vectors that `allows` accepts, nearest first.
+    pub(super) fn search(
+        &self,
+        query: &[f32],
+        count: usize,
+        allows: impl Fn(Slot) -> bool,
+    ) -> Result<Vec<Slot>, StoreFault> {
+        let count = count + count * self.reused.min(self.nodes()) / self.nodes().max(1);
+        let matches =
+            self.index.filtered_search(query, count, |label| self.owner(label).is_some_and(&allows))?;
+        Ok(matches.keys.into_iter().filter_map(|label| self.owner(label)).collect())
+    }
+
+    /// Returns the owners of the `count` nearest vectors by usearch's arithmetic, nearest first. Ties are in no particular order.
+    pub(super) fn scan(&self, query: &[f32], count: usize) -> Result<Vec<Slot>, StoreFault> {
+        let matches = self.index.exact_search(query, count)?;
+        Ok(matches.keys.into_iter().filter_map(|label| self.owner(label)).collect())
+    }
+
+    fn owner(&self, label: u64) -> Option<Slot> {
+        *self.owners.get(usize::try_from(label).ok()?)?
+    }
+}

@@ -1,0 +1,140 @@
+//! Builds and saves the HNSW indexes of a node's shards, on background threads of low priority. A write never waits for its own
+//! indexing. The *backlog* is the number of vectors that wait for an index; searches scan them meanwhile.
+//!
+//! The backlog is bounded by pacing the clients ([`Indexer::admit`]), not by slowing down replication. A replica that fell behind
+//! would be dropped from the in-sync set, and its new copy would add to the backlog.
+
+use std::collections::VecDeque;
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::memory::Memory;
+
+/// Above this backlog, a node accepts vectors only as fast as it indexes them.
+const MAX_BACKLOG: u64 = 100_000;
+/// How many vectors of past indexing may pay for later writes, so that small writes don't wait for each step of the indexer.
+const MAX_CREDIT: u64 = 1_024;
+/// How long a write waits for the indexer before it is refused.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+const ADMIT_POLL: Duration = Duration::from_millis(10);
+/// How long a thread sleeps if no shard has work.
+const IDLE_POLL: Duration = Duration::from_millis(200);
+/// The nice increment of the threads. Under contention, they get a third of the CPU time of a search.
+#[cfg(target_os = "linux")]
+const NICENESS: i32 = 10;
+
+/// The indexer of one node. Its threads end when it is dropped.
+#[derive(Default)]
+pub(crate) struct Indexer {
+    /// The shards that no thread is working on, in the order of their turns.
+    queue: Mutex<VecDeque<Weak<Memory>>>,
+    pub(super) counts: Arc<Counts>,
+    /// The next paced write waits until [`Counts::added`] reaches this value.
+    due: tokio::sync::Mutex<u64>,
+}
+
+/// Sums over all shards of a node.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) backlog: AtomicU64,
+    pub(super) indexed: AtomicU64,
+    /// All vectors that were ever added to a graph.
+    pub(super) added: AtomicU64,
+}
+
+impl Indexer {
+    /// Starts a thread for each core.
+    pub(super) fn start() -> std::io::Result<Arc<Self>> {
+        let indexer = Arc::new(Self::default());
+        for _ in 0..std::thread::available_parallelism().map_or(1, NonZeroUsize::get) {
+            let indexer = Arc::downgrade(&indexer);
+            std::thread::Builder::new().name("indexer".to_owned()).spawn(move || run(&indexer))?;
+        }
+        Ok(indexer)
+    }
+
+    pub(super) fn register(&self, shard: &Arc<Memory>) {
+        self.queue.lock().push_back(Arc::downgrade(shard));
+    }
+
+    /// Returns the number of vectors that wait for an index.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.counts.backlog.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of vectors that are in an index.
+    pub(crate) fn indexed(&self) -> u64 {
+        self.counts.indexed.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the node may accept a write that adds `vectors` to the cluster, counting every copy. Returns false if that
+    /// takes too long. With a large backlog, a write waits until the node has indexed as many vectors as the previous one added.
+    /// So writes continue while a node rebuilds its indexes, but they don't outpace it.
+    pub(crate) async fn admit(&self, vectors: u64) -> bool {
+        if self.backlog() <= MAX_BACKLOG {
+            return true;
+        }
+        let added = || self.counts.added.load(Ordering::Relaxed);
+        let turn = async {
+            let mut due = self.due.lock().await;
+            while self.backlog() > MAX_BACKLOG && added() < *due {
+                tokio::time::sleep(ADMIT_POLL).await;
+            }
+            *due = (*due).clamp(added().saturating_sub(MAX_CREDIT), added()) + vectors;
+        };
+        tokio::time::timeout(MAX_WAIT, turn).await.is_ok()
+    }
+
+    /// Gives each shard one turn. Returns whether any had work.
+    pub(super) fn round(&self) -> bool {
+        let (mut had_work, turns) = (false, self.queue.lock().len());
+        for _ in 0..turns {
+            let next = self.queue.lock().pop_front();
+            if let Some(shard) = next.and_then(|shard| shard.upgrade()) {
+                had_work |= shard.maintain();
+                self.register(&shard);
+            }
+        }
+        had_work
+    }
+}
+
+fn run(indexer: &Weak<Indexer>) {
+    // Only on Linux is the priority a property of the thread.
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::nice(NICENESS) {
+        tracing::debug!(%error, "cannot lower the priority of the indexer");
+    }
+    while let Some(had_work) = indexer.upgrade().map(|indexer| indexer.round()) {
+        if !had_work {
+            std::thread::sleep(IDLE_POLL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn large_backlog_paces_writes_to_the_speed_of_the_indexer() {
+        let indexer = Indexer::default();
+        let Counts { backlog, added, .. } = &*indexer.counts;
+        backlog.store(MAX_BACKLOG, Ordering::Relaxed);
+        assert!(indexer.admit(30_000).await && indexer.admit(30_000).await);
+
+        backlog.store(MAX_BACKLOG * 10, Ordering::Relaxed);
+        assert!(indexer.admit(30_000).await, "no write waits for its own vectors");
+        added.store(29_999, Ordering::Relaxed);
+        assert!(!indexer.admit(1).await);
+        added.store(30_000, Ordering::Relaxed);
+        assert!(indexer.admit(30_000).await);
+
+        backlog.store(0, Ordering::Relaxed);
+        assert!(indexer.admit(1).await);
+    }
+}

@@ -1,0 +1,200 @@
+//! Shares a shard's [`Table`] among searches, writes and the indexer, and decides when its graph is saved.
+//!
+//! Searches share the table's lock. The indexer takes it exclusively for a few vectors at a time, and hands it to waiting searches
+//! in between. A save blocks changes, but no search.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use ruvector_cluster_data_node::node::StoreFault;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::recurring::Recurring;
+
+use super::graph::Graph;
+use super::indexer::Counts;
+use super::table::Table;
+
+/// The vectors that the indexer adds while it holds the lock. A search may have to wait for them: about 1 ms.
+const VECTORS_PER_LOCK: usize = 4;
+/// How often the indexer takes the lock before it turns to the next shard.
+const LOCKS_PER_TURN: usize = 64;
+/// A graph is saved once it has not changed for this long, and 1 % of it is unsaved. Repairing less is faster than saving.
+const QUIET_MS: u64 = 5_000;
+/// A graph that keeps changing is saved at this interval, if 10 % of it is unsaved. A failed save is retried at this interval.
+const SAVE_INTERVAL_MS: u64 = 300_000;
+
+/// The part of a shard that is in memory.
+pub(super) struct Memory {
+    table: RwLock<Table>,
+    /// `None` with `--index flat`.
+    indexing: Option<Indexing>,
+}
+
+/// The state of a shard that gets an index.
+pub(super) struct Indexing {
+    file: PathBuf,
+    threshold: usize,
+    counts: Arc<Counts>,
+    /// This shard's share of `counts`.
+    backlog: AtomicU64,
+    indexed: AtomicU64,
+    /// Locked during a save.
+    saves: Mutex<Saves>,
+    failures: Recurring,
+}
+
+#[derive(Default)]
+struct Saves {
+    /// [`Table::graph_changes`] as of the file.
+    saved_changes: u64,
+    /// The last value of that count that the indexer saw, and since when it has had it.
+    seen_changes: u64,
+    quiet_since_ms: u64,
+    attempted_ms: u64,
+    has_failed: bool,
+    /// The copy is closed or deleted, so its directory must not be touched.
+    is_closed: bool,
+}
+
+impl Saves {
+    /// Records the state of a graph with `vectors` vectors, and returns whether a save is due.
+    fn is_due(&mut self, changes: u64, vectors: u64, now_ms: u64) -> bool {
+        if std::mem::replace(&mut self.seen_changes, changes) != changes {
+            self.quiet_since_ms = now_ms;
+        }
+        let unsaved = changes - self.saved_changes;
+        let is_quiet = now_ms >= self.quiet_since_ms + QUIET_MS;
+        let is_late = now_ms >= self.attempted_ms + SAVE_INTERVAL_MS;
+        (is_quiet && (is_late || !self.has_failed) && unsaved > vectors / 100)
+            || (is_late && unsaved > vectors / 10)
+    }
+}
+
+impl Indexing {
+    pub(super) fn new(file: PathBuf, threshold: usize, counts: Arc<Counts>) -> Self {
+        let saves = Mutex::new(Saves { attempted_ms: SystemClock.boot_ms(), ..Saves::default() });
+        let (backlog, indexed, failures) = Default::default();
+        Self { file, threshold, counts, backlog, indexed, saves, failures }
+    }
+
+    fn publish(&self, backlog: usize, indexed: usize) {
+        for (own, sum, now) in
+            [(&self.backlog, &self.counts.backlog, backlog), (&self.indexed, &self.counts.indexed, indexed)]
+        {
+            let before = own.swap(now as u64, Ordering::Relaxed);
+            sum.fetch_add((now as u64).wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Indexing {
+    fn drop(&mut self) {
+        self.publish(0, 0);
+    }
+}
+
+impl Memory {
+    pub(super) fn new(table: Table, indexing: Option<Indexing>) -> Self {
+        let memory = Self { table: RwLock::new(table), indexing };
+        memory.change(|_| {});
+        memory
+    }
+
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read()
+    }
+
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.write();
+        let result = change(&mut table);
+        if let Some(indexing) = &self.indexing {
+            indexing.publish(table.backlog(indexing.threshold), table.graph().map_or(0, Graph::len));
+        }
+        RwLockWriteGuard::unlock_fair(table);
+        result
+    }
+
+    /// Runs one turn of the indexer. Returns whether vectors were indexed.
+    pub(super) fn maintain(&self) -> bool {
+        let Some(indexing) = &self.indexing else { return false };
+        let indexed = self.index_some(indexing).unwrap_or_else(|error| {
+            if let Some(times) = indexing.failures.came(SystemClock.boot_ms()) {
+                let file = indexing.file.display();
+                tracing::error!(%file, %error, times, "cannot add a vector to the index, so searches scan it");
+            }
+            false
+        });
+        self.save_if(|saves, changes, vectors| saves.is_due(changes, vectors, SystemClock.boot_ms()));
+        indexed
+    }
+
+    fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
+        let has_backlog = || indexing.backlog.load(Ordering::Relaxed) > 0;
+        let had_backlog = has_backlog();
+        for _ in (0..LOCKS_PER_TURN).take_while(|_| has_backlog()) {
+            self.change(|table| {
+                (0..VECTORS_PER_LOCK).try_for_each(|_| {
+                    indexing.counts.added.fetch_add(table.index_one()?.into(), Ordering::Relaxed);
+                    Ok::<_, StoreFault>(())
+                })
+            })?;
+        }
+        Ok(had_backlog)
+    }
+
+    /// Saves the graph, unless the file lacks only a few changes.
+    pub(super) fn save(&self) {
+        self.save_if(|saves, changes, vectors| changes - saves.saved_changes > vectors / 100);
+    }
+
+    /// Saves the graph if `is_due` says so, given the number of its changes and of its vectors.
+    fn save_if(&self, is_due: impl FnOnce(&mut Saves, u64, u64) -> bool) {
+        let Some(indexing) = &self.indexing else { return };
+        let mut saves = indexing.saves.lock();
+        // Behind a plain read lock, a waiting write would block all later searches.
+        let table = self.table.upgradable_read();
+        let changes = table.graph_changes();
+        let Some(graph) = table.graph().filter(|_| !saves.is_closed) else { return };
+        if !is_due(&mut saves, changes, graph.len() as u64) {
+            return;
+        }
+        let unsealed = graph.save(&indexing.file, |slot| table.id(slot).clone());
+        drop(table);
+        let saved = unsealed.and_then(|file| file.seal());
+        (saves.attempted_ms, saves.has_failed) = (SystemClock.boot_ms(), saved.is_err());
+        let file = indexing.file.display();
+        match saved {
+            Ok(()) => saves.saved_changes = changes,
+            Err(error) => {
+                tracing::warn!(%file, %error, "cannot save the index, so a restart will have to rebuild it")
+            }
+        }
+    }
+
+    /// Waits for a save in progress, and prevents further ones.
+    pub(super) fn close(&self) {
+        if let Some(indexing) = &self.indexing {
+            indexing.saves.lock().is_closed = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn graph_is_saved_when_quiet_and_at_intervals_under_writes() {
+        let mut saves = Saves::default();
+        assert!(!saves.is_due(1_000, 1_000, 100));
+        assert!(saves.is_due(1_000, 1_000, 100 + QUIET_MS));
+        saves.has_failed = true;
+        assert!(!saves.is_due(1_000, 1_000, 200 + QUIET_MS));
+
+        (saves.saved_changes, saves.has_failed) = (1_000, false);
+        assert!(!saves.is_due(1_010, 1_000, 10_000) && !saves.is_due(1_010, 1_000, SAVE_INTERVAL_MS));
+        assert!(saves.is_due(1_200, 1_000, SAVE_INTERVAL_MS + 1));
+    }
+}

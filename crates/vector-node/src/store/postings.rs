@@ -1,0 +1,161 @@
+//! Indexes the metadata of a shard's points, so that a filter finds its matches without reading them. This is an inverted index:
+//! for each path and value, it lists the slots of the points that have that term.
+//!
+//! Every field is indexed, and users declare nothing. To bound the memory per point, the index leaves out long strings, long
+//! arrays, and points with very many fields. For a filter that depends on such a field, it reports those points as *undecided*.
+//! The caller has to read their metadata.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::ControlFlow;
+
+use roaring::{MultiOps, RoaringBitmap};
+
+use super::Slot;
+use crate::filter::terms::{self, Term};
+use crate::filter::{Condition, Filter};
+
+/// The maximum length of an indexed string, as JSON. That fits titles and URLs, but not the text of a document.
+const MAX_TEXT_BYTES: usize = 256;
+/// The maximum number of indexed values that a point has at one path.
+const MAX_VALUES: usize = 64;
+/// The maximum number of paths of an indexed point.
+const MAX_PATHS: usize = 256;
+
+/// The terms of one point, by path. A path that is left out of the index has `None`, and so has a point with too many paths.
+pub(super) struct PointTerms(Option<BTreeMap<String, Option<Vec<Term>>>>);
+
+impl PointTerms {
+    pub(super) fn of(metadata: &[u8]) -> Self {
+        let mut paths: BTreeMap<String, Option<Vec<Term>>> = BTreeMap::new();
+        terms::walk(metadata, |path, value| {
+            let entry = paths.entry(path.to_owned()).or_insert(Some(Vec::new()));
+            let is_long = value.get().starts_with('"') && value.get().len() > MAX_TEXT_BYTES;
+            match entry {
+                Some(values) if !is_long && values.len() < MAX_VALUES => values.push(Term::of(value)),
+                _ => *entry = None,
+            }
+            if paths.len() > MAX_PATHS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        Self((paths.len() <= MAX_PATHS).then_some(paths))
+    }
+}
+
+/// The inverted index of one shard.
+#[derive(Default)]
+pub(super) struct Postings {
+    fields: BTreeMap<String, Field>,
+    /// The points with too many paths.
+    omitted: RoaringBitmap,
+}
+
+/// The index of one path.
+#[derive(Default)]
+struct Field {
+    values: BTreeMap<Term, Slots>,
+    /// The points whose values at this path are left out.
+    omitted: RoaringBitmap,
+}
+
+/// The points that have a term. Most values of an id or a timestamp belong to one point, and a bitmap would be large for that.
+enum Slots {
+    One(Slot),
+    Many(Box<RoaringBitmap>),
+}
+
+impl Postings {
+    pub(super) fn insert(&mut self, slot: Slot, PointTerms(paths): PointTerms) {
+        let Some(paths) = paths else {
+            self.omitted.insert(slot);
+            return;
+        };
+        for (path, values) in paths {
+            let field = self.fields.entry(path).or_default();
+            if values.is_none() {
+                field.omitted.insert(slot);
+            }
+            for value in values.into_iter().flatten() {
+                field.values.entry(value).and_modify(|slots| slots.insert(slot)).or_insert(Slots::One(slot));
+            }
+        }
+    }
+
+    /// Removes a point, given the terms that it was inserted with.
+    pub(super) fn remove(&mut self, slot: Slot, PointTerms(paths): PointTerms) {
+        self.omitted.remove(slot);
+        for (path, values) in paths.into_iter().flatten() {
+            let Entry::Occupied(mut entry) = self.fields.entry(path) else { continue };
+            let field = entry.get_mut();
+            field.omitted.remove(slot);
+            for value in values.into_iter().flatten() {
+                if field.values.get_mut(&value).is_some_and(|slots| !slots.remains_without(slot)) {
+                    field.values.remove(&value);
+                }
+            }
+            if field.values.is_empty() && field.omitted.is_empty() {
+                entry.remove();
+            }
+        }
+    }
+
+    /// Evaluates `filter` for the points in `slots`. Returns those that match, and those that are undecided.
+    pub(super) fn select(&self, filter: &Filter, slots: RoaringBitmap) -> (RoaringBitmap, RoaringBitmap) {
+        let fields = filter.paths().iter().filter_map(|path| self.fields.get(path));
+        let undecided = (fields.map(|field| &field.omitted).union() | &self.omitted) & &slots;
+        (self.matching(filter.root(), slots - &undecided), undecided)
+    }
+
+    fn matching(&self, condition: &Condition, slots: RoaringBitmap) -> RoaringBitmap {
+        if slots.is_empty() {
+            return slots;
+        }
+        let values = |path: &String| self.fields.get(path).map(|field| &field.values).into_iter();
+        match condition {
+            Condition::All(parts) => parts.iter().fold(slots, |slots, part| self.matching(part, slots)),
+            Condition::Any(parts) => parts.iter().map(|part| self.matching(part, slots.clone())).union(),
+            Condition::Not(part) => &slots - self.matching(part, slots.clone()),
+            Condition::In(path, set) => {
+                union(values(path).flat_map(|values| set.iter().filter_map(|value| values.get(value))))
+                    & slots
+            }
+            Condition::Within(path, (first, last)) => {
+                let range = (first.as_ref(), last.as_ref());
+                union(values(path).flat_map(|values| values.range::<Term, _>(range)).map(|(_, slots)| slots))
+                    & slots
+            }
+        }
+    }
+}
+
+impl Slots {
+    fn insert(&mut self, slot: Slot) {
+        match self {
+            Self::One(only) if *only == slot => {}
+            Self::One(other) => *self = Self::Many(Box::new([*other, slot].into())),
+            Self::Many(slots) => slots.extend([slot]),
+        }
+    }
+
+    /// Removes `slot`, and returns whether any other remains. If none does, the caller must drop this list.
+    fn remains_without(&mut self, slot: Slot) -> bool {
+        match self {
+            Self::One(only) => *only != slot,
+            Self::Many(slots) => {
+                slots.remove(slot);
+                !slots.is_empty()
+            }
+        }
+    }
+}
+
+fn union<'a>(lists: impl Iterator<Item = &'a Slots>) -> RoaringBitmap {
+    let (mut singles, mut bitmaps) = (Vec::new(), Vec::new());
+    for slots in lists {
+        match slots {
+            Slots::One(slot) => singles.push(*slot),
+            Slots::Many(slots) => bitmaps.push(&**slots),
+        }
+    }
+    singles.sort_unstable();
+    bitmaps.union() | RoaringBitmap::from_iter(singles)
+}

@@ -1,0 +1,220 @@
+//! Stores a shard's rows durably, in the file format of ruvector-core 2.4: three tables in a redb database.
+//!
+//! This module uses redb directly, because ruvector-core's own storage API has two limits. It gives every database a cache of
+//! 1 GiB, which would hold a second copy of all vectors in memory. It also makes every deletion a transaction with its own fsync.
+//!
+//! ruvector-core has no write positions, so a row's stamp is stored in its metadata. The point's own metadata is one more field
+//! there, as JSON text, which preserves it exactly.
+//!
+//! An open redb database takes memory even if it is empty. So a shard without rows is an empty file, until its first write.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use redb::{Database, ReadableTable, TableDefinition};
+use ruvector_cluster_data_node::node::{Row, StoreFault};
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::ids::{Epoch, Position};
+use serde::{Deserialize, Serialize};
+
+use super::{DamagedRow, VectorsError};
+use crate::metric::Metric;
+use crate::value;
+
+/// The components, after their count in bincode's variable-length encoding.
+const VECTORS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("vectors");
+/// A [`Fields`] as JSON.
+const METADATA: TableDefinition<'_, &str, &str> = TableDefinition::new("metadata");
+/// Has one entry: ruvector-core's `DbOptions` as JSON.
+const CONFIG: TableDefinition<'_, &str, &str> = TableDefinition::new("config");
+const CONFIG_KEY: &str = "__ruvector_db_config__";
+/// The size of redb's cache. It holds the upper levels of the B-trees, and the operating system caches the rest.
+const CACHE_BYTES: usize = 512 << 10;
+
+/// A row's entry in the metadata table.
+#[derive(Serialize, Deserialize)]
+struct Fields<'a> {
+    epoch: Option<u64>,
+    n: Option<u64>,
+    #[serde(default, borrow, skip_serializing_if = "str::is_empty")]
+    metadata: Cow<'a, str>,
+}
+
+/// The part of the entry in the config table that is checked.
+#[derive(Deserialize)]
+struct Config {
+    dimensions: usize,
+}
+
+/// One shard's database file.
+pub(super) struct Rows {
+    path: PathBuf,
+    dimensions: usize,
+    metric: Metric,
+    /// Unset while the file is empty.
+    database: OnceLock<Database>,
+}
+
+impl Rows {
+    /// Opens or creates the file.
+    pub(super) fn open(path: &Path, dimensions: usize, metric: Metric) -> Result<Self, StoreFault> {
+        let rows = Self { path: path.to_owned(), dimensions, metric, database: OnceLock::new() };
+        let file = File::options().create(true).truncate(false).write(true).open(path)?;
+        if file.metadata()?.len() == 0 {
+            file.sync_all()?;
+            return Ok(rows);
+        }
+        let database = open_database(path)?;
+        // The process that renamed the database into place may have ended before it synced the directory.
+        sync_parent(path)?;
+        if let Some(config) = database.begin_read()?.open_table(CONFIG)?.get(CONFIG_KEY)? {
+            let has = serde_json::from_str::<Config>(config.value())?.dimensions;
+            if has != dimensions {
+                return Err(VectorsError::Dimensions { has, wants: dimensions }.into());
+            }
+        }
+        Ok(Self { database: database.into(), ..rows })
+    }
+
+    /// Replaces the empty file with a database. After a crash, the file is either empty or a complete database.
+    fn create_database(&self) -> Result<Database, StoreFault> {
+        let temporary = self.path.with_added_extension("new");
+        File::create(&temporary)?;
+        let database = open_database(&temporary)?;
+        let metric = match self.metric {
+            Metric::Euclidean => "Euclidean",
+            Metric::Cosine => "Cosine",
+            Metric::Dot => "DotProduct",
+        };
+        let config = serde_json::json!({
+            "dimensions": self.dimensions,
+            "distance_metric": metric,
+            "storage_path": self.path.to_string_lossy(),
+            "hnsw_config": null,
+            "quantization": null,
+        });
+        let transaction = database.begin_write()?;
+        transaction.open_table(VECTORS)?;
+        transaction.open_table(METADATA)?;
+        transaction.open_table(CONFIG)?.insert(CONFIG_KEY, config.to_string().as_str())?;
+        transaction.commit()?;
+        std::fs::rename(&temporary, &self.path)?;
+        sync_parent(&self.path)?;
+        Ok(database)
+    }
+
+    /// Calls `visit` with the id, the vector and the metadata of each row, in the order of the ids.
+    pub(super) fn scan(&self, mut visit: impl FnMut(&str, Vec<f32>, &str)) -> Result<(), StoreFault> {
+        let Some(database) = self.database.get() else { return Ok(()) };
+        let transaction = database.begin_read()?;
+        let (vectors, metadata) = (transaction.open_table(VECTORS)?, transaction.open_table(METADATA)?);
+        let mut metadata = metadata.iter()?;
+        for entry in vectors.iter()? {
+            let (id, vector) = entry?;
+            let id = id.value();
+            let fields = metadata.next().transpose()?.filter(|(other, _)| other.value() == id);
+            let (_, fields) = fields.ok_or_else(|| VectorsError::Unstamped(id.to_owned()))?;
+            let vector = value::floats(self.components(id, vector.value())?);
+            visit(id, vector, &parse_fields(id, fields.value())?.metadata);
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` with the id, the stamp and the size of the value of each row.
+    pub(super) fn stamps(&self, mut visit: impl FnMut(&str, Position, u64)) -> Result<(), StoreFault> {
+        let Some(database) = self.database.get() else { return Ok(()) };
+        for entry in database.begin_read()?.open_table(METADATA)?.iter()? {
+            let (id, fields) = entry?;
+            let Fields { epoch: Some(epoch), n: Some(n), metadata } =
+                parse_fields(id.value(), fields.value())?
+            else {
+                return Err(VectorsError::Unstamped(id.value().to_owned()).into());
+            };
+            visit(
+                id.value(),
+                Position { epoch: Epoch(epoch), n },
+                value::encoded_bytes(self.dimensions, &metadata),
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn get(&self, id: &str) -> Result<Option<Value>, StoreFault> {
+        let Some(database) = self.database.get() else { return Ok(None) };
+        let transaction = database.begin_read()?;
+        let Some(vector) = transaction.open_table(VECTORS)?.get(id)? else { return Ok(None) };
+        let fields = transaction.open_table(METADATA)?.get(id)?;
+        let fields = fields.ok_or_else(|| VectorsError::Unstamped(id.to_owned()))?;
+        let metadata = parse_fields(id, fields.value())?.metadata;
+        Ok(Some(value::join(self.components(id, vector.value())?, metadata.as_bytes())?))
+    }
+
+    /// Applies the changes in one durable transaction. Returns the previous metadata of each row of `put` and then of `remove`,
+    /// which is empty if there was no such row. Calls must not overlap, and all vectors must have the right dimensions.
+    pub(super) fn write(&self, put: &[Row], remove: &[Key]) -> Result<Vec<String>, StoreFault> {
+        let database = match self.database.get() {
+            Some(database) => database,
+            None => self.create_database().map(|created| self.database.get_or_init(|| created))?,
+        };
+        let mut previous = Vec::with_capacity(put.len() + remove.len());
+        let text = |id: &str, old: Option<redb::AccessGuard<'_, &str>>| {
+            old.and_then(|old| Some(parse_fields(id, old.value()).ok()?.metadata.into_owned()))
+                .unwrap_or_default()
+        };
+        let transaction = database.begin_write()?;
+        {
+            let (mut vectors, mut metadata) =
+                (transaction.open_table(VECTORS)?, transaction.open_table(METADATA)?);
+            let mut vector = count_prefix(self.dimensions);
+            let prefix_bytes = vector.len();
+            for Row { key, position, value } in put {
+                let (components, own) = value::parts(value)?;
+                vector.truncate(prefix_bytes);
+                vector.extend_from_slice(components);
+                vectors.insert(&**key, vector.as_slice())?;
+                let own = std::str::from_utf8(own)?.into();
+                let fields = Fields { epoch: Some(position.epoch.0), n: Some(position.n), metadata: own };
+                previous.push(text(key, metadata.insert(&**key, serde_json::to_string(&fields)?.as_str())?));
+            }
+            for key in remove {
+                vectors.remove(&**key)?;
+                previous.push(text(key, metadata.remove(&**key)?));
+            }
+        }
+        transaction.commit()?;
+        Ok(previous)
+    }
+
+    /// Returns the bytes of the components in an entry of the vector table.
+    fn components<'a>(&self, id: &str, entry: &'a [u8]) -> Result<&'a [u8], DamagedRow> {
+        let components = entry.strip_prefix(count_prefix(self.dimensions).as_slice());
+        components.filter(|components| components.len() == self.dimensions * 4).ok_or_else(|| DamagedRow {
+            id: id.to_owned(),
+            cause: format!("its {} bytes are not a vector of {} dimensions", entry.len(), self.dimensions),
+        })
+    }
+}
+
+fn open_database(path: &Path) -> Result<Database, StoreFault> {
+    Ok(Database::builder().set_cache_size(CACHE_BYTES).create(path)?)
+}
+
+fn sync_parent(path: &Path) -> std::io::Result<()> {
+    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}
+
+fn parse_fields<'a>(id: &str, json: &'a str) -> Result<Fields<'a>, DamagedRow> {
+    serde_json::from_str(json).map_err(|error| DamagedRow { id: id.to_owned(), cause: error.to_string() })
+}
+
+/// Encodes the number of components as bincode does: in one byte, or as a marker followed by 2 or 4 bytes.
+fn count_prefix(count: usize) -> Vec<u8> {
+    let bytes = count.to_le_bytes();
+    match count {
+        0..251 => vec![bytes[0]],
+        251..0x1_0000 => [&[251], &bytes[..2]].concat(),
+        _ => [&[252], &bytes[..4]].concat(),
+    }
+}

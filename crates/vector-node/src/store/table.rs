@@ -1,0 +1,208 @@
+//! Holds the searchable form of a shard's rows in memory: their ids, their vectors, and the index of their metadata. This module
+//! does no I/O, and takes no locks.
+//!
+//! Each point has a *slot*, a small number that bitmaps can hold. Its vector is in exactly one place. A new vector enters a slab,
+//! which searches scan. With `--index hnsw`, the indexer later moves it into the graph. A search combines both, so it finds a
+//! point whether or not the indexer has reached it.
+
+mod nearest;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use roaring::RoaringBitmap;
+use ruvector_cluster_data_node::node::StoreFault;
+use ruvector_cluster_data_node::replica::Key;
+
+use super::Slot;
+use super::graph::{self, Graph, Label, Saved};
+use super::postings::{PointTerms, Postings};
+use super::slab::Slab;
+use crate::filter::Filter;
+use crate::metric::Metric;
+pub(super) use nearest::Top;
+
+/// Where a point's vector is.
+#[derive(Clone, Copy)]
+enum Place {
+    Unindexed(usize),
+    Outlier(usize),
+    Graph(Label),
+}
+
+/// One shard's points. All vectors are [prepared](Metric::prepare).
+pub(super) struct Table {
+    dimensions: usize,
+    metric: Metric,
+    slots: BTreeMap<Key, Slot>,
+    /// By slot. `None` for a slot in `free`.
+    points: Vec<Option<(Key, Place)>>,
+    free: Vec<Slot>,
+    /// The slots that have a point.
+    used: RoaringBitmap,
+    unindexed: Slab,
+    /// The vectors that a graph can't take.
+    outliers: Slab,
+    graph: Option<Graph>,
+    postings: Postings,
+    /// The number of vectors that were added to the graph or removed from it, counted from the state of the loaded file.
+    graph_changes: u64,
+}
+
+impl Table {
+    pub(super) fn new(dimensions: usize, metric: Metric) -> Self {
+        Self {
+            dimensions,
+            metric,
+            slots: BTreeMap::new(),
+            points: Vec::new(),
+            free: Vec::new(),
+            used: RoaringBitmap::new(),
+            unindexed: Slab::new(dimensions),
+            outliers: Slab::new(dimensions),
+            graph: None,
+            postings: Postings::default(),
+            graph_changes: 0,
+        }
+    }
+
+    /// Adds a point that the table doesn't have. If `saved` has its vector, the vector stays there.
+    pub(super) fn insert(&mut self, id: Key, vector: &[f32], terms: PointTerms, saved: Option<&mut Saved>) {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.points.push(None);
+            // A shard with 2^32 points would need hundreds of gigabytes for their ids alone.
+            Slot::try_from(self.points.len() - 1).expect("a shard has fewer than 2^32 points")
+        });
+        let place = match saved.and_then(|saved| saved.claim(&id, vector, slot)) {
+            Some(label) => Place::Graph(label),
+            None if graph::accepts(vector) => Place::Unindexed(self.unindexed.push(slot, vector)),
+            None => Place::Outlier(self.outliers.push(slot, vector)),
+        };
+        self.points[slot as usize] = Some((id.clone(), place));
+        self.slots.insert(id, slot);
+        self.used.insert(slot);
+        self.postings.insert(slot, terms);
+    }
+
+    /// Takes over the graph that [`Table::insert`] was given, once all points are inserted.
+    pub(super) fn adopt(&mut self, saved: Saved) {
+        let (graph, removed) = saved.finish();
+        (self.graph, self.graph_changes) = (Some(graph), removed as u64);
+    }
+
+    /// Adds or replaces a point. `old_terms` are those of the point that is replaced.
+    pub(super) fn put(&mut self, id: &Key, vector: &[f32], terms: PointTerms, old_terms: PointTerms) {
+        // Updating only the metadata, or importing a file again, must not cost the indexing of a vector.
+        let mut buffer = Vec::new();
+        match self.slots.get(id).copied().filter(|slot| self.vector(*slot, &mut buffer) == Some(vector)) {
+            Some(slot) => {
+                self.postings.remove(slot, old_terms);
+                self.postings.insert(slot, terms);
+            }
+            None => {
+                self.remove(id, old_terms);
+                self.insert(id.clone(), vector, terms, None);
+            }
+        }
+    }
+
+    /// Removes a point, if the table has it. `terms` are those that it was added with.
+    pub(super) fn remove(&mut self, id: &str, terms: PointTerms) {
+        let Some(slot) = self.slots.remove(id) else { return };
+        let Some((_, place)) = self.points[slot as usize].take() else { return };
+        self.free.push(slot);
+        self.used.remove(slot);
+        self.postings.remove(slot, terms);
+        let moved = match place {
+            Place::Unindexed(index) => self.unindexed.swap_remove(index),
+            Place::Outlier(index) => self.outliers.swap_remove(index),
+            Place::Graph(label) => {
+                self.graph.iter_mut().for_each(|graph| graph.remove(label));
+                self.graph_changes += 1;
+                None
+            }
+        };
+        moved.into_iter().for_each(|moved| self.set_place(moved, place));
+    }
+
+    fn set_place(&mut self, slot: Slot, new: Place) {
+        if let Some((_, place)) = &mut self.points[slot as usize] {
+            *place = new;
+        }
+    }
+
+    /// Returns how many vectors wait for the graph. A shard gets a graph once it has `threshold` vectors.
+    pub(super) fn backlog(&self, threshold: usize) -> usize {
+        let waiting = self.unindexed.len();
+        if self.graph.is_some() || waiting >= threshold { waiting } else { 0 }
+    }
+
+    /// Moves one vector into the graph. Returns false if none is waiting.
+    pub(super) fn index_one(&mut self) -> Result<bool, StoreFault> {
+        let graph = match &mut self.graph {
+            Some(graph) => graph,
+            none => none.insert(Graph::new(self.dimensions, self.metric)?),
+        };
+        let Some((slot, vector)) = self.unindexed.pop() else { return Ok(false) };
+        // If this fails, the vector returns to the index that it had.
+        let label = graph.add(slot, &vector).inspect_err(|_| {
+            self.unindexed.push(slot, &vector);
+        })?;
+        self.set_place(slot, Place::Graph(label));
+        self.graph_changes += 1;
+        Ok(true)
+    }
+
+    pub(super) fn graph(&self) -> Option<&Graph> {
+        self.graph.as_ref()
+    }
+
+    pub(super) fn graph_changes(&self) -> u64 {
+        self.graph_changes
+    }
+
+    /// Returns the table's own reference to an id.
+    pub(super) fn shared_id(&self, id: &str) -> Option<&Key> {
+        Some(self.slots.get_key_value(id)?.0)
+    }
+
+    /// Returns the id of the point in a used slot.
+    pub(super) fn id(&self, slot: Slot) -> &Key {
+        &self.points[slot as usize].as_ref().expect("bitmaps and owners hold only used slots").0
+    }
+
+    /// Returns a point's vector, using `buffer` if it is in the graph.
+    fn vector<'a>(&'a self, slot: Slot, buffer: &'a mut Vec<f32>) -> Option<&'a [f32]> {
+        match self.points[slot as usize].as_ref()?.1 {
+            Place::Unindexed(index) => Some(self.unindexed.get(index)),
+            Place::Outlier(index) => Some(self.outliers.get(index)),
+            Place::Graph(label) => {
+                buffer.resize(self.dimensions, 0.0);
+                self.graph.as_ref()?.read(label, buffer).then_some(buffer)
+            }
+        }
+    }
+
+    /// Evaluates `filter` for all points but those in `except`. Returns the slots that match, and the undecided ones (see
+    /// [`Postings`]).
+    pub(super) fn select<'a>(
+        &self,
+        filter: Option<&Filter>,
+        except: impl Iterator<Item = &'a Key>,
+    ) -> (RoaringBitmap, RoaringBitmap) {
+        let mut slots = self.used.clone();
+        for slot in except.filter_map(|id| self.slots.get(id)) {
+            slots.remove(*slot);
+        }
+        match filter {
+            Some(filter) => self.postings.select(filter, slots),
+            None => (slots, RoaringBitmap::new()),
+        }
+    }
+
+    /// Iterates over the points whose id is greater than `after`, in ascending order.
+    pub(super) fn ids_after(&self, after: Option<&Key>) -> impl Iterator<Item = (&Key, Slot)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.slots.range::<Key, _>((start, Bound::Unbounded)).map(|(id, slot)| (id, *slot))
+    }
+}

@@ -1,0 +1,198 @@
+//! Tests a shard's files: the rows in ruvector-core's format, and the saved index.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+
+use ruvector_core::types::DbOptions;
+use ruvector_core::{DistanceMetric, VectorDB, VectorEntry};
+
+use super::*;
+use crate::query::{Reply, Request, Search};
+
+#[test]
+fn ruvector_core_and_this_store_read_each_others_files() {
+    // The number of components is encoded in 1, 3 or 5 bytes.
+    for dimensions in [250, 251, 65_536] {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, vector) = (dir.path().join("database"), scattered(1, dimensions));
+        let open_theirs = |dimensions| {
+            let (distance_metric, storage_path) =
+                (DistanceMetric::Manhattan, path.to_str().unwrap().to_owned());
+            VectorDB::new(DbOptions {
+                dimensions,
+                distance_metric,
+                storage_path,
+                hnsw_config: None,
+                quantization: None,
+            })
+        };
+        let options = StoreOptions::new(dimensions, Metric::Cosine);
+        let value = value::encode(&vector, r#"{"a":"\"é"}"#).unwrap();
+        let row = Row { key: "ours".into(), position: at(2, 3), value: value.clone() };
+        Points::open(&path, &options).unwrap().write(&[row], &[]).unwrap();
+
+        let theirs = open_theirs(1).unwrap();
+        assert_eq!(
+            (theirs.options().dimensions, theirs.options().distance_metric),
+            (dimensions, DistanceMetric::Cosine)
+        );
+        let entry = theirs.get("ours").unwrap().unwrap();
+        let fields = [("epoch", 2.into()), ("n", 3.into()), ("metadata", r#"{"a":"\"é"}"#.into())];
+        assert_eq!(entry.metadata, Some(HashMap::from(fields.map(|(name, value)| (name.to_owned(), value)))));
+        assert_eq!(entry.vector, vector);
+        theirs.insert(VectorEntry { id: Some("theirs".to_owned()), ..entry }).unwrap();
+        drop(theirs);
+
+        let ours = Points::open(&path, &options).unwrap();
+        assert_eq!(ours.get("theirs").unwrap(), Some(value.clone()));
+        assert_eq!(
+            ours.stamps().unwrap()[1],
+            Stamp { key: "theirs".into(), position: at(2, 3), bytes: value.len() as u64 }
+        );
+        drop(ours);
+        let error = Points::open(&path, &StoreOptions::new(7, Metric::Cosine)).err().unwrap();
+        assert!(matches!(error.downcast_ref(), Some(VectorsError::Dimensions { wants: 7, .. })), "{error}");
+    }
+}
+
+const WIDE: usize = 8;
+const POINTS: u64 = 3_000;
+
+/// A shard that is large enough for searches to use its graph, and its content.
+struct Indexed {
+    store: Kept<Points>,
+    options: StoreOptions,
+    model: BTreeMap<u64, Vec<f32>>,
+    dir: tempfile::TempDir,
+}
+
+impl Indexed {
+    fn new() -> Self {
+        let (dir, options) = (tempfile::tempdir().unwrap(), indexed(WIDE, Metric::Euclidean));
+        let store = Kept::open(dir.path().join("7"), options.clone());
+        store.create().unwrap();
+        let mut shard = Self { store, options, model: BTreeMap::new(), dir };
+        shard.write((0..POINTS).map(|n| (n, Some(n))));
+        shard.index();
+        shard
+    }
+
+    /// Writes each point with the vector of a seed, or deletes it. Then flushes.
+    fn write(&mut self, changes: impl Iterator<Item = (u64, Option<u64>)>) {
+        let writes = changes.zip(self.store.last().unwrap().n + 1..).map(|((n, seed), position)| {
+            self.model.remove(&n);
+            self.model.extend(seed.map(|seed| (n, scattered(seed, WIDE))));
+            let metadata = format!(r#"{{"half":{},"rare":{}}}"#, n / 2 % 2, n % 250);
+            let value = self.model.get(&n).map(|vector| value::encode(vector, &metadata).unwrap());
+            Write { position: at(1, position), key: n.to_string().into(), value }
+        });
+        self.store.append(&writes.collect::<Vec<_>>()).unwrap();
+        while self.store.tend(Idle::Yes).unwrap() {}
+    }
+
+    fn index(&self) {
+        while self.options.indexer().unwrap().round() {}
+        assert_eq!(self.counts(), (self.model.len() as u64, 0));
+    }
+
+    /// Returns the numbers of indexed and of waiting vectors.
+    fn counts(&self) -> (u64, u64) {
+        self.options.indexer().map(|indexer| (indexer.indexed(), indexer.backlog())).unwrap()
+    }
+
+    fn reopen(self) -> Self {
+        drop(self.store);
+        Self { store: Kept::open(self.dir.path().join("7"), self.options.clone()), ..self }
+    }
+
+    fn saved_files(&self) -> Vec<PathBuf> {
+        let paths = std::fs::read_dir(self.dir.path().join("7")).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "hnsw")).collect()
+    }
+
+    /// Checks that searches return 10 current points, and nearly always the nearest.
+    fn assert_recall(&self, filter: &str, matches: impl Fn(u64) -> bool) {
+        let mut right = 0;
+        for query in (0..20).map(|n| scattered(1_000_000 + n, WIDE)) {
+            let found = |(n, vector): (&u64, &Vec<f32>)| Found {
+                id: n.to_string(),
+                score: Metric::Euclidean.score(&query, vector),
+            };
+            let all =
+                nearest_of(self.model.iter().filter(|(n, _)| matches(**n)).map(found).collect(), usize::MAX);
+            let search = Search {
+                vector: query,
+                k: 10,
+                filter: serde_json::from_str(filter).unwrap(),
+                exact: false,
+                ef: Some(20),
+            };
+            let Reply::Hits(hits) = self.store.try_search(&Query(Request::Search(vec![search]))).unwrap().0
+            else {
+                panic!()
+            };
+            assert!(hits[0].len() == 10 && hits[0].iter().all(|hit| all.contains(hit)), "{hits:?}");
+            right += hits[0].iter().filter(|hit| all[..10].contains(hit)).count();
+        }
+        assert!(right >= 190, "{right} of 200 with the filter {filter}");
+    }
+}
+
+#[test]
+fn indexed_search_keeps_its_recall_with_filters_overwrites_and_deletes() {
+    let mut shard = Indexed::new();
+    shard.assert_recall("null", |_| true);
+    shard.assert_recall(r#"{"half":1}"#, |n| n / 2 % 2 == 1);
+    shard.assert_recall(r#"{"rare":3}"#, |n| n % 250 == 3);
+
+    shard.write((0..POINTS).step_by(2).map(|n| (n, Some(n + POINTS))));
+    assert_eq!(shard.counts(), (POINTS / 2, POINTS / 2));
+    shard.assert_recall("null", |_| true);
+    shard.index();
+    shard.assert_recall("null", |_| true);
+
+    shard.write((1..POINTS).step_by(2).map(|n| (n, Some(n))));
+    assert_eq!(shard.counts(), (POINTS, 0), "an unchanged vector stays indexed");
+    shard.write((1..POINTS).step_by(2).map(|n| (n, None)));
+    shard.assert_recall("null", |_| true);
+}
+
+#[test]
+fn saved_index_is_loaded_repaired_or_rebuilt() {
+    let mut shard = Indexed::new();
+    shard.store.close().unwrap();
+    shard = shard.reopen();
+    assert_eq!(shard.counts(), (POINTS, 0));
+    shard.assert_recall("null", |_| true);
+
+    // After a crash, the file is older than the rows.
+    shard.write((0..300).map(|n| (n, (n < 200).then_some(n + POINTS))).chain([(POINTS, Some(7 * POINTS))]));
+    shard = shard.reopen();
+    while shard.store.tend(Idle::Yes).unwrap() {}
+    assert_eq!(shard.counts(), (POINTS - 300, 201));
+    shard.assert_recall("null", |_| true);
+    shard.index();
+    shard.store.close().unwrap();
+
+    let [file] = &shard.saved_files()[..] else { panic!() };
+    let intact = std::fs::read(file).unwrap();
+    let mut flipped = intact.clone();
+    flipped[intact.len() * 3 / 4] ^= 1;
+    for damaged in [&flipped, &intact[..intact.len() / 2], &[]] {
+        std::fs::write(file, damaged).unwrap();
+        shard = shard.reopen();
+        assert_eq!(shard.counts(), (0, POINTS - 99));
+    }
+    shard.assert_recall("null", |_| true);
+}
+
+#[test]
+fn compaction_removes_the_saved_index_of_the_old_database() {
+    let mut shard = Indexed::new();
+    shard.store.close().unwrap();
+    assert_eq!(shard.saved_files().len(), 1);
+    shard.write((100..POINTS).map(|n| (n, None)));
+    assert_eq!(shard.saved_files(), [] as [PathBuf; 0]);
+    shard.index();
+    shard.assert_recall("null", |_| true);
+}
