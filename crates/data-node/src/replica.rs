@@ -40,7 +40,7 @@ mod compare;
 mod copy;
 pub mod digest;
 mod digest_list;
-mod encoding;
+pub(crate) mod encoding;
 pub mod event;
 mod failing;
 pub mod fencing;

@@ -156,7 +156,9 @@ impl<S: ShardStore> Kept<S> {
     /// Durably deletes the copy. Its files are removed later, while the node is idle, since removing many bytes delays other
     /// fsyncs.
     fn clear(&self) -> Result<(), StoreError> {
-        *unpoison(self.slot.write()) = Slot::Absent;
+        let deleted = std::mem::replace(&mut *unpoison(self.slot.write()), Slot::Absent);
+        // Closing a database may take long. Heartbeats read the slot, so it must be unlocked by then.
+        drop(deleted);
         self.remove_trash()?;
         match std::fs::rename(&self.dir, self.trash_dir()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

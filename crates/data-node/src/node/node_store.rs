@@ -4,7 +4,7 @@
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -155,11 +155,16 @@ pub(super) async fn search<S: ShardStore>(
     max_wait: Option<Duration>,
 ) -> Outcome<S::Found> {
     let search = move |store: &Kept<S>| logged(shard, store, store.try_search(&query));
-    let has_started = AtomicBool::new(false);
+    // Odd while the search is queued or running.
+    let steps = &AtomicUsize::new(0);
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
-        has_started.store(true, Ordering::Relaxed);
         let search = search.clone();
-        async move { threads.search(async move { store.run(search).await.flatten() }).await.flatten() }
+        async move {
+            steps.fetch_add(1, Ordering::Relaxed);
+            let found = threads.search(async move { store.run(search).await.flatten() }).await.flatten();
+            steps.fetch_add(1, Ordering::Relaxed);
+            found
+        }
     };
     let mut searching = pin!(async {
         match consistency {
@@ -168,10 +173,15 @@ pub(super) async fn search<S: ShardStore>(
         }
     });
     let Some(max_wait) = max_wait else { return searching.await };
-    match tokio::time::timeout(max_wait, &mut searching).await {
-        Ok(outcome) => outcome,
-        Err(_) if has_started.load(Ordering::Relaxed) => searching.await,
-        Err(_) => Outcome::Unavailable,
+    loop {
+        let before = steps.load(Ordering::Relaxed);
+        match tokio::time::timeout(max_wait, &mut searching).await {
+            Ok(outcome) => return outcome,
+            Err(_) if before.is_multiple_of(2) && steps.load(Ordering::Relaxed) == before => {
+                return Outcome::Unavailable;
+            }
+            Err(_) => {}
+        }
     }
 }
 

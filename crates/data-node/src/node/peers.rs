@@ -21,8 +21,8 @@ use super::addressing::{Addressing, Prefix};
 use super::idle_timeout::IdleTimeout;
 use super::peer_error::{Cause, PeerError};
 use crate::copies::{Addressee, Outcome};
-use crate::replica::Key;
 use crate::replica::wire::{Request, Write};
+use crate::replica::{Key, encoding};
 use http::{StatusCode, header};
 use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use serde::de::DeserializeOwned;
@@ -292,7 +292,8 @@ impl Peers {
         call: &SearchCall<Q>,
         timeout_ms: u64,
     ) -> Result<Vec<Outcome<F>>, PeerError> {
-        self.post(to, addr, "search", call, Timeouts::total(timeout_ms)).await
+        let body = serde_json::to_vec(call).map_err(|error| PeerError::NotReached(error.into()))?;
+        self.post_json(to, addr, "search", body, Timeouts::total(timeout_ms)).await
     }
 
     /// Checks that the node responds at its address. 404 (an older build) and 429 (a busy node) count as success. Other error
@@ -312,7 +313,7 @@ impl Peers {
         }
     }
 
-    /// Sends a call to the node `to`, and reads its response.
+    /// Sends one of this crate's calls to the node `to`, and reads its response.
     pub(super) async fn post<T: DeserializeOwned>(
         &self,
         to: &NodeId,
@@ -321,7 +322,19 @@ impl Peers {
         body: &impl Serialize,
         timeouts: Timeouts,
     ) -> Result<T, PeerError> {
-        let body = serde_json::to_vec(body).map_err(|error| PeerError::NotReached(error.into()))?;
+        let mut json = Vec::new();
+        encoding::to_json(&mut json, body).map_err(|error| PeerError::NotReached(error.into()))?;
+        self.post_json(to, addr, path, json, timeouts).await
+    }
+
+    async fn post_json<T: DeserializeOwned>(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        path: &str,
+        body: Vec<u8>,
+        timeouts: Timeouts,
+    ) -> Result<T, PeerError> {
         let body = bytes::Bytes::from(body);
         let response = async {
             let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());

@@ -12,6 +12,7 @@ use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCal
 use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
 use crate::copies::ConfirmCall;
+use crate::replica::encoding;
 
 /// The response to a request that can't be handled.
 struct BadRequest {
@@ -77,7 +78,7 @@ impl<S: ShardStore> Inner<S> {
             ["search"] => {
                 let call: SearchCall<S::Query> = read(body)?;
                 self.check_layout(call.layout)?;
-                to_json(&self.gateway.search_here(call).await)
+                serde_json::to_vec(&self.gateway.search_here(call).await).map_err(unencodable)
             }
             _ => Err(unknown()),
         }
@@ -125,9 +126,14 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, BadRequest> {
         .map_err(|error| BadRequest { status: StatusCode::BAD_REQUEST, why: error.to_string() })
 }
 
+/// Encodes one of this crate's responses.
 fn to_json(answer: &impl Serialize) -> Result<Vec<u8>, BadRequest> {
-    serde_json::to_vec(answer)
-        .map_err(|error| BadRequest { status: StatusCode::INTERNAL_SERVER_ERROR, why: error.to_string() })
+    let mut json = Vec::new();
+    encoding::to_json(&mut json, answer).map(|()| json).map_err(unencodable)
+}
+
+fn unencodable(error: serde_json::Error) -> BadRequest {
+    BadRequest { status: StatusCode::INTERNAL_SERVER_ERROR, why: error.to_string() }
 }
 
 fn respond(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Response<Bytes> {

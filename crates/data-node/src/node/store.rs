@@ -60,6 +60,15 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// If it can't be read.
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault>;
 
+    /// Returns the value of each key, as [`get`](ShardStore::get) does. The keys are ascending, and few other rows lie between
+    /// them. A copy of the shard reads its rows this way, so override this method if a range is faster to read than each key.
+    ///
+    /// # Errors
+    /// If any of them can't be read.
+    fn get_adjacent(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
+        keys.iter().map(|key| self.get(key)).collect()
+    }
+
     /// Inserts or replaces the rows of `put`, and removes those of `remove`. No key is in both. A key to remove need not exist.
     ///
     /// # Errors

@@ -21,7 +21,7 @@ use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
 
 use super::journal::{self, AppendError, Journal, JournalError};
-use crate::node::content::{Base, Content, Record};
+use crate::node::content::{Base, Content, Held, Record};
 use crate::node::limits::check_spare_descriptors;
 use crate::node::row::{Row, StoreFault};
 use crate::node::store::{ShardStore, View};
@@ -229,8 +229,13 @@ impl<S: ShardStore> Copy<S> {
             let (entries, upto) = content.range(after, until, max_bytes);
             (Chunk { after: after.cloned(), upto, at, writes: Vec::new(), total_bytes }, entries)
         };
+        let stored = entries.iter().filter(|(_, entry)| entry.held == Held::InDatabase);
+        let values = store.get_adjacent(&stored.map(|(key, _)| &**key).collect::<Vec<_>>());
+        let mut values = values.map_err(|error| self.database_failed(error))?.into_iter();
         for (key, entry) in entries {
-            let row = entry.row(&key, |key| store.get(key)).map_err(|error| self.database_failed(error))?;
+            let row = entry
+                .row(&key, |_| Ok(values.next().flatten()))
+                .map_err(|error| self.database_failed(error))?;
             chunk.writes.push(Write { position: entry.position, key, value: row.map(|row| row.value) });
         }
         Ok(chunk)

@@ -21,6 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::files::sync_parent;
+use crate::replica::encoding::to_json;
 
 /// The fsync durations of all journals in this process, in seconds.
 pub(crate) static JOURNAL_SYNCS: LazyLock<Histogram> =
@@ -89,7 +90,7 @@ pub(super) enum JournalError {
 pub(super) fn frame(record: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut out = vec![0; HEAD];
     out.push(FORMAT);
-    serde_json::to_writer(&mut out, record)?;
+    to_json(&mut out, record)?;
     let payload = out.len() - HEAD;
     if payload > MAX_FRAME_BYTES {
         return Err(io::Error::new(
