@@ -33,7 +33,7 @@ _POLL_INTERVAL_S = 0.05
 #: A node saves its index 5 s after the last change, so a shorter pause does not show that its work is done.
 _IDLE_WINDOW_S = 6.0
 #: The nodes are idle if together they use less than this share of a core.
-_IDLE_CPU_SHARE = 0.05
+_IDLE_CPU_SHARE = 0.15
 _IDLE_TIMEOUT_S = 120.0
 #: Below the ports of the tests and of outgoing connections, so that neither takes the port of a node that is restarting.
 _PORTS = range(4_000, 7_000)

@@ -6,6 +6,7 @@ mod batch;
 mod body;
 mod points;
 mod problem;
+mod response;
 mod search;
 mod shards;
 mod vector;
@@ -51,20 +52,29 @@ const OPENAPI: &str = include_str!("../openapi.json");
 struct Service<S: Store> {
     node: DataNode<S>,
     options: StoreOptions,
+    responses: response::Budget,
 }
 
 impl<S: Store> Clone for Service<S> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), options: self.options.clone() }
+        Self { node: self.node.clone(), options: self.options.clone(), responses: self.responses.clone() }
     }
 }
 
 impl<S: Store> Service<S> {
     /// Returns the shards, to be queried with the consistency that the request asks for.
     fn shards(&self, uri: &Uri) -> Result<Shards<'_, S>, ApiError> {
-        let mut options = SearchOptions::default();
-        options.stale = matches!(requested_consistency(uri)?, Consistency::Stale);
-        Ok(Shards { node: &self.node, options })
+        let mut shards = self.primaries();
+        shards.options.stale = matches!(requested_consistency(uri)?, Consistency::Stale);
+        Ok(shards)
+    }
+
+    fn primaries(&self) -> Shards<'_, S> {
+        Shards {
+            node: &self.node,
+            options: SearchOptions::default(),
+            reservation: self.responses.reservation(),
+        }
     }
 
     /// Returns how many of this node's vectors are in an index, and how many wait for one.
@@ -184,7 +194,7 @@ pub fn routes(node: DataNode<Points>, options: StoreOptions) -> Router {
 }
 
 pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
-    let service = Service { node, options };
+    let service = Service { node, options, responses: response::Budget::default() };
     Router::new()
         .route("/v1/vectors", post(write_points))
         .route("/v1/vectors/{id}", get(read_point).delete(delete_point))

@@ -60,6 +60,10 @@ impl ShardStore for Vectors {
         self.0.get(key)
     }
 
+    fn get_adjacent(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
+        self.0.get_adjacent(keys)
+    }
+
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         self.0.write(put, remove)
     }
@@ -151,7 +155,28 @@ impl Point {
 
 #[cfg(test)]
 mod tests {
+    use ruvector_cluster_data_node::node::Kept;
+    use ruvector_cluster_data_node::replica::store::ReplicaStore as _;
+    use ruvector_cluster_data_node::replica::wire::Write;
+    use ruvector_cluster_protocol::ids::{Epoch, Position};
+
     use super::*;
+
+    #[test]
+    fn released_store_searches_and_refuses_what_it_would_ignore() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Kept::<Vectors>::open(dir.path().join("7"), 1);
+        store.create().unwrap();
+        let (position, value) = (Position { epoch: Epoch(1), n: 1 }, value::encode(&[3.0], "").ok());
+        store.append(&[Write { position, key: "a".into(), value }]).unwrap();
+        let query = |json| Vectors::query(serde_json::from_str(json).unwrap());
+        let found = store.try_search(&query(r#"{"vector":[1],"k":1}"#).unwrap()).unwrap();
+        assert_eq!(found, [Found { id: "a".to_owned(), score: 2.0 }]);
+        assert!(
+            query(r#"{"request":{"search":[{"vector":[1],"k":1,"filter":{"a":1},"exact":false}]}}"#)
+                .is_none()
+        );
+    }
 
     #[test]
     fn point_round_trips_and_truncated_bytes_are_rejected() {

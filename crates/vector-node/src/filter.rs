@@ -57,16 +57,11 @@ impl Filter {
         &self.0.root
     }
 
-    /// Returns the paths that the filter's conditions refer to.
-    pub(crate) fn paths(&self) -> &BTreeSet<String> {
-        &self.0.paths
-    }
-
     /// Whether a point with this metadata text matches.
     pub(crate) fn matches(&self, metadata: &[u8]) -> bool {
         let mut values: BTreeMap<&str, Vec<Term>> = BTreeMap::new();
         terms::walk(metadata, |path, value| {
-            if let Some(path) = self.paths().get(path) {
+            if let Some(path) = self.0.paths.get(path) {
                 values.entry(path).or_default().push(Term::of(value));
             }
             ControlFlow::Continue(())

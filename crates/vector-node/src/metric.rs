@@ -3,7 +3,9 @@
 use std::fmt;
 
 use serde::Serialize;
-use wide::f32x16;
+use wide::f32x8;
+
+const LANES: usize = 8;
 
 /// How the distance between two vectors is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -43,13 +45,20 @@ impl Metric {
     }
 
     /// Returns the score of two prepared vectors of equal length. It is finite, so that JSON can represent it.
-    pub(crate) fn score(self, a: &[f32], b: &[f32]) -> f32 {
-        let score = match self {
-            Self::Euclidean => sum(a, b, |a, b| (a - b) * (a - b)).sqrt(),
-            Self::Cosine => (1.0 - dot(a, b)).clamp(0.0, 2.0),
-            Self::Dot => 0.0 - dot(a, b),
+    pub(crate) fn score(self, query: &[f32], vector: &[f32]) -> f32 {
+        self.scores(query, [vector])[0]
+    }
+
+    /// Like [`Metric::score`], with the same results, for several vectors at once.
+    pub(crate) fn scores<const N: usize>(self, query: &[f32], vectors: [&[f32]; N]) -> [f32; N] {
+        let scores = match self {
+            Self::Euclidean => sums(query, vectors, |a, b| (a - b) * (a - b)).map(f32::sqrt),
+            Self::Cosine => sums(query, vectors, |a, b| a * b).map(|dot| (1.0 - dot).clamp(0.0, 2.0)),
+            Self::Dot => sums(query, vectors, |a, b| a * b).map(|dot| 0.0 - dot),
         };
-        if score.is_finite() { score } else { self.score_after_overflow(a, b) }
+        std::array::from_fn(|at| {
+            if scores[at].is_finite() { scores[at] } else { self.score_after_overflow(query, vectors[at]) }
+        })
     }
 
     #[cold]
@@ -63,27 +72,36 @@ impl Metric {
     }
 }
 
-/// Returns the dot product. It may overflow.
-pub(crate) fn dot(a: &[f32], b: &[f32]) -> f32 {
-    sum(a, b, |a, b| a * b)
+/// Returns the squared length of a vector. It may overflow.
+pub(crate) fn squared_length(vector: &[f32]) -> f32 {
+    sums(vector, [vector], |a, b| a * b)[0]
 }
 
-/// Sums `term` over the pairs of components. `term` must be zero for two zeros.
+/// For each vector, sums `term` over its components and those of `query`. `term` must be zero for two zeros.
 #[inline]
-fn sum(a: &[f32], b: &[f32], term: impl Fn(f32x16, f32x16) -> f32x16) -> f32 {
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<16>(), b.as_chunks::<16>());
-    let mut sums = f32x16::ZERO;
-    for (a, b) in a.iter().zip(b) {
-        sums += term(f32x16::from(*a), f32x16::from(*b));
+fn sums<const N: usize>(
+    query: &[f32],
+    vectors: [&[f32]; N],
+    term: impl Fn(f32x8, f32x8) -> f32x8,
+) -> [f32; N] {
+    let (chunks, rest) = query.as_chunks::<LANES>();
+    let others = vectors.map(|vector| &vector.as_chunks::<LANES>().0[..chunks.len()]);
+    let mut sums = [f32x8::ZERO; N];
+    for (at, chunk) in chunks.iter().enumerate() {
+        for (sum, other) in sums.iter_mut().zip(others) {
+            *sum += term(f32x8::from(*chunk), f32x8::from(other[at]));
+        }
     }
-    if !a_rest.is_empty() {
-        sums += term(padded(a_rest), padded(b_rest));
+    if !rest.is_empty() {
+        for (sum, vector) in sums.iter_mut().zip(vectors) {
+            *sum += term(padded(rest), padded(vector.as_chunks::<LANES>().1));
+        }
     }
-    sums.reduce_add()
+    sums.map(f32x8::reduce_add)
 }
 
-fn padded(rest: &[f32]) -> f32x16 {
-    f32x16::from(std::array::from_fn::<f32, 16, _>(|at| rest.get(at).copied().unwrap_or(0.0)))
+fn padded(rest: &[f32]) -> f32x8 {
+    f32x8::from(std::array::from_fn::<f32, LANES, _>(|at| rest.get(at).copied().unwrap_or(0.0)))
 }
 
 #[cfg(test)]

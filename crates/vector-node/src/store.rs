@@ -210,12 +210,17 @@ impl ShardStore for Points {
         self.rows.get(key)
     }
 
+    fn get_adjacent(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
+        self.rows.get_adjacent(keys)
+    }
+
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         let parts: Vec<_> =
             put.iter().map(|row| self.parts(&row.key, &row.value)).collect::<Result<_, _>>()?;
         let previous = self.rows.write(put, remove)?;
         // Searches wait while the table changes, so everything else is computed first.
-        let mut old_terms: Vec<_> = previous.iter().map(|text| PointTerms::of(text.as_bytes())).collect();
+        let mut old_terms: Vec<_> =
+            previous.iter().map(|text| Some(PointTerms::of(text.as_ref()?.as_bytes()))).collect();
         let removed = remove.iter().zip(old_terms.split_off(put.len()));
         let prepare = |(components, metadata)| {
             (self.metric.prepare(value::floats(components)), PointTerms::of(metadata))

@@ -3,12 +3,11 @@
 //! An unknown field is not an error, because newer clients may send more fields. The response lists the unknown fields, so that
 //! the client can notice typos. The exception is a misnamed filter: ignoring it would return or delete other tenants' points.
 
-use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use ruvector_cluster_data_node::node::PEER_PATH;
 use ruvector_cluster_security::Need;
 use serde::Serialize;
@@ -86,19 +85,8 @@ where
     .await
 }
 
-/// Responds with the JSON of what `build` returns. `bytes` estimates its size.
-///
-/// # Errors
-/// Those of `build`.
-pub(super) async fn respond<T: Serialize>(
-    bytes: usize,
-    build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
-) -> Result<Response, ApiError> {
-    off_runtime(bytes, move || Ok(Json(build()?).into_response())).await
-}
-
 /// Runs `work`, on a blocking thread if it processes many bytes.
-async fn off_runtime<T: Send + 'static>(
+pub(super) async fn off_runtime<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {

@@ -9,14 +9,13 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ruvector_cluster_data_node::node::SearchOptions;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::batch::{Batch, MAX_POINTS};
-use super::body::{Answer, parse_request, respond};
-use super::shards::{Shards, Store, size_of_point};
+use super::body::{Answer, parse_request};
+use super::shards::{Shards, Store};
 use super::{ApiError, DeleteResponse, Service, requested_epoch, with_epoch};
 use crate::filter::{Condition, Filter};
 use crate::query::With;
@@ -26,7 +25,7 @@ use crate::value;
 /// The number of points in a page, unless the request sets `limit`.
 const DEFAULT_LIMIT: usize = 100;
 /// The number of points that a delete by filter finds and deletes at a time.
-const DELETES_AT_A_TIME: usize = 4_096;
+const DELETES_AT_A_TIME: usize = 2_048;
 /// Starts each cursor, so that an id given as a cursor is noticed.
 const CURSOR_PREFIX: &str = "c1.";
 pub(super) const WHOLE: With = With { vector: true, metadata: true };
@@ -101,13 +100,16 @@ pub(super) async fn get<S: Store>(
     let ((mut ids, with), ignored) = parse_request(&headers, body, take).await?;
     let mut distinct = BTreeSet::new();
     ids.retain(|id| distinct.insert(id.clone()));
-    let values = service.shards(&uri)?.get(distinct, with).await?;
-    respond(values.iter().map(size_of_point).sum(), move || {
-        let (found, missing): (Vec<Key>, _) = ids.into_iter().partition(|id| values.contains_key(id));
-        let points = found.iter().map(|id| PointJson::new(id.to_string(), values[id].as_ref(), with));
-        Ok(Answer { answer: GetResponse { points: points.collect::<Result<_, _>>()?, missing }, ignored })
-    })
-    .await
+    let mut shards = service.shards(&uri)?;
+    let values = shards.get(distinct, with).await?;
+    shards
+        .reservation
+        .respond(move || {
+            let (found, missing): (Vec<Key>, _) = ids.into_iter().partition(|id| values.contains_key(id));
+            let points = found.iter().map(|id| PointJson::new(id.to_string(), values[id].as_ref(), with));
+            Ok(Answer { answer: GetResponse { points: points.collect::<Result<_, _>>()?, missing }, ignored })
+        })
+        .await
 }
 
 #[derive(Deserialize)]
@@ -162,16 +164,20 @@ pub(super) async fn scroll<S: Store>(
         Ok((after, limit, parse_filter(filter)?, with.as_deref().map_or(WHOLE, with_of)))
     };
     let ((after, limit, filter, with), ignored) = parse_request(&headers, body, take).await?;
-    let (values, last) = service.shards(&uri)?.scroll(after, limit, filter.as_ref(), with).await?;
-    respond(values.iter().map(size_of_point).sum(), move || {
-        let points = values.iter().map(|(id, value)| PointJson::new(id.to_string(), value.as_ref(), with));
-        let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
-        Ok(Answer {
-            answer: ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor },
-            ignored,
+    let mut shards = service.shards(&uri)?;
+    let (values, last) = shards.scroll(after, limit, filter.as_ref(), with).await?;
+    shards
+        .reservation
+        .respond(move || {
+            let points =
+                values.iter().map(|(id, value)| PointJson::new(id.to_string(), value.as_ref(), with));
+            let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
+            Ok(Answer {
+                answer: ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor },
+                ignored,
+            })
         })
-    })
-    .await
+        .await
 }
 
 fn id_of_cursor(cursor: &str) -> Result<Key, ApiError> {
@@ -228,9 +234,8 @@ pub(super) async fn delete<S: Store>(
     let (deleted, epoch) = match deletion {
         Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?).await?,
         Deletion::Matching(filter) => {
-            let (shards, mut deleted) =
-                (Shards { node: &service.node, options: SearchOptions::default() }, 0);
-            delete_matching(&shards, filter.as_ref(), &mut deleted).await.map_err(|error| {
+            let (mut shards, mut deleted) = (service.primaries(), 0);
+            delete_matching(&mut shards, filter.as_ref(), &mut deleted).await.map_err(|error| {
                 error.reworded(|why| format!("{why}; matching points deleted so far: at least {deleted}"))
             })?;
             (deleted, None)
@@ -239,9 +244,10 @@ pub(super) async fn delete<S: Store>(
     Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
 }
 
-/// Deletes the matching points page by page, and counts them in `deleted`.
+/// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after its page was read is
+/// deleted too, even if it no longer matches.
 async fn delete_matching<S: Store>(
-    shards: &Shards<'_, S>,
+    shards: &mut Shards<'_, S>,
     filter: Option<&Filter>,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {

@@ -5,6 +5,7 @@
 //! changed.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::State;
@@ -16,9 +17,9 @@ use ruvector_cluster_protocol::ids::ShardId;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::body::{Answer, parse_request, respond};
+use super::body::{Answer, off_runtime, parse_request};
 use super::points::{Part, PointJson, parse_filter, with_of};
-use super::shards::{Hits, Shards, Store, Values, size_of_point};
+use super::shards::{Hits, Shards, Store, Values};
 use super::vector::Components;
 use super::{ApiError, Service};
 use crate::query::{Search, With};
@@ -196,7 +197,7 @@ async fn run<S: Store, T: Serialize>(
     body_of: impl FnOnce(Vec<Results>) -> T + Send + 'static,
 ) -> Result<Response, ApiError> {
     shards.options.partial = !searches.partial.is_empty() && searches.partial.iter().all(|partial| *partial);
-    let mut attempts = 1..=ATTEMPTS;
+    let (searches, mut attempts) = (Arc::new(searches), 1..=ATTEMPTS);
     let (hits, values) = loop {
         let mut hits = shards.search(&searches.queries).await?;
         if hits.shards_searched == 0 {
@@ -206,24 +207,32 @@ async fn run<S: Store, T: Serialize>(
         }
         let (ids, parts) = searches.to_read(&hits);
         let values = shards.get(ids, parts).await?;
-        if searches.confirm(&mut hits, &values, metric) || attempts.next() == Some(ATTEMPTS) {
+        // The response has a point once for each search that found it.
+        let size = |hit: &Found| {
+            hit.id.len() + values.get(hit.id.as_str()).and_then(Option::as_ref).map_or(0, Value::len)
+        };
+        let (bytes, searches) = (hits.by_search.iter().flatten().map(size).sum(), searches.clone());
+        shards.reservation.grow_to(bytes)?;
+        let confirm = move || Ok((searches.confirm(&mut hits, &values, metric), hits, values));
+        let (is_unchanged, hits, values) = off_runtime(bytes, confirm).await?;
+        if is_unchanged || attempts.next() == Some(ATTEMPTS) {
             break (hits, values);
         }
     };
     let Hits { by_search, shards_searched, shards_missing } = hits;
-    let bytes = values.iter().map(size_of_point).sum();
-    respond(bytes, move || {
-        let results =
-            by_search.into_iter().zip(searches.with).zip(searches.partial).map(|((hits, with), partial)| {
-                Results {
+    shards
+        .reservation
+        .respond(move || {
+            let results = by_search.into_iter().zip(&searches.with).zip(&searches.partial).map(
+                |((hits, &with), partial)| Results {
                     results: hits.into_iter().filter_map(|hit| hit_json(hit, with, &values)).collect(),
                     shards_searched,
                     shards_missing: partial.then(|| shards_missing.clone()),
-                }
-            });
-        Ok(body_of(results.collect()))
-    })
-    .await
+                },
+            );
+            Ok(body_of(results.collect()))
+        })
+        .await
 }
 
 /// Returns `None` for a hit whose stored metadata are not JSON, since one such point must not fail a search.

@@ -11,6 +11,7 @@ use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::ShardId;
 
 use super::ApiError;
+use super::response::Reservation;
 use crate::filter::Filter;
 use crate::query::{Payload, Query, Reply, Request, Search, With};
 use crate::store::{Found, Points, nearest_of};
@@ -18,8 +19,6 @@ use crate::store::{Found, Points, nearest_of};
 /// The size of the points that all shards together return in one round, exceeded by at most one point per shard. It is also the
 /// size at which a page of a scroll ends.
 const ROUND_BYTES: usize = 16 << 20;
-/// The maximum size of the points in one response.
-const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A store that the API can query.
 pub(crate) trait Store: ShardStore {
@@ -45,6 +44,8 @@ pub(super) type Values = BTreeMap<Key, Option<Value>>;
 pub(super) struct Shards<'a, S: Store> {
     pub(super) node: &'a DataNode<S>,
     pub(super) options: SearchOptions,
+    /// Covers the points that were read.
+    pub(super) reservation: Reservation,
 }
 
 /// The merged result of some searches.
@@ -90,7 +91,7 @@ impl<S: Store> Shards<'_, S> {
     }
 
     /// Reads those of `ids` that exist.
-    pub(super) async fn get(&self, mut ids: BTreeSet<Key>, with: With) -> Result<Values, ApiError> {
+    pub(super) async fn get(&mut self, mut ids: BTreeSet<Key>, with: With) -> Result<Values, ApiError> {
         let mut values = Values::new();
         while !ids.is_empty() {
             let mut options = self.options.clone();
@@ -102,18 +103,14 @@ impl<S: Store> Shards<'_, S> {
                 complete_until.as_ref().is_some_and(|until| id > until) && !read.contains_key(id)
             });
             values.append(&mut read);
-            if values.iter().map(size_of_point).sum::<usize>() > MAX_RESPONSE_BYTES {
-                return Err(ApiError::too_large(format!(
-                    "the requested points have more than {MAX_RESPONSE_BYTES} bytes: ask for fewer, or leave parts out of `with`"
-                )));
-            }
+            self.reservation.grow_to(values.iter().map(size_of_point).sum())?;
         }
         Ok(values)
     }
 
     /// Reads the first `limit` matching points after the id `after`. Also returns the id to continue after, unless all are read.
     pub(super) async fn scroll(
-        &self,
+        &mut self,
         mut after: Option<Key>,
         limit: usize,
         filter: Option<&Filter>,
@@ -135,6 +132,7 @@ impl<S: Store> Shards<'_, S> {
                     return Ok((page, last));
                 }
                 bytes += size_of_point((&id, &value));
+                self.reservation.grow_to(bytes)?;
                 page.insert(id, value);
             }
             if complete_until.is_none() || page.len() == limit || bytes >= ROUND_BYTES {
@@ -160,7 +158,7 @@ impl<S: Store> Shards<'_, S> {
     }
 }
 
-pub(super) fn size_of_point((id, value): (&Key, &Option<Value>)) -> usize {
+fn size_of_point((id, value): (&Key, &Option<Value>)) -> usize {
     id.len() + value.as_ref().map_or(0, Value::len)
 }
 

@@ -39,16 +39,17 @@ impl<S: ShardStore> Content<'_, S> {
                 searches.iter().map(|search| self.search(search)).collect::<Result<_, _>>().map(Reply::Hits)
             }
             Request::Count(filter) => {
-                let mut others = 0;
-                let slots = self.select(&self.points.memory.read(), filter.as_ref(), |_, _| others += 1)?;
-                Ok(Reply::Count(slots.len() + others))
+                let (slots, unchecked) = self.select(&self.points.memory.read(), filter.as_ref());
+                let mut count = slots.len();
+                self.check(&unchecked, filter.as_ref(), |_, _| count += 1)?;
+                Ok(Reply::Count(count))
             }
             Request::Get { ids, payload } => {
                 let table = self.points.memory.read();
                 let may_have = |id: &&Key| !self.view.is_current(id) || table.shared_id(id).is_some();
                 let ids: Vec<Key> = ids.iter().filter(may_have).cloned().collect();
                 drop(table);
-                self.page(ids, None, *payload).map(Reply::Page)
+                self.page(ids, usize::MAX, None, *payload).map(Reply::Page)
             }
             Request::Scroll { after, limit, filter, payload } => {
                 self.scroll(after.as_ref(), *limit, filter.as_ref(), *payload).map(Reply::Page)
@@ -65,31 +66,37 @@ impl<S: ShardStore> Content<'_, S> {
         }
         let (query, mut top) = (metric.prepare(search.vector.clone()), Top::new(search.k));
         let table = memory.read();
-        let slots = self.select(&table, search.filter.as_ref(), |id, components| {
+        let (slots, unchecked) = self.select(&table, search.filter.as_ref());
+        table.nearest(search, &query, &slots, &mut top);
+        drop(table);
+        self.check(&unchecked, search.filter.as_ref(), |id, components| {
             top.offer(metric.score(&query, &metric.prepare(value::floats(components))), id);
         })?;
-        table.nearest(search, &query, &slots, &mut top);
         Ok(top.into_hits())
     }
 
-    /// Returns the slots of the matching points, as far as the table can tell. Calls `other` with the id and the components of
-    /// each further matching point.
-    fn select(
-        &self,
-        table: &Table,
-        filter: Option<&Filter>,
-        mut other: impl FnMut(&Key, &[u8]),
-    ) -> Result<RoaringBitmap, StoreFault> {
+    /// Returns the slots of the matching points, as far as the table can tell, and the ids of the points that it can't judge.
+    fn select(&self, table: &Table, filter: Option<&Filter>) -> (RoaringBitmap, Vec<Key>) {
         let (slots, undecided) = table.select(filter, self.view.outdated_keys());
         let fresh = self.view.fresh().iter().map(|row| &row.key);
-        for id in fresh.chain(undecided.iter().map(|slot| table.id(slot))) {
+        (slots, fresh.chain(undecided.iter().map(|slot| table.id(slot))).cloned().collect())
+    }
+
+    /// Reads points, and calls `visit` with the id and the components of each one that matches.
+    fn check(
+        &self,
+        ids: &[Key],
+        filter: Option<&Filter>,
+        mut visit: impl FnMut(&Key, &[u8]),
+    ) -> Result<(), StoreFault> {
+        for id in ids {
             let Stored::Point(value) = self.point(id)? else { continue };
             let (components, metadata) = value::parts(&value)?;
             if filter.is_none_or(|filter| filter.matches(metadata)) {
-                other(id, components);
+                visit(id, components);
             }
         }
-        Ok(slots)
+        Ok(())
     }
 
     fn scroll(
@@ -99,19 +106,18 @@ impl<S: ShardStore> Content<'_, S> {
         filter: Option<&Filter>,
         payload: Payload,
     ) -> Result<Page, StoreFault> {
-        let (mut after, mut page) = (after.cloned(), Page::default());
-        // Some candidates may turn out not to match. The page is short only if the shard has no further ones.
-        while page.points.is_empty() {
-            let candidates = self.candidates(after.as_ref(), limit, filter);
-            let has_more = candidates.len() == limit;
+        let (mut after, mut count) = (after.cloned(), limit.max(1));
+        // Some candidates may turn out not to match. The page is empty only if the shard has no further ones.
+        loop {
+            let candidates = self.candidates(after.as_ref(), count, filter);
+            let has_more = candidates.len() == count;
             after = candidates.last().cloned();
-            page = self.page(candidates, filter, payload)?;
-            page.is_full |= has_more;
-            if !has_more || after.is_none() {
-                break;
+            let page = self.page(candidates, limit, filter, payload)?;
+            if !has_more || !page.points.is_empty() {
+                return Ok(Page { is_full: page.is_full || has_more, ..page });
             }
+            count = count.saturating_mul(2);
         }
-        Ok(page)
     }
 
     /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
@@ -125,12 +131,18 @@ impl<S: ShardStore> Content<'_, S> {
         ids.into_iter().take(limit).cloned().collect()
     }
 
-    /// Reads those of `ids` that exist and match. A point is checked as it is read, since it may have changed after it was selected.
-    fn page(&self, ids: Vec<Key>, filter: Option<&Filter>, payload: Payload) -> Result<Page, StoreFault> {
+    /// Reads up to `limit` of `ids` that exist and match. A point is checked as it is read, since it may have changed after it was selected.
+    fn page(
+        &self,
+        ids: Vec<Key>,
+        limit: usize,
+        filter: Option<&Filter>,
+        payload: Payload,
+    ) -> Result<Page, StoreFault> {
         let Payload { with: With { vector, metadata }, max_bytes } = payload;
         let (mut points, mut bytes) = (Vec::new(), 0);
         for key in ids {
-            if bytes >= max_bytes && !points.is_empty() {
+            if (bytes >= max_bytes || points.len() >= limit) && !points.is_empty() {
                 return Ok(Page { points, is_full: true });
             }
             let value = match self.point(&key)? {

@@ -38,7 +38,7 @@ pub(super) struct Graph {
 
 /// Whether a vector can be added to a graph, or be the query of a search in it.
 pub(super) fn accepts(vector: &[f32]) -> bool {
-    metric::dot(vector, vector) <= MAX_SQUARED_LENGTH
+    metric::squared_length(vector) <= MAX_SQUARED_LENGTH
 }
 
 impl Graph {
@@ -106,17 +106,18 @@ impl Graph {
         matches!(self.index.get(label.into(), buffer), Ok(1))
     }
 
-    /// Returns the owners of approximately the `count` or more nearest vectors that `allows` accepts, nearest first.
+    /// Returns the owners and distances of approximately the `count` or more nearest vectors that `allows` accepts, nearest first.
     pub(super) fn search(
         &self,
         query: &[f32],
         count: usize,
         allows: impl Fn(Slot) -> bool,
-    ) -> Result<Vec<Slot>, StoreFault> {
+    ) -> Result<Vec<(Slot, f32)>, StoreFault> {
         let count = count + count * self.reused.min(self.nodes()) / self.nodes().max(1);
         let matches =
             self.index.filtered_search(query, count, |label| self.owner(label).is_some_and(&allows))?;
-        Ok(matches.keys.into_iter().filter_map(|label| self.owner(label)).collect())
+        let hits = matches.keys.into_iter().zip(matches.distances);
+        Ok(hits.filter_map(|(label, distance)| Some((self.owner(label)?, distance))).collect())
     }
 
     /// Returns the owners of the `count` nearest vectors by usearch's arithmetic, nearest first. Ties are in no particular order.

@@ -16,10 +16,12 @@ use super::graph::Graph;
 use super::indexer::Counts;
 use super::table::Table;
 
-/// The vectors that the indexer adds while it holds the lock. A search may have to wait for them: about 1 ms.
-const VECTORS_PER_LOCK: usize = 4;
-/// How often the indexer takes the lock before it turns to the next shard.
-const LOCKS_PER_TURN: usize = 64;
+/// The indexer adds at least this many vectors while it holds the lock. A search may have to wait for them: 1 to 4 ms.
+const VECTORS_PER_LOCK: u64 = 4;
+/// If the indexer had to wait for the lock, it keeps the lock as long, up to this limit. Slow scans would otherwise starve it.
+const MAX_HOLD_MS: u64 = 50;
+/// The indexer turns to the next shard after this many vectors.
+const VECTORS_PER_TURN: u64 = 256;
 /// A graph is saved once it has not changed for this long, and 1 % of it is unsaved. Repairing less is faster than saving.
 const QUIET_MS: u64 = 5_000;
 /// A graph that keeps changing is saved at this interval, if 10 % of it is unsaved. A failed save is retried at this interval.
@@ -131,17 +133,20 @@ impl Memory {
     }
 
     fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
-        let has_backlog = || indexing.backlog.load(Ordering::Relaxed) > 0;
-        let had_backlog = has_backlog();
-        for _ in (0..LOCKS_PER_TURN).take_while(|_| has_backlog()) {
+        let mut added = 0;
+        while added < VECTORS_PER_TURN && indexing.backlog.load(Ordering::Relaxed) > 0 {
+            let (asked_ms, at_least) = (SystemClock.boot_ms(), added + VECTORS_PER_LOCK);
             self.change(|table| {
-                (0..VECTORS_PER_LOCK).try_for_each(|_| {
-                    indexing.counts.added.fetch_add(table.index_one()?.into(), Ordering::Relaxed);
-                    Ok::<_, StoreFault>(())
-                })
+                let locked_ms = SystemClock.boot_ms();
+                let until_ms = locked_ms + locked_ms.saturating_sub(asked_ms).min(MAX_HOLD_MS);
+                while (added < at_least || SystemClock.boot_ms() < until_ms) && table.index_one()? {
+                    added += 1;
+                    indexing.counts.added.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok::<_, StoreFault>(())
             })?;
         }
-        Ok(had_backlog)
+        Ok(added > 0)
     }
 
     /// Saves the graph, unless the file lacks only a few changes.

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Bound::Unbounded;
 use std::ops::ControlFlow;
 
 use roaring::{MultiOps, RoaringBitmap};
@@ -63,6 +64,14 @@ enum Slots {
     Many(Box<RoaringBitmap>),
 }
 
+/// The result of a condition.
+#[derive(Default)]
+struct Selection {
+    certain: RoaringBitmap,
+    /// Includes `certain`.
+    possible: RoaringBitmap,
+}
+
 impl Postings {
     pub(super) fn insert(&mut self, slot: Slot, PointTerms(paths): PointTerms) {
         let Some(paths) = paths else {
@@ -80,8 +89,9 @@ impl Postings {
         }
     }
 
-    /// Removes a point, given the terms that it was inserted with.
-    pub(super) fn remove(&mut self, slot: Slot, PointTerms(paths): PointTerms) {
+    /// Removes a point, given the terms that it was inserted with, if they are known.
+    pub(super) fn remove(&mut self, slot: Slot, terms: Option<PointTerms>) {
+        let Some(PointTerms(paths)) = terms else { return self.purge(slot) };
         self.omitted.remove(slot);
         for (path, values) in paths.into_iter().flatten() {
             let Entry::Occupied(mut entry) = self.fields.entry(path) else { continue };
@@ -98,32 +108,62 @@ impl Postings {
         }
     }
 
-    /// Evaluates `filter` for the points in `slots`. Returns those that match, and those that are undecided.
-    pub(super) fn select(&self, filter: &Filter, slots: RoaringBitmap) -> (RoaringBitmap, RoaringBitmap) {
-        let fields = filter.paths().iter().filter_map(|path| self.fields.get(path));
-        let undecided = (fields.map(|field| &field.omitted).union() | &self.omitted) & &slots;
-        (self.matching(filter.root(), slots - &undecided), undecided)
+    /// Removes a point whose terms are unknown. That visits the whole index.
+    fn purge(&mut self, slot: Slot) {
+        self.omitted.remove(slot);
+        for field in self.fields.values_mut() {
+            field.omitted.remove(slot);
+            field.values.retain(|_, slots| slots.remains_without(slot));
+        }
     }
 
-    fn matching(&self, condition: &Condition, slots: RoaringBitmap) -> RoaringBitmap {
-        if slots.is_empty() {
-            return slots;
-        }
-        let values = |path: &String| self.fields.get(path).map(|field| &field.values).into_iter();
+    /// Evaluates `filter` for the points in `slots`. Returns those that match, and those that are undecided.
+    pub(super) fn select(&self, filter: &Filter, slots: RoaringBitmap) -> (RoaringBitmap, RoaringBitmap) {
+        let Selection { certain, possible } = self.evaluate(filter.root(), slots);
+        let undecided = possible - &certain;
+        (certain, undecided)
+    }
+
+    fn evaluate(&self, condition: &Condition, slots: RoaringBitmap) -> Selection {
         match condition {
-            Condition::All(parts) => parts.iter().fold(slots, |slots, part| self.matching(part, slots)),
-            Condition::Any(parts) => parts.iter().map(|part| self.matching(part, slots.clone())).union(),
-            Condition::Not(part) => &slots - self.matching(part, slots.clone()),
-            Condition::In(path, set) => {
-                union(values(path).flat_map(|values| set.iter().filter_map(|value| values.get(value))))
-                    & slots
+            _ if slots.is_empty() => Selection::default(),
+            Condition::All(parts) => {
+                parts.iter().fold(Selection { certain: slots.clone(), possible: slots }, |all, part| {
+                    let Selection { certain, possible } = self.evaluate(part, all.possible);
+                    Selection { certain: certain & all.certain, possible }
+                })
             }
-            Condition::Within(path, (first, last)) => {
-                let range = (first.as_ref(), last.as_ref());
-                union(values(path).flat_map(|values| values.range::<Term, _>(range)).map(|(_, slots)| slots))
-                    & slots
+            Condition::Any(parts) => parts.iter().fold(Selection::default(), |any, part| {
+                let Selection { certain, possible } = self.evaluate(part, slots.clone());
+                Selection { certain: certain | any.certain, possible: possible | any.possible }
+            }),
+            Condition::Not(part) => {
+                let Selection { certain, possible } = self.evaluate(part, slots.clone());
+                Selection { certain: &slots - possible, possible: slots - certain }
             }
+            Condition::In(path, set) => self
+                .lookup(path, &slots, |field| union(set.iter().filter_map(|value| field.values.get(value)))),
+            Condition::Within(path, (first, last)) => self.lookup(path, &slots, |field| {
+                let listed = union(
+                    field.values.range::<Term, _>((first.as_ref(), last.as_ref())).map(|(_, slots)| slots),
+                );
+                // Whatever the omitted values are, they exist.
+                if matches!((first, last), (Unbounded, Unbounded)) { listed | &field.omitted } else { listed }
+            }),
         }
+    }
+
+    /// Evaluates a condition on one path. `matching` returns the points for which the path's index proves it.
+    fn lookup(
+        &self,
+        path: &str,
+        slots: &RoaringBitmap,
+        matching: impl Fn(&Field) -> RoaringBitmap,
+    ) -> Selection {
+        let field = self.fields.get(path);
+        let certain = field.map(matching).unwrap_or_default() & slots;
+        let omitted = field.map(|field| &field.omitted).into_iter().union() | &self.omitted;
+        Selection { possible: (omitted & slots) | &certain, certain }
     }
 }
 

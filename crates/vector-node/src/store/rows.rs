@@ -10,9 +10,11 @@
 
 use std::borrow::Cow;
 use std::fs::File;
+use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use redb::{Database, ReadableTable, TableDefinition};
 use ruvector_cluster_data_node::node::{Row, StoreFault};
 use ruvector_cluster_data_node::replica::{Key, Value};
@@ -55,17 +57,26 @@ pub(super) struct Rows {
     metric: Metric,
     /// Unset while the file is empty.
     database: OnceLock<Database>,
+    /// The empty file. It reserves the database's descriptor, so that a node doesn't accept more copies than it can open.
+    empty: Mutex<Option<File>>,
 }
 
 impl Rows {
     /// Opens or creates the file.
     pub(super) fn open(path: &Path, dimensions: usize, metric: Metric) -> Result<Self, StoreFault> {
-        let rows = Self { path: path.to_owned(), dimensions, metric, database: OnceLock::new() };
+        let rows = Self {
+            path: path.to_owned(),
+            dimensions,
+            metric,
+            database: OnceLock::new(),
+            empty: Mutex::default(),
+        };
         let file = File::options().create(true).truncate(false).write(true).open(path)?;
         if file.metadata()?.len() == 0 {
             file.sync_all()?;
-            return Ok(rows);
+            return Ok(Self { empty: Some(file).into(), ..rows });
         }
+        drop(file);
         let database = open_database(path)?;
         // The process that renamed the database into place may have ended before it synced the directory.
         sync_parent(path)?;
@@ -80,6 +91,7 @@ impl Rows {
 
     /// Replaces the empty file with a database. After a crash, the file is either empty or a complete database.
     fn create_database(&self) -> Result<Database, StoreFault> {
+        *self.empty.lock() = None;
         let temporary = self.path.with_added_extension("new");
         File::create(&temporary)?;
         let database = open_database(&temporary)?;
@@ -107,17 +119,26 @@ impl Rows {
 
     /// Calls `visit` with the id, the vector and the metadata of each row, in the order of the ids.
     pub(super) fn scan(&self, mut visit: impl FnMut(&str, Vec<f32>, &str)) -> Result<(), StoreFault> {
+        self.visit(.., |id, vector, fields| {
+            visit(id, value::floats(self.components(id, vector)?), &parse_fields(id, fields)?.metadata);
+            Ok(())
+        })
+    }
+
+    /// Calls `visit` with the id of each row in a range, and with its entries in both tables.
+    fn visit<'a>(
+        &self,
+        ids: impl RangeBounds<&'a str> + Clone + 'a,
+        mut visit: impl FnMut(&str, &[u8], &str) -> Result<(), StoreFault>,
+    ) -> Result<(), StoreFault> {
         let Some(database) = self.database.get() else { return Ok(()) };
         let transaction = database.begin_read()?;
-        let (vectors, metadata) = (transaction.open_table(VECTORS)?, transaction.open_table(METADATA)?);
-        let mut metadata = metadata.iter()?;
-        for entry in vectors.iter()? {
+        let mut metadata = transaction.open_table(METADATA)?.range(ids.clone())?;
+        for entry in transaction.open_table(VECTORS)?.range(ids)? {
             let (id, vector) = entry?;
-            let id = id.value();
-            let fields = metadata.next().transpose()?.filter(|(other, _)| other.value() == id);
-            let (_, fields) = fields.ok_or_else(|| VectorsError::Unstamped(id.to_owned()))?;
-            let vector = value::floats(self.components(id, vector.value())?);
-            visit(id, vector, &parse_fields(id, fields.value())?.metadata);
+            let fields = metadata.next().transpose()?.filter(|(other, _)| other.value() == id.value());
+            let (_, fields) = fields.ok_or_else(|| VectorsError::Unstamped(id.value().to_owned()))?;
+            visit(id.value(), vector.value(), fields.value())?;
         }
         Ok(())
     }
@@ -147,21 +168,37 @@ impl Rows {
         let Some(vector) = transaction.open_table(VECTORS)?.get(id)? else { return Ok(None) };
         let fields = transaction.open_table(METADATA)?.get(id)?;
         let fields = fields.ok_or_else(|| VectorsError::Unstamped(id.to_owned()))?;
-        let metadata = parse_fields(id, fields.value())?.metadata;
-        Ok(Some(value::join(self.components(id, vector.value())?, metadata.as_bytes())?))
+        self.value(id, vector.value(), fields.value()).map(Some)
+    }
+
+    /// Returns the value of each of the ascending `ids`, by reading all rows from the first to the last.
+    pub(super) fn get_adjacent(&self, ids: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
+        let mut values = vec![None; ids.len()];
+        if let (Some(first), Some(last)) = (ids.first(), ids.last()) {
+            self.visit(*first..=*last, |id, vector, fields| {
+                if let Ok(at) = ids.binary_search(&id) {
+                    values[at] = Some(self.value(id, vector, fields)?);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(values)
+    }
+
+    fn value(&self, id: &str, vector: &[u8], fields: &str) -> Result<Value, StoreFault> {
+        Ok(value::join(self.components(id, vector)?, parse_fields(id, fields)?.metadata.as_bytes())?)
     }
 
     /// Applies the changes in one durable transaction. Returns the previous metadata of each row of `put` and then of `remove`,
-    /// which is empty if there was no such row. Calls must not overlap, and all vectors must have the right dimensions.
-    pub(super) fn write(&self, put: &[Row], remove: &[Key]) -> Result<Vec<String>, StoreFault> {
+    /// or `None` if there was no such row, or it was unreadable. Calls must not overlap, and all vectors must have the right dimensions.
+    pub(super) fn write(&self, put: &[Row], remove: &[Key]) -> Result<Vec<Option<String>>, StoreFault> {
         let database = match self.database.get() {
             Some(database) => database,
             None => self.create_database().map(|created| self.database.get_or_init(|| created))?,
         };
         let mut previous = Vec::with_capacity(put.len() + remove.len());
         let text = |id: &str, old: Option<redb::AccessGuard<'_, &str>>| {
-            old.and_then(|old| Some(parse_fields(id, old.value()).ok()?.metadata.into_owned()))
-                .unwrap_or_default()
+            Some(parse_fields(id, old?.value()).ok()?.metadata.into_owned())
         };
         let transaction = database.begin_write()?;
         {

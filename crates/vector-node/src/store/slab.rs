@@ -1,9 +1,14 @@
 //! Holds vectors contiguously in memory, so that a scan reads at the speed of the memory.
 
 use super::Slot;
+use crate::metric::Metric;
 
 /// The number of components per block: 256 KiB. Blocks let a slab grow and shrink without copying itself.
 const BLOCK_COMPONENTS: usize = 1 << 16;
+
+/// A scan reads this many distant parts of a block at once. A processor prefetches each of them, and stops at the end of each page
+/// of memory, so that several streams are faster than one.
+const STREAMS: usize = 4;
 
 /// A dense array of vectors. Each belongs to the point in a slot.
 pub(super) struct Slab {
@@ -59,12 +64,18 @@ impl Slab {
         &self.blocks[index / self.vectors_per_block][start..start + self.dimensions]
     }
 
-    /// Calls `visit` with each vector, in the order of memory.
-    pub(super) fn for_each(&self, mut visit: impl FnMut(Slot, &[f32])) {
+    /// Calls `visit` with the owner and the score of each vector.
+    pub(super) fn scan(&self, metric: Metric, query: &[f32], mut visit: impl FnMut(Slot, f32)) {
         for (block, owners) in self.blocks.iter().zip(self.owners.chunks(self.vectors_per_block)) {
-            for (vector, owner) in block.chunks_exact(self.dimensions).zip(owners) {
-                visit(*owner, vector);
+            let vector = |index: usize| &block[index * self.dimensions..][..self.dimensions];
+            let stride = owners.len() / STREAMS;
+            for first in 0..stride {
+                let indexes: [usize; STREAMS] = std::array::from_fn(|stream| first + stream * stride);
+                let scores = metric.scores(query, indexes.map(vector));
+                indexes.into_iter().zip(scores).for_each(|(index, score)| visit(owners[index], score));
             }
+            (stride * STREAMS..owners.len())
+                .for_each(|index| visit(owners[index], metric.score(query, vector(index))));
         }
     }
 }

@@ -91,7 +91,7 @@ impl Table {
     }
 
     /// Adds or replaces a point. `old_terms` are those of the point that is replaced.
-    pub(super) fn put(&mut self, id: &Key, vector: &[f32], terms: PointTerms, old_terms: PointTerms) {
+    pub(super) fn put(&mut self, id: &Key, vector: &[f32], terms: PointTerms, old_terms: Option<PointTerms>) {
         // Updating only the metadata, or importing a file again, must not cost the indexing of a vector.
         let mut buffer = Vec::new();
         match self.slots.get(id).copied().filter(|slot| self.vector(*slot, &mut buffer) == Some(vector)) {
@@ -106,8 +106,8 @@ impl Table {
         }
     }
 
-    /// Removes a point, if the table has it. `terms` are those that it was added with.
-    pub(super) fn remove(&mut self, id: &str, terms: PointTerms) {
+    /// Removes a point, if the table has it. `terms` are those that it was added with, if they are known.
+    pub(super) fn remove(&mut self, id: &str, terms: Option<PointTerms>) {
         let Some(slot) = self.slots.remove(id) else { return };
         let Some((_, place)) = self.points[slot as usize].take() else { return };
         self.free.push(slot);

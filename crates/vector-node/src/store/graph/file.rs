@@ -53,7 +53,8 @@ impl Graph {
         path: &Path,
         id_of: impl Fn(Slot) -> Key,
     ) -> Result<Unsealed, StoreFault> {
-        let needed = self.index.serialized_length() as u64 + SPARE_BYTES;
+        let bytes = self.index.serialized_length() as u64;
+        let needed = bytes + SPARE_BYTES;
         if path.parent().and_then(DiskSpace::of).is_some_and(|space| space.free_bytes < needed) {
             return Err(format!("the disk has less than {} MiB free", needed >> 20).into());
         }
@@ -62,6 +63,10 @@ impl Graph {
         let unsealed =
             Unsealed { temporary, path, trailer: Trailer { format: FORMAT, reused: self.reused, ids } };
         self.index.save(text_of(&unsealed.temporary)?)?;
+        // usearch doesn't report an error in writing the end of the file.
+        if std::fs::metadata(&unsealed.temporary)?.len() != bytes {
+            return Err("the file was not written completely".into());
+        }
         Ok(unsealed)
     }
 }

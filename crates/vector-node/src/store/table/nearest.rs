@@ -68,27 +68,29 @@ impl Table {
         top: &mut Top,
     ) {
         let scanned = (self.unindexed.len() + self.outliers.len()) as u64;
-        let mut offer = |slot: Slot, vector: &[f32]| {
-            let score = self.metric.score(query, vector);
+        let mut offer = |slot: Slot, score: f32| {
             if top.may_take(score) && slots.contains(slot) {
                 top.offer(score, self.id(slot));
             }
         };
         let from_graph = self.search_graph(search, query, slots);
         let mut buffer = Vec::new();
-        let mut look_up =
-            |slot: Slot| self.vector(slot, &mut buffer).into_iter().for_each(|vector| offer(slot, vector));
+        let mut look_up = |slot: Slot| {
+            self.vector(slot, &mut buffer)
+                .into_iter()
+                .for_each(|vector| offer(slot, self.metric.score(query, vector)))
+        };
         let is_in_graph = |slot: &Slot| matches!(self.points[*slot as usize], Some((_, Place::Graph(_))));
         match from_graph {
             Some(nearest) => nearest.into_iter().for_each(&mut look_up),
             None => slots.iter().filter(is_in_graph).for_each(&mut look_up),
         }
-        // Reading all of a slab in order is faster than looking up more than half as many points.
-        if slots.len() < scanned / 2 {
+        // Reading all of a slab in order is faster than looking up more than a quarter as many points.
+        if slots.len() < scanned / 4 {
             slots.iter().filter(|slot| !is_in_graph(slot)).for_each(look_up);
         } else {
-            self.unindexed.for_each(&mut offer);
-            self.outliers.for_each(offer);
+            self.unindexed.scan(self.metric, query, &mut offer);
+            self.outliers.scan(self.metric, query, offer);
         }
     }
 
@@ -109,9 +111,12 @@ impl Table {
         let found = found
             .inspect_err(|error| tracing::debug!(%error, "cannot search the index, so the shard is scanned"));
         // Parts of a graph may be unreachable, but `k` hits are due whenever `k` points match.
-        let mut nearest = found.ok().filter(|nearest| nearest.len() >= search.k)?;
-        nearest.truncate(search.k + EXTRA_CANDIDATES);
-        Some(nearest)
+        let nearest = found.ok().filter(|nearest| nearest.len() >= search.k)?;
+        let kth = nearest[..search.k].last().map(|(_, distance)| *distance);
+        let is_wanted = |(rank, (_, distance)): &(usize, (Slot, f32))| {
+            *rank < search.k + EXTRA_CANDIDATES || Some(*distance) == kth
+        };
+        Some(nearest.into_iter().enumerate().take_while(is_wanted).map(|(_, (slot, _))| slot).collect())
     }
 
     /// Returns candidates that include the `k` nearest of those `slots` that are in the graph. usearch scans its vectors twice as

@@ -1,0 +1,113 @@
+//! Limits the memory of the responses that contain points. Each response has a size limit, and all of them share a budget.
+
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use ruvector_cluster_data_node::node::RequestError;
+use serde::Serialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::ApiError;
+use super::body::off_runtime;
+
+/// The maximum size of the points in one response, as they are stored. Their JSON is about three times as large.
+const MAX_BYTES: usize = 64 << 20;
+/// The same for all responses of a node.
+const BUDGET_BYTES: usize = 2 * MAX_BYTES;
+/// The part of each response that is exempt from the budget, so that large responses never cause the rejection of small ones.
+const FREE_BYTES: usize = 256 << 10;
+
+/// A node's budget.
+#[derive(Clone)]
+pub(super) struct Budget(Arc<Semaphore>);
+
+/// One response's part of the budget. It is released when the response has been sent.
+pub(super) struct Reservation {
+    budget: Budget,
+    bytes: usize,
+    held: Vec<OwnedSemaphorePermit>,
+}
+
+/// A body that keeps its reservation.
+struct Reserved {
+    json: Vec<u8>,
+    _reservation: Reservation,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(BUDGET_BYTES)))
+    }
+}
+
+impl Budget {
+    pub(super) fn reservation(&self) -> Reservation {
+        Reservation { budget: self.clone(), bytes: 0, held: Vec::new() }
+    }
+}
+
+impl Reservation {
+    /// Extends the reservation to `bytes` of points.
+    ///
+    /// # Errors
+    /// 413 above the limit of a response, and 429 if the budget is used up.
+    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), ApiError> {
+        if bytes > MAX_BYTES {
+            return Err(ApiError::too_large(format!(
+                "the requested points have more than {MAX_BYTES} bytes: ask for fewer, or leave parts out of `with`"
+            )));
+        }
+        if let Ok(more @ 1..) = u32::try_from(bytes.saturating_sub(self.bytes.max(FREE_BYTES))) {
+            let permit = self.budget.0.clone().try_acquire_many_owned(more);
+            self.held.push(permit.map_err(|_| RequestError::Overloaded("large responses"))?);
+        }
+        self.bytes = self.bytes.max(bytes);
+        Ok(())
+    }
+
+    /// Responds with the JSON of what `build` returns.
+    ///
+    /// # Errors
+    /// Those of `build`.
+    pub(super) async fn respond<T: Serialize>(
+        self,
+        build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        off_runtime(self.bytes, move || {
+            let json = serde_json::to_vec(&build()?).map_err(|error| ApiError::damaged(error.to_string()))?;
+            let body = Bytes::from_owner(Reserved { json, _reservation: self });
+            Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+        })
+        .await
+    }
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unsent_responses_use_up_the_budget_of_large_ones() {
+        let (budget, mut unsent) = (Budget::default(), Vec::new());
+        let status = |bytes| {
+            budget.reservation().grow_to(bytes).map_err(|error| error.into_response().status().as_u16())
+        };
+        assert_eq!(status(MAX_BYTES + 1), Err(413));
+        for _ in 0..2 {
+            let mut reservation = budget.reservation();
+            reservation.grow_to(MAX_BYTES / 2).and_then(|()| reservation.grow_to(MAX_BYTES)).unwrap();
+            unsent.push(reservation.respond(|| Ok(())).await.unwrap());
+        }
+        assert_eq!((status(MAX_BYTES), status(FREE_BYTES)), (Err(429), Ok(())));
+        unsent.pop();
+        assert_eq!(status(MAX_BYTES), Ok(()));
+    }
+}
