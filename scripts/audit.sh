@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Checks dependencies against deny.toml: bans, licences and sources, and advisories if their database is reachable.
-# vector-node is excluded: it depends on bincode through ruvector-core, and deny.toml bans bincode.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -10,7 +9,7 @@ if ! command -v cargo-deny >/dev/null && [ ! -x "$HOME/.cargo/bin/cargo-deny" ];
     say "installing cargo-deny (the first run takes a few minutes)"
     cargo install --locked --quiet cargo-deny || fail "could not install cargo-deny"
 fi
-deny() { cargo deny --locked --workspace --exclude vector-node "$@"; }
+deny() { cargo deny --locked --workspace "$@"; }
 
 deny check bans licenses sources || fail "a dependency violates deny.toml: see above"
 if deny fetch db >/dev/null 2>&1; then
