@@ -1,7 +1,7 @@
 //! The commands of the manual run as they stand: each page's `sh` blocks in order, in one bash, at the repository's root.
 //!
 //! A page becomes a script in which its prose is blank lines, so that bash counts the lines of the page. The nodes have the
-//! ports that the pages name.
+//! ports that the pages name. Each line of a page's `json` blocks must appear in the output.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
@@ -62,10 +62,17 @@ fn script(page: &str) -> String {
     lines.join("\n") + "\n"
 }
 
+/// The lines of a page's `json` blocks.
+fn shown_output(page: &str) -> Vec<String> {
+    let blocks = page.split("```json\n").skip(1);
+    blocks.flat_map(|rest| rest.lines().take_while(|line| *line != "```")).map(str::to_owned).collect()
+}
+
 /// A page under way: one bash, and a process group with all that it started.
 struct Run<'a> {
     page: &'a str,
     script: String,
+    shown_output: Vec<String>,
     folder: tempfile::TempDir,
     bash: Child,
 }
@@ -73,7 +80,8 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn start(page: &'a str) -> Self {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let script = script(&fs::read_to_string(root.join(page)).unwrap());
+        let text = fs::read_to_string(root.join(page)).unwrap();
+        let script = script(&text);
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str| folder.path().join(name);
         fs::write(file("prelude"), PRELUDE).unwrap();
@@ -93,7 +101,7 @@ impl<'a> Run<'a> {
             .process_group(0)
             .spawn()
             .unwrap();
-        Self { page, script, folder, bash }
+        Self { page, script, shown_output: shown_output(&text), folder, bash }
     }
 
     /// The command that runs, or ran last, with its place.
@@ -103,9 +111,12 @@ impl<'a> Run<'a> {
         format!("{}:{}: {}", self.page, line.trim(), text.unwrap_or_default())
     }
 
+    fn output(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder.path().join("output")).unwrap()).into_owned()
+    }
+
     fn last_output(&self) -> String {
-        let output = fs::read(self.folder.path().join("output")).unwrap();
-        let output = String::from_utf8_lossy(&output);
+        let output = self.output();
         let lines: Vec<&str> = output.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
@@ -116,6 +127,10 @@ impl<'a> Run<'a> {
         });
         let ended = ended.await;
         assert!(ended.success(), "{}\nended with {ended}:\n{}", self.command(), self.last_output());
+        let output = self.output();
+        for line in &self.shown_output {
+            assert!(output.contains(line), "{} shows {line}, but printed:\n{output}", self.page);
+        }
     }
 }
 

@@ -64,6 +64,7 @@ spec:
             - --coordinators=ruvector-cluster-0.$(CONTROL),ruvector-cluster-1.$(CONTROL),ruvector-cluster-2.$(CONTROL)
             - --data-dir=/var/lib/vector-node/data
             - --access=/run/secrets/vector-node/join.json
+            # Choose --metric before the first start, since it cannot change. Add --index=hnsw for approximate, faster searches.
             - --dimensions=384
           env:
             - name: POD
