@@ -42,6 +42,7 @@ impl ShardStore for Vectors {
     /// Ascending by score, then by id.
     type Found = Vec<Found>;
 
+    const ROWS_PER_WRITE: usize = Points::ROWS_PER_WRITE;
     const REMOVALS_PER_WRITE: usize = Points::REMOVALS_PER_WRITE;
 
     fn layout(dimensions: &usize) -> String {

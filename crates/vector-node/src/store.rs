@@ -158,6 +158,8 @@ impl ShardStore for Points {
     type Query = Query;
     type Found = Response;
 
+    // A transaction rewrites each page that it touches, so large ones cost less per row.
+    const ROWS_PER_WRITE: usize = 4_096;
     const REMOVALS_PER_WRITE: usize = 4_096;
 
     /// Names the metric only if it is not Euclidean, since the directories of older versions name none.

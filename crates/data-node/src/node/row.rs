@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::ids::Position;
 
 use crate::replica::{Key, Value};
 
-/// A database error of any type. docs/operating/data-nodes.md lists the consequences of each kind.
+/// A database error of any type. clients/rust/README.md lists the consequences of each kind.
 pub type StoreFault = Box<dyn std::error::Error + Send + Sync>;
 
 /// A value and its stamp.

@@ -31,6 +31,8 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The result of a search in one shard.
     type Found: Serialize + DeserializeOwned + Send + 'static;
 
+    /// The maximum number of rows that one [`write`](ShardStore::write) stores. Transfers of the shard wait while it runs.
+    const ROWS_PER_WRITE: usize = 512;
     /// The maximum number of keys that one [`write`](ShardStore::write) removes. The default suits a database in which each
     /// removal is a transaction of its own. Until a removal is written, every search has to skip that key.
     const REMOVALS_PER_WRITE: usize = 16;

@@ -34,8 +34,6 @@ const DATABASE: &str = "database-";
 const MAX_READ_BYTES: usize = 32 << 20;
 /// The number of changed keys at which a flush is due, even if the copy isn't idle.
 const FLUSH_AT: usize = 256;
-/// The maximum number of rows in one flush. Range reads wait for a flush to complete.
-const FLUSH_ROWS: usize = 512;
 /// The journal growth at which a new journal is due, in bytes.
 const JOURNAL_BYTES: u64 = 8 << 20;
 /// The journal growth at which writes wait for a new journal, in bytes. It bounds the replay when the copy is opened.

@@ -130,7 +130,7 @@ impl<S: ShardStore> Copy<S> {
                 value.ok_or_else(|| damaged(format!("the row of {key:?} is missing from the database")))?;
             bytes += value.len();
             rows.push(Row { key, position, value });
-            if rows.len() >= FLUSH_ROWS || bytes >= PART_BYTES || stored.peek().is_none() {
+            if rows.len() >= S::ROWS_PER_WRITE || bytes >= PART_BYTES || stored.peek().is_none() {
                 new.write(&rows, &[]).map_err(unopened)?;
                 (rows, bytes) = (Vec::new(), 0);
             }

@@ -14,8 +14,8 @@ impl<S: ShardStore> Copy<S> {
         if !self.remove_retired() {
             return Ok(false);
         }
-        let (fresh, pending_deletes) =
-            unpoison(self.content.write()).begin_flush(FLUSH_ROWS, S::REMOVALS_PER_WRITE.max(1));
+        let (fresh, pending_deletes) = unpoison(self.content.write())
+            .begin_flush(S::ROWS_PER_WRITE.max(1), S::REMOVALS_PER_WRITE.max(1));
         if fresh.is_empty() && pending_deletes.is_empty() {
             return Ok(false);
         }
