@@ -64,7 +64,7 @@ use futures::future::BoxFuture;
 use prometheus_client::metrics::histogram::Histogram;
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
 use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach, find_control_nodes};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId, Thousandths};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_security::Credentials;
@@ -72,6 +72,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, AgentError, HostError, LeaseWatch};
 use crate::copies::CopySize;
+use crate::replica::wire::Write;
 use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
@@ -266,7 +267,9 @@ impl<S: ShardStore> DataNode<S> {
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, BatchError> {
         let begun = tokio::time::Instant::now();
-        let written = self.inner.gateway.write(writes, epoch).await?;
+        let writes =
+            writes.into_iter().map(|(key, value)| Write { position: Position::default(), key, value });
+        let written = self.inner.gateway.write(writes.collect(), epoch).await?;
         self.inner.write_seconds.observe(begun.elapsed().as_secs_f64());
         Ok(written)
     }
@@ -282,6 +285,18 @@ impl<S: ShardStore> DataNode<S> {
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, RequestError> {
         self.try_write(keys.into_iter().map(|key| (key, None)).collect(), epoch).await
+    }
+
+    /// Deletes each key that still has the given stamp, which a search got from [`View::stamp`]. A key that was written since
+    /// then is left alone. Other writes to a shard wait meanwhile. A primary before version 0.1.4 ignores the condition.
+    ///
+    /// # Errors
+    /// The same as for [`DataNode::try_delete`].
+    pub async fn try_delete_unchanged(&self, keys: Vec<(Key, Position)>) -> Result<(), RequestError> {
+        // No write has the default position, and the gateway would take it for the absence of a condition.
+        let stamped = keys.into_iter().filter(|(_, position)| *position != Position::default());
+        let deletes = stamped.map(|(key, position)| Write { position, key, value: None });
+        self.inner.gateway.write(deletes.collect(), None).await.map(drop).map_err(|failed| failed.error)
     }
 
     /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.

@@ -76,7 +76,8 @@ pub(crate) enum Reply {
 /// Points in ascending order of their ids.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Page {
-    /// Each value has only the requested parts, and is `None` if the row can't be read. The positions are not used.
+    /// Each value has only the requested parts, and is `None` if the row can't be read. The position is the row's
+    /// stamp, or the default if the row has just changed.
     pub(crate) points: Vec<Write>,
     /// The page has reached its limit, so the shard may have more points after the last one.
     pub(crate) is_full: bool,

@@ -10,6 +10,7 @@
 //! Any in-sync copy serves a *stale* read or search. The gateway never waits for a control node once it has a map.
 
 mod forward;
+mod local_write;
 mod search;
 mod stale;
 mod unavailable;
@@ -76,6 +77,7 @@ pub(super) struct Gateway<S: ShardStore> {
     peers: Peers,
     threads: StoreThreads,
     server_state: ServerState,
+    shard_locks: local_write::ShardLocks,
     pub(super) limits: Limits,
 }
 
@@ -174,7 +176,17 @@ impl<S: ShardStore> Gateway<S> {
     ) -> io::Result<Self> {
         let cores = limits::cores();
         let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
-        Ok(Self { node, router, copies, lease, peers, threads, server_state, limits })
+        Ok(Self {
+            node,
+            router,
+            copies,
+            lease,
+            peers,
+            threads,
+            server_state,
+            shard_locks: local_write::ShardLocks::default(),
+            limits,
+        })
     }
 
     /// Reads `key` at its shard's primary.

@@ -127,6 +127,11 @@ impl<S: ShardStore> Kept<S> {
         Ok(self.note_read(self.copy()?.read_keys(std::slice::from_ref(key)))?.pop())
     }
 
+    /// Returns the stamp of each key, if there is a readable copy.
+    pub(super) fn stamps(&self, keys: &[Key]) -> Option<Vec<Option<Position>>> {
+        Some(self.copy().ok()?.stamps(keys))
+    }
+
     fn copy(&self) -> Result<Arc<Copy<S>>, StoreError> {
         match &*unpoison(self.slot.read()) {
             Slot::Absent => Err(StoreError::Missing),

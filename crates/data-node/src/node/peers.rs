@@ -59,7 +59,7 @@ pub(super) struct WriteCall {
     pub(super) layout: Option<LayoutHash>,
     /// The epoch that the writes were routed by.
     pub(super) epoch: Option<Epoch>,
-    /// The writes, in order. Their positions are ignored.
+    /// The writes, in order. A position other than the default makes a write conditional, except for older builds.
     pub(super) writes: Vec<Write>,
 }
 

@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use ruvector_cluster_protocol::ids::Position;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::content::Content;
+use super::content::{Content, Held};
 use super::row::{Row, Stamp, StoreFault};
 use crate::replica::{Key, Value};
 
@@ -123,6 +124,18 @@ impl<'a, S: ShardStore> View<'a, S> {
     /// Returns how many of the database's rows may be outdated. A top-n search must request this many extra rows.
     pub fn outdated(&self) -> usize {
         self.outdated.len()
+    }
+
+    /// Returns the stamp of the value that this view has for `key`, or of an older one, provided that the value is read afterwards.
+    /// Returns `None` if there is none, or if a newer value has replaced it.
+    pub fn stamp(&self, key: &str) -> Option<Position> {
+        match self.fresh.binary_search_by(|row| (*row.key).cmp(key)) {
+            Ok(at) => Some(self.fresh[at].position),
+            Err(_) => read(self.content)
+                .entry(key)
+                .filter(|(_, entry)| entry.held == Held::InDatabase)
+                .map(|(_, entry)| entry.position),
+        }
     }
 
     /// Iterates over the keys whose row in the database may be outdated, in ascending order.

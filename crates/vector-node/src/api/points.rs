@@ -106,7 +106,8 @@ pub(super) async fn get<S: Store>(
         .reservation
         .respond(move || {
             let (found, missing): (Vec<Key>, _) = ids.into_iter().partition(|id| values.contains_key(id));
-            let points = found.iter().map(|id| PointJson::new(id.to_string(), values[id].as_ref(), with));
+            let points =
+                found.iter().map(|id| PointJson::new(id.to_string(), values[id].value.as_ref(), with));
             Ok(Answer { answer: GetResponse { points: points.collect::<Result<_, _>>()?, missing }, ignored })
         })
         .await
@@ -170,7 +171,7 @@ pub(super) async fn scroll<S: Store>(
         .reservation
         .respond(move || {
             let points =
-                values.iter().map(|(id, value)| PointJson::new(id.to_string(), value.as_ref(), with));
+                values.iter().map(|(id, point)| PointJson::new(id.to_string(), point.value.as_ref(), with));
             let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
             Ok(Answer {
                 answer: ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor },
@@ -245,7 +246,7 @@ pub(super) async fn delete<S: Store>(
 }
 
 /// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after its page was read is
-/// deleted too, even if it no longer matches.
+/// counted but kept, as if it was written after the delete.
 async fn delete_matching<S: Store>(
     shards: &mut Shards<'_, S>,
     filter: Option<&Filter>,
@@ -255,10 +256,10 @@ async fn delete_matching<S: Store>(
     loop {
         let (page, last) = shards.scroll(after, DELETES_AT_A_TIME, filter, With::default()).await?;
         // Whether an unreadable point matches is unknown.
-        let matching = page.into_iter().filter(|(_, value)| value.is_some() || filter.is_none());
-        let ids: Vec<Key> = matching.map(|(id, _)| id).collect();
-        let count = ids.len();
-        shards.node.try_delete(ids, None).await?;
+        let matching = page.into_values().filter(|point| point.value.is_some() || filter.is_none());
+        let stamped: Vec<_> = matching.map(|point| (point.key, point.position)).collect();
+        let count = stamped.len();
+        shards.node.try_delete_unchanged(stamped).await?;
         *deleted += count;
         after = last;
         if after.is_none() {

@@ -167,7 +167,7 @@ impl Searches {
             }
             let query = metric.prepare(search.vector.clone());
             hits.retain_mut(|hit| {
-                let value = values.get(hit.id.as_str()).and_then(Option::as_ref);
+                let value = values.get(hit.id.as_str()).and_then(|point| point.value.as_ref());
                 let score = value.and_then(|value| score_of(value, search, &query, metric));
                 // Another kind of processor may round differently.
                 let is_same =
@@ -209,7 +209,8 @@ async fn run<S: Store, T: Serialize>(
         let values = shards.get(ids, parts).await?;
         // The response has a point once for each search that found it.
         let size = |hit: &Found| {
-            hit.id.len() + values.get(hit.id.as_str()).and_then(Option::as_ref).map_or(0, Value::len)
+            hit.id.len()
+                + values.get(hit.id.as_str()).and_then(|point| point.value.as_ref()).map_or(0, Value::len)
         };
         let (bytes, searches) = (hits.by_search.iter().flatten().map(size).sum(), searches.clone());
         shards.reservation.grow_to(bytes)?;
@@ -237,7 +238,7 @@ async fn run<S: Store, T: Serialize>(
 
 /// Returns `None` for a hit whose stored metadata are not JSON, since one such point must not fail a search.
 fn hit_json(Found { id, score }: Found, with: With, values: &Values) -> Option<PointJson> {
-    let value = values.get(id.as_str()).and_then(Option::as_ref);
+    let value = values.get(id.as_str()).and_then(|point| point.value.as_ref());
     let point = PointJson::new(id, value, with)
         .inspect_err(|error| tracing::debug!(?error, "a search skipped a hit"));
     Some(PointJson { score: Some(score), ..point.ok()? })

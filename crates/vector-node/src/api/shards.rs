@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_data_node::node::{DataNode, SearchOptions, Searched, ShardStore};
-use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::ids::ShardId;
 
 use super::ApiError;
@@ -37,8 +38,8 @@ impl Store for Points {
     }
 }
 
-/// Points by id. A value has only the requested parts. It is `None` if the point exists, but can't be read.
-pub(super) type Values = BTreeMap<Key, Option<Value>>;
+/// Points by id, as in a [`Page`](crate::query::Page).
+pub(super) type Values = BTreeMap<Key, Write>;
 
 /// The shards of the cluster, as one request queries them.
 pub(super) struct Shards<'a, S: Store> {
@@ -103,7 +104,7 @@ impl<S: Store> Shards<'_, S> {
                 complete_until.as_ref().is_some_and(|until| id > until) && !read.contains_key(id)
             });
             values.append(&mut read);
-            self.reservation.grow_to(values.iter().map(size_of_point).sum())?;
+            self.reservation.grow_to(values.values().map(Write::size_bytes).sum())?;
         }
         Ok(values)
     }
@@ -131,7 +132,7 @@ impl<S: Store> Shards<'_, S> {
                     let last = page.keys().next_back().cloned();
                     return Ok((page, last));
                 }
-                bytes += size_of_point((&id, &value));
+                bytes += value.size_bytes();
                 self.reservation.grow_to(bytes)?;
                 page.insert(id, value);
             }
@@ -152,14 +153,10 @@ impl<S: Store> Shards<'_, S> {
         for reply in self.ask(request, options).await?.0 {
             let Reply::Page(page) = reply else { return Err(mismatch()) };
             ends.extend(page.points.last().filter(|_| page.is_full).map(|last| last.key.clone()));
-            values.extend(page.points.into_iter().map(|point| (point.key, point.value)));
+            values.extend(page.points.into_iter().map(|point| (point.key.clone(), point)));
         }
         Ok((values, ends.into_iter().min()))
     }
-}
-
-fn size_of_point((id, value): (&Key, &Option<Value>)) -> usize {
-    id.len() + value.as_ref().map_or(0, Value::len)
 }
 
 fn mismatch() -> ApiError {

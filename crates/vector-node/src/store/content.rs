@@ -10,7 +10,6 @@ use ruvector_cluster_data_node::node::{ShardStore, StoreFault, View};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
-use ruvector_cluster_protocol::ids::Position;
 
 use super::table::{Table, Top};
 use super::{DamagedRow, Found, Points};
@@ -145,6 +144,7 @@ impl<S: ShardStore> Content<'_, S> {
             if (bytes >= max_bytes || points.len() >= limit) && !points.is_empty() {
                 return Ok(Page { points, is_full: true });
             }
+            let position = self.view.stamp(&key).unwrap_or_default();
             let value = match self.point(&key)? {
                 Stored::Absent => continue,
                 Stored::Unreadable => None,
@@ -159,7 +159,7 @@ impl<S: ShardStore> Content<'_, S> {
                     )?)
                 }
             };
-            let point = Write { position: Position::default(), key, value };
+            let point = Write { position, key, value };
             bytes += point.size_bytes();
             points.push(point);
         }

@@ -47,7 +47,7 @@ async fn invalid_batch_is_rejected_and_deletes_nothing() {
     assert_eq!(cluster.read("d3", &path_of(0)).await, Some(point(0)));
 }
 
-/// A node finds and deletes 4,096 points at a time.
+/// A node finds and deletes 2,048 points at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delete_by_filter_covers_several_pages_and_can_be_repeated() {
     let cluster = Cluster::start_for_load().await;
@@ -58,4 +58,22 @@ async fn delete_by_filter_covers_several_pages_and_can_be_repeated() {
     assert_eq!(cluster.read("d1", &path_of(49)).await, Some(point(49)));
     assert_eq!(cluster.query("d1", "/v1/delete", &json!({"all": true})).await, json!({"deleted": 50}));
     assert_eq!(cluster.query("d2", "/v1/count", &json!({})).await, json!({"count": 0}));
+}
+
+/// Each point is either deleted and then written again, or overwritten and then no longer matches.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_by_filter_keeps_points_that_are_overwritten_meanwhile() {
+    let cluster = Cluster::start_for_load().await;
+    let old = json!({"filter": {"n": {"$exists": true}}});
+    for _ in 0..3 {
+        cluster.write("d1", (0..1_000).map(point).collect()).await;
+        let overwrite = async {
+            for first in (0..1_000).step_by(50) {
+                let points = (first..first + 50).map(|n| IdPoint { metadata: None, ..point(n) });
+                cluster.write("d2", points.collect()).await;
+            }
+        };
+        tokio::join!(overwrite, cluster.query("d3", "/v1/delete", &old));
+        assert_eq!(cluster.query("d1", "/v1/count", &json!({})).await, json!({"count": 1_000}));
+    }
 }

@@ -22,8 +22,8 @@ use crate::node::peer_error::PeerError;
 use crate::node::peers::{Consistency, WriteCall};
 use crate::node::request_error::{BatchError, GatewayError, RequestError};
 use crate::node::store::ShardStore;
+use crate::replica::Value;
 use crate::replica::wire::Write;
-use crate::replica::{Key, Value};
 
 /// The maximum number of one request's writes in flight to one shard.
 const WRITES_AT_A_TIME: usize = 256;
@@ -44,12 +44,12 @@ impl<S: ShardStore> Gateway<S> {
     /// [`BatchError`].
     pub(in crate::node) async fn write(
         &self,
-        points: Vec<(Key, Option<Value>)>,
+        points: Vec<Write>,
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, BatchError> {
         let attempts = Attempts::new(&self.server_state);
         let refused = |error: RequestError| {
-            BatchError::new(error, points.iter().map(|(key, _)| key.clone()).collect(), Vec::new())
+            BatchError::new(error, points.iter().map(|write| write.key.clone()).collect(), Vec::new())
         };
         let _permit = self.limits.writes.take().map_err(refused)?;
         let _keys = self.limits.keys.take_for(points.len()).map_err(refused)?;
@@ -60,9 +60,8 @@ impl<S: ShardStore> Gateway<S> {
         }
         let count = self.num_shards(&attempts).await.map_err(|error| refused(error.into()))?;
         let mut by_shard: BTreeMap<ShardId, Vec<Write>> = BTreeMap::new();
-        for (key, value) in points {
-            let shard = shard_of_key(&key, count);
-            by_shard.entry(shard).or_default().push(Write { position: Position::default(), key, value });
+        for write in points {
+            by_shard.entry(shard_of_key(&write.key, count)).or_default().push(write);
         }
         let is_one_shard = by_shard.len() == 1;
         let each = by_shard
@@ -86,7 +85,7 @@ impl<S: ShardStore> Gateway<S> {
         if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
             return vec![Outcome::Unavailable; writes.len()];
         }
-        self.copies.write(shard, epoch, writes).await
+        self.write_locally(shard, epoch, writes).await
     }
 
     async fn write_shard(
@@ -157,7 +156,7 @@ impl<S: ShardStore> Gateway<S> {
         let Some(target) = target else { return none_done() };
         let timeout_ms = attempts.left_ms() + SETTLE_MS;
         if target.at.node == self.node {
-            let written = self.copies.write(shard, Some(target.epoch), writes.to_vec());
+            let written = self.write_locally(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             return timeout_at(until, written).await.unwrap_or_else(|_| all_unknown());
         }
@@ -185,9 +184,9 @@ fn count_at_a_time(writes: &[Write]) -> usize {
 }
 
 /// Returns the total size of keys and values, or an error if one value is too large.
-fn bytes_of(points: &[(Key, Option<Value>)]) -> Result<usize, RequestError> {
+fn bytes_of(points: &[Write]) -> Result<usize, RequestError> {
     let mut all = 0;
-    for (key, value) in points {
+    for Write { key, value, .. } in points {
         let bytes = key.len() + value.as_ref().map_or(0, Value::len);
         if bytes > MAX_VALUE_BYTES {
             let what = format!("the value of {:?}", key.chars().take(SHOWN_CHARS).collect::<String>());

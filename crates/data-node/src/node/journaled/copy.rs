@@ -196,6 +196,12 @@ impl<S: ShardStore> Copy<S> {
         Ok(self.read_keys(&[key.into()])?.pop().and_then(|write| write.value))
     }
 
+    /// Returns the stamp of each key's last write, if the key exists.
+    pub(super) fn stamps(&self, keys: &[Key]) -> Vec<Option<Position>> {
+        let content = unpoison(self.content.read());
+        keys.iter().map(|key| Some(content.entry(key)?.1.position)).collect()
+    }
+
     /// Returns the last writes of `keys`, or fewer if they would exceed the size of a message.
     pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
         let store = self.database()?;

@@ -1,0 +1,68 @@
+//! Passes writes to this node's copy, and evaluates *conditional* writes. A conditional write carries the stamp that its key is
+//! expected to have, in the place of its position. If the key has another stamp, the write is skipped and counts as done.
+//!
+//! Each shard has a lock that ordinary writes share until they are acknowledged. Conditional writes hold it exclusively, from the
+//! linearizable read of the stamps until their own acknowledgement. So no write is acknowledged in between on this node. They are
+//! submitted under the epoch of that read, so no other primary has acknowledged one either.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
+use tokio::sync::RwLock;
+
+use super::Gateway;
+use crate::copies::Outcome;
+use crate::node::node_store;
+use crate::node::store::ShardStore;
+use crate::replica::wire::Write;
+
+/// The lock of each shard that this node has been asked to write.
+#[derive(Default)]
+pub(super) struct ShardLocks(Mutex<BTreeMap<ShardId, Arc<RwLock<()>>>>);
+
+impl<S: ShardStore> Gateway<S> {
+    /// Executes writes on this node's copy, and returns their outcomes in order.
+    pub(super) async fn write_locally(
+        &self,
+        shard: ShardId,
+        epoch: Option<Epoch>,
+        writes: Vec<Write>,
+    ) -> Vec<Outcome<Position>> {
+        let lock = self
+            .shard_locks
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(shard)
+            .or_default()
+            .clone();
+        let is_conditional = |write: &Write| write.position != Position::default();
+        if !writes.iter().any(is_conditional) {
+            let _shared = lock.read().await;
+            return self.copies.write(shard, epoch, writes).await;
+        }
+        let _exclusive = lock.write().await;
+        let keys = writes.iter().map(|write| write.key.clone()).collect();
+        let (epoch, stamps) = match node_store::stamps(&self.copies, shard, epoch, keys).await {
+            Outcome::Done { epoch, body } => (epoch, body),
+            Outcome::StaleEpoch { epoch } => return vec![Outcome::StaleEpoch { epoch }; writes.len()],
+            Outcome::NotPrimary { epoch, primary } => {
+                return vec![Outcome::NotPrimary { epoch, primary }; writes.len()];
+            }
+            Outcome::Unavailable | Outcome::Unknown => return vec![Outcome::Unavailable; writes.len()],
+        };
+        let applies = |(write, stamp): (&Write, &Option<Position>)| {
+            !is_conditional(write) || *stamp == Some(write.position)
+        };
+        let applying: Vec<bool> = writes.iter().zip(&stamps).map(applies).collect();
+        let writes =
+            writes.into_iter().zip(&applying).filter_map(|(write, applies)| applies.then_some(write));
+        let mut outcomes = self.copies.write(shard, Some(epoch), writes.collect()).await.into_iter();
+        let outcome = |applies: bool| match applies {
+            true => outcomes.next().unwrap_or(Outcome::Unknown),
+            false => Outcome::Done { epoch, body: Position::default() },
+        };
+        applying.into_iter().map(outcome).collect()
+    }
+}
