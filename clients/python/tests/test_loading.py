@@ -8,12 +8,16 @@ import base64
 import json
 import tempfile
 import threading
+from collections import deque
 from typing import Any, AsyncIterator, Iterator
+from unittest import mock
 
 import numpy as np
 import pandas as pd
 
 from ruvector_cluster import AsyncClient, ConfigError, Invalid, Point
+from ruvector_cluster.batch import PUT
+from ruvector_cluster.cancellation import Cancellation, Cancelled
 from support.clock import VirtualClock
 from support.scripted import SILENCE, Asked, Reply, problem
 from support.waiting import DEADLINE_S, wait_for
@@ -22,6 +26,10 @@ from test_searching import INFO, DataNodes
 
 def ids(count: int) -> list[str]:
     return [f"p{n}" for n in range(count)]
+
+
+def is_sending() -> bool:
+    return "ruvector-cluster-batch" in str(threading.enumerate())
 
 
 class Loading(DataNodes):
@@ -69,6 +77,14 @@ class Loading(DataNodes):
             vectors.put_array([id], np.array([[0.1, -2]]), [{"vector": "x"}])
             self.assertEqual(self.stored.pop(id), {"id": id, "vector": [float(np.float32(0.1)), -2], "metadata": {"vector": "x"}})
         self.assertEqual(self.requests(), ["info", "str", "str", "list", "info", "list", "list", "info", "str"])
+
+    def test_request_to_an_older_node_is_at_most_4_5_times_the_size_limit(self) -> None:
+        # No 32-bit float is longer in JSON.
+        self.is_new, longest, limit = False, np.finfo("f4").tiny * -1, 64 << 10
+        with mock.patch("ruvector_cluster.batch.MAX_BATCH_BYTES", limit):
+            self.assertEqual(self.on(self.store).put_array(ids(40), np.full((40, 1_000), longest, "f4")), 40)
+        largest = max(len(asked.body) for asked in self.data["d1"].asked)
+        self.assertTrue(4 * limit < largest <= 4.5 * limit, largest)
 
     def test_nan_names_the_row_and_earlier_rows_are_written(self) -> None:
         vectors, values = self.on(self.store), np.ones((1_300, 64), "f2")
@@ -151,6 +167,56 @@ class Loading(DataNodes):
         self.assertEqual(sorted([*self.stored, *batch.not_done]), sorted(ids(batch.done + len(batch.not_done))))
         self.assertEqual(f"p{batch.resume_at}", batch.not_done[0])
 
+    def test_failed_request_stops_the_reading(self) -> None:
+        may_fail = threading.Event()
+
+        def refusing(asked: Asked) -> Reply:
+            if not asked.body:
+                return Reply(200, INFO)
+            may_fail.wait(DEADLINE_S)
+            return problem(422, "invalid")
+
+        def points() -> Iterator[Point]:
+            for read, id in enumerate(ids(3_000)):
+                if read == 1_010:
+                    may_fail.set()
+                    wait_for("the failure", lambda: not is_sending())
+                yield Point(id, np.ones(64))
+
+        async def load(stream: Iterator[Point]) -> None:
+            async def source() -> AsyncIterator[Point]:
+                for point in stream:
+                    yield point
+
+            async with AsyncClient(self.seed, timeout=DEADLINE_S, deadline=DEADLINE_S) as client:
+                await client.vectors.put_many(source())
+
+        vectors = self.on(refusing, timeout=DEADLINE_S, deadline=DEADLINE_S)
+        for name, call in [("blocking", vectors.put_many), ("asyncio", lambda stream: asyncio.run(load(stream)))]:
+            with self.subTest(name):
+                may_fail.clear()
+                stream = points()
+                with self.assertRaises(Invalid) as caught:
+                    call(stream)
+                self.assertEqual((next(stream).id, caught.exception.batch.not_done), ("p1011", tuple(ids(1_011))))
+        self.assertEqual(len(self.bodies()), 2)
+
+    def test_request_does_not_start_if_the_load_is_cancelled_while_it_is_queued(self) -> None:
+        batch, call = self.on(self.store)._batch(PUT), Cancellation()
+
+        class CancelledBeforeAppend(deque[Any]):
+            def append(self, sending: Any) -> None:
+                # The event loop does this when the task is cancelled.
+                call.cancel()
+                batch.abandon()
+                super().append(sending)
+
+        batch._in_flight = CancelledBeforeAppend()
+        for id in ids(1_000):
+            batch.add(Point(id, np.ones(64)))
+        self.assertRaises(Cancelled, call.run, batch.send)
+        self.assertEqual((is_sending(), self.requests()), (False, []))
+
     def test_cancelled_load_ends_its_requests(self) -> None:
         async def points() -> AsyncIterator[Point]:
             for id in ids(1_000):
@@ -162,7 +228,7 @@ class Loading(DataNodes):
                 task = asyncio.create_task(call(client.vectors))
                 await asyncio.to_thread(wait_for, "a write", self.bodies)
                 task.cancel()
-                await asyncio.to_thread(wait_for, "no request", lambda: "ruvector-cluster-batch" not in str(threading.enumerate()))
+                await asyncio.to_thread(wait_for, "no request", lambda: not is_sending())
 
         for call in (lambda vectors: vectors.put_many(points()), lambda vectors: vectors.put_array(ids(2_000), np.ones((2_000, 64)))):
             self.on(lambda asked: SILENCE if asked.body else Reply(200, INFO))

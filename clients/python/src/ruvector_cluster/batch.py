@@ -6,7 +6,8 @@ stay in flight while the next buffer is read, so that the client and the nodes w
 Invariants:
 - Requests start in order, and none starts while another with one of its ids is in flight. So writes to one id stay in order, also when
   its shard moves.
-- After a failure no request starts. Those in flight finish before the error is raised, so its progress is final.
+- After a failure no request starts, and reading stops with the current item. The requests in flight finish before the error is raised,
+  so its progress is final.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from .rows import Row, check_point, checked_id, id_row, point_row, with_listed_v
 from .sending import Sending
 
 #: Limits for one request. They are far below a node's limits (10,000 rows and 64 MiB), so that a request fits into one attempt's timeout.
+#: The size counts vectors as base64. As JSON numbers for an older node, they take up to 4.5 times as much.
 MAX_BATCH_ROWS, MAX_BATCH_BYTES = 1_000, 4 << 20
 
 #: The buffer holds this fraction of a request per data node, so that an uneven split rarely needs a second request.
@@ -111,7 +113,10 @@ class Batch:
             self.abandon()
 
     def add(self, item: Any) -> bool:
-        """Buffers an item without I/O, and returns whether the buffer is full. Raises ConfigError."""
+        """Buffers an item without I/O, and returns whether to call `send`: the buffer is full, or a request has failed.
+
+        Raises ConfigError.
+        """
         try:
             row = self._operation.encode(item)
         except ConfigError as error:
@@ -120,6 +125,8 @@ class Batch:
         self._buffer[self._read] = row
         self._read += 1
         self._unsent_bytes += len(row.json)
+        if self._has_failed():
+            return True
         return self._read - self._unsent_from >= MAX_BATCH_ROWS * self._requests or self._unsent_bytes >= MAX_BATCH_BYTES * self._requests
 
     def send(self) -> None:
@@ -151,7 +158,8 @@ class Batch:
     def _send(self, *, reads_ahead: bool) -> None:
         try:
             try:
-                self._start_requests(reads_ahead=reads_ahead)
+                if not self._has_failed():
+                    self._start_requests(reads_ahead=reads_ahead)
             except ClusterError as error:
                 self._wait_for_all()
                 self._raise(error, [])
@@ -175,8 +183,9 @@ class Batch:
                 self._wait_for_oldest()
             if self._has_failed():
                 return
-            cancellation.check()
             self._in_flight.append(sending)
+            # Another thread cancels the call and then abandons the batch. Either it finds this request, or this check raises.
+            cancellation.check()
             if len(requests) == 1 and not reads_ahead:
                 sending.run()
             else:
