@@ -147,6 +147,10 @@ impl Replica {
                 Stance::Refuse(refusal) if !ahead => {
                     self.out.reply(held.ticket, Reply::Refused(refusal.clone()));
                 }
+                // A conditional write was checked under its epoch, and another primary may have served since.
+                Stance::Serve if !is_read && held.epoch.is_some_and(|epoch| epoch < known) => {
+                    self.out.reply(held.ticket, Reply::Refused(Refusal::StaleEpoch(known)));
+                }
                 Stance::Serve if !ahead && self.begin(&held) => reads.any_started |= is_read,
                 _ if now_ms >= held.until_ms => {
                     self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));

@@ -26,6 +26,8 @@ use crate::value;
 const DEFAULT_LIMIT: usize = 100;
 /// The number of points that a delete by filter finds and deletes at a time.
 const DELETES_AT_A_TIME: usize = 2_048;
+/// How often a delete by filter reads a page again, if its points keep being overwritten.
+const MAX_RECHECKS: usize = 3;
 /// Starts each cursor, so that an id given as a cursor is noticed.
 const CURSOR_PREFIX: &str = "c1.";
 pub(super) const WHOLE: With = With { vector: true, metadata: true };
@@ -236,32 +238,42 @@ pub(super) async fn delete<S: Store>(
         Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?).await?,
         Deletion::Matching(filter) => {
             let (mut shards, mut deleted) = (service.primaries(), 0);
-            delete_matching(&mut shards, filter.as_ref(), &mut deleted).await.map_err(|error| {
-                error.reworded(|why| format!("{why}; matching points deleted so far: at least {deleted}"))
-            })?;
+            let done = delete_matching(&mut shards, filter.as_ref(), &mut deleted).await;
+            done.map_err(|error| error.after_deleting(deleted))?;
             (deleted, None)
         }
     };
     Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
 }
 
-/// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after its page was read is
-/// counted but kept, as if it was written after the delete.
+/// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after its page was read may
+/// no longer match, so it is kept, and the page is read again.
 async fn delete_matching<S: Store>(
     shards: &mut Shards<'_, S>,
     filter: Option<&Filter>,
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
-    let mut after = None;
+    let (mut after, mut rechecks) = (None, 0);
     loop {
-        let (page, last) = shards.scroll(after, DELETES_AT_A_TIME, filter, With::default()).await?;
-        // Whether an unreadable point matches is unknown.
-        let matching = page.into_values().filter(|point| point.value.is_some() || filter.is_none());
-        let stamped: Vec<_> = matching.map(|point| (point.key, point.position)).collect();
-        let count = stamped.len();
-        shards.node.try_delete_unchanged(stamped).await?;
-        *deleted += count;
-        after = last;
+        let (mut page, last) =
+            shards.scroll(after.clone(), DELETES_AT_A_TIME, filter, With::default()).await?;
+        let mut kept = 0;
+        if filter.is_none() {
+            shards.node.try_delete(page.keys().cloned().collect(), None).await?;
+        } else {
+            // Whether an unreadable point matches is unknown.
+            page.retain(|_, point| point.value.is_some());
+            let stamped = page.values().map(|point| (point.key.clone(), point.position));
+            shards.node.try_delete_unchanged(stamped.collect()).await?;
+            let remaining = shards.get(page.keys().cloned().collect(), With::default()).await;
+            kept = remaining.inspect_err(|_| *deleted += page.len())?.len();
+        }
+        *deleted += page.len() - kept;
+        if kept > 0 && rechecks < MAX_RECHECKS {
+            rechecks += 1;
+            continue;
+        }
+        (after, rechecks) = (last, 0);
         if after.is_none() {
             return Ok(());
         }

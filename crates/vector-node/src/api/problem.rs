@@ -80,6 +80,22 @@ impl ApiError {
         Self::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail.to_owned())
     }
 
+    /// Adds the progress of a delete by filter. Once it has deleted points, it can't fail with 429, which promises no effect.
+    pub(super) fn after_deleting(self, points: usize) -> Self {
+        if points == 0 {
+            return self;
+        }
+        let why = self.detail.trim_end_matches("; nothing was done");
+        let detail =
+            format!("{why}; matching points deleted so far: about {points}; repeat the request for the rest");
+        match self.status {
+            StatusCode::TOO_MANY_REQUESTS => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
+            }
+            _ => Self { detail, ..self },
+        }
+    }
+
     /// Rewrites the error's text with `reword`.
     pub(super) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
         self.detail = reword(&self.detail);

@@ -105,18 +105,16 @@ impl<S: ShardStore> Content<'_, S> {
         filter: Option<&Filter>,
         payload: Payload,
     ) -> Result<Page, StoreFault> {
-        let (mut after, mut count) = (after.cloned(), limit.max(1));
-        // Some candidates may turn out not to match. The page is empty only if the shard has no further ones.
-        loop {
-            let candidates = self.candidates(after.as_ref(), count, filter);
-            let has_more = candidates.len() == count;
+        // Some candidates may turn out not to match, so each step selects twice as many as the one before.
+        let (mut after, mut count) = (after.cloned(), Some(limit.saturating_add(1)));
+        let steps = std::iter::from_fn(|| {
+            let asked = count?;
+            let candidates = self.candidates(after.as_ref(), asked, filter);
+            count = (candidates.len() == asked).then(|| asked.saturating_mul(2));
             after = candidates.last().cloned();
-            let page = self.page(candidates, limit, filter, payload)?;
-            if !has_more || !page.points.is_empty() {
-                return Ok(Page { is_full: page.is_full || has_more, ..page });
-            }
-            count = count.saturating_mul(2);
-        }
+            Some(candidates)
+        });
+        self.page(steps.flatten(), limit, filter, payload)
     }
 
     /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
@@ -133,7 +131,7 @@ impl<S: ShardStore> Content<'_, S> {
     /// Reads up to `limit` of `ids` that exist and match. A point is checked as it is read, since it may have changed after it was selected.
     fn page(
         &self,
-        ids: Vec<Key>,
+        ids: impl IntoIterator<Item = Key>,
         limit: usize,
         filter: Option<&Filter>,
         payload: Payload,

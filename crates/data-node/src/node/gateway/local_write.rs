@@ -7,15 +7,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use tokio::sync::RwLock;
+use tokio::time::timeout;
 
 use super::Gateway;
 use crate::copies::Outcome;
 use crate::node::node_store;
 use crate::node::store::ShardStore;
 use crate::replica::wire::Write;
+
+/// How long writes wait for their shard's lock. They are then refused, and the gateway retries them.
+const LOCK_WAIT: Duration = Duration::from_millis(400);
 
 /// The lock of each shard that this node has been asked to write.
 #[derive(Default)]
@@ -37,20 +42,25 @@ impl<S: ShardStore> Gateway<S> {
             .entry(shard)
             .or_default()
             .clone();
+        let refuse = |outcome| vec![outcome; writes.len()];
         let is_conditional = |write: &Write| write.position != Position::default();
         if !writes.iter().any(is_conditional) {
-            let _shared = lock.read().await;
+            let Ok(_shared) = timeout(LOCK_WAIT, lock.read()).await else {
+                return refuse(Outcome::Unavailable);
+            };
             return self.copies.write(shard, epoch, writes).await;
         }
-        let _exclusive = lock.write().await;
+        let Ok(_exclusive) = timeout(LOCK_WAIT, lock.write()).await else {
+            return refuse(Outcome::Unavailable);
+        };
         let keys = writes.iter().map(|write| write.key.clone()).collect();
         let (epoch, stamps) = match node_store::stamps(&self.copies, shard, epoch, keys).await {
             Outcome::Done { epoch, body } => (epoch, body),
-            Outcome::StaleEpoch { epoch } => return vec![Outcome::StaleEpoch { epoch }; writes.len()],
+            Outcome::StaleEpoch { epoch } => return refuse(Outcome::StaleEpoch { epoch }),
             Outcome::NotPrimary { epoch, primary } => {
-                return vec![Outcome::NotPrimary { epoch, primary }; writes.len()];
+                return refuse(Outcome::NotPrimary { epoch, primary });
             }
-            Outcome::Unavailable | Outcome::Unknown => return vec![Outcome::Unavailable; writes.len()],
+            Outcome::Unavailable | Outcome::Unknown => return refuse(Outcome::Unavailable),
         };
         let applies = |(write, stamp): (&Write, &Option<Position>)| {
             !is_conditional(write) || *stamp == Some(write.position)

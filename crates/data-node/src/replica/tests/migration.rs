@@ -56,6 +56,24 @@ fn promotion_hands_primary_role_to_in_sync_copy() {
 }
 
 #[test]
+fn held_write_does_not_start_under_a_later_epoch() {
+    let mut world = opened(3, 3);
+    let (n1, n2) = (node("n1"), node("n2"));
+    world.coordinator.migrate(MigrationKind::Promote, &n2, None);
+    world.install(&n1);
+    let delete = Operation::Write { key: "k".into(), value: None };
+    let held = world.routed_client(&n1, Some(Epoch(1)), "k", delete);
+    assert_eq!(world.reply(held), None);
+    // The primary role returns to n1, which misses the assignment in between.
+    world.coordinator.cut_over();
+    world.coordinator.migrate(MigrationKind::Promote, &n1, None);
+    world.coordinator.cut_over();
+    world.run(1_500);
+    assert_eq!(world.serving(), [n1]);
+    assert_eq!(world.reply(held), Some(&Reply::Refused(Refusal::StaleEpoch(Epoch(3)))));
+}
+
+#[test]
 fn a_target_that_restarts_while_copying_begins_again() {
     let mut world = opened(4, 3);
     let (n1, n4) = (node("n1"), node("n4"));

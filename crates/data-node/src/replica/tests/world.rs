@@ -202,6 +202,16 @@ impl World {
     }
 
     pub(super) fn client(&mut self, name: &NodeId, key: &str, operation: Operation) -> Ticket {
+        self.routed_client(name, None, key, operation)
+    }
+
+    pub(super) fn routed_client(
+        &mut self,
+        name: &NodeId,
+        epoch: Option<Epoch>,
+        key: &str,
+        operation: Operation,
+    ) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         if self.nodes[name].replica.is_none() {
@@ -213,7 +223,7 @@ impl World {
             Operation::Read => None,
         };
         self.waiting.insert(ticket, Waiting { at: name.clone(), key: key.to_owned(), value, began });
-        self.step(name, Event::Client { ticket, epoch: None, operation });
+        self.step(name, Event::Client { ticket, epoch, operation });
         ticket
     }
 
