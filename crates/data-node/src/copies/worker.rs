@@ -21,6 +21,10 @@ const MAX_TAKEN: usize = 256;
 /// A copy without actions for this time counts as idle.
 const IDLE: Duration = Duration::from_millis(500);
 
+/// The longest pause between two maintenance steps, in milliseconds. A longer step means a backlog, and actions would have to wait
+/// for the store if the backlog grew.
+const MAX_PAUSE_MS: u64 = 20;
+
 /// What the two tasks share.
 pub(super) struct MonitoredStore<S> {
     pub(super) store: Arc<S>,
@@ -152,8 +156,8 @@ async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSe
     }
 }
 
-/// Runs the store's maintenance concurrently with actions: after some were executed, and while the copy is idle. Maintenance runs
-/// at most half of the time, since actions need the disk and CPU too.
+/// Runs the store's maintenance concurrently with actions: after some were executed, and while the copy is idle. Each step is
+/// followed by a pause of the same length, up to [`MAX_PAUSE_MS`], since actions need the disk and CPU too.
 pub(super) async fn maintain<S: CopyStore>(
     MonitoredStore { store, health }: MonitoredStore<S>,
     clock: Arc<dyn Clock>,
@@ -181,6 +185,6 @@ pub(super) async fn maintain<S: CopyStore>(
         };
         health.set_store_failing(store.failing());
         let took_ms = clock.boot_ms().saturating_sub(begun_ms);
-        tokio::time::sleep(Duration::from_millis(took_ms)).await;
+        tokio::time::sleep(Duration::from_millis(took_ms.min(MAX_PAUSE_MS))).await;
     }
 }
