@@ -191,6 +191,15 @@ impl<S: ShardStore> Kept<S> {
         copy.rebase()
     }
 
+    /// Flushes the rows of a fill that is about to end. A hand-over may follow at once. Clients wait for its fsyncs, and each of
+    /// them would take many times longer while the disk is busy with these rows. A failure is left to maintenance, which retries.
+    fn flush_fill(&self) {
+        let _maintenance = self.lock_maintenance();
+        let Some(copy) = self.copy().ok().filter(|copy| copy.has_flush_backlog()) else { return };
+        let flushed = self.recover_database(&copy).and_then(|()| self.rotate_journal(&copy));
+        self.note_database(flushed.as_ref().err());
+    }
+
     /// Compacts the copy into a new database, since the old one retains the space of deleted rows. Returns false if it has to
     /// wait for another copy's compaction.
     fn compact_database(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
@@ -321,6 +330,9 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         while results.len() < actions.len() {
             let rest = &actions[results.len()..];
             let group = &rest[..group_of(rest)];
+            if group.contains(&StoreAction::EndFill) {
+                self.flush_fill();
+            }
             let done = self.prepare_journal(&group[0]).and_then(|()| self.execute_group(group));
             match done {
                 Ok(done) => {

@@ -361,7 +361,8 @@ impl<S: ShardStore> Copy<S> {
         Ok(())
     }
 
-    fn has_flush_backlog(&self) -> bool {
+    /// Whether enough rows are pending for a flush to be due.
+    pub(super) fn has_flush_backlog(&self) -> bool {
         let content = unpoison(self.content.read());
         content.unflushed_rows() >= FLUSH_AT || content.unflushed_bytes() >= MAX_UNFLUSHED_BYTES
     }
