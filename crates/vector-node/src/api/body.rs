@@ -1,7 +1,8 @@
 //! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
 //!
-//! An unknown field is not an error, because newer clients may send more fields. The response lists the unknown fields, so that
-//! the client can notice typos. The exception is a misnamed filter: ignoring it would return or delete other tenants' points.
+//! An unknown field is usually not an error, because newer clients may send more fields. The response lists the unknown fields, so
+//! that the client can notice typos. There are two exceptions, where ignoring a field could return or delete the wrong points: a
+//! misnamed filter, and any unknown field of a request that selects all points by default ([`reject_unknown`]).
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -85,6 +86,14 @@ where
     .await
 }
 
+/// Rejects a request that has unknown fields. `known` lists the fields that it may have.
+pub(super) fn reject_unknown(ignored: &[String], known: &str) -> Result<(), ApiError> {
+    let Some(name) = ignored.first() else { return Ok(()) };
+    Err(ApiError::invalid(format!(
+        "unknown field `{name}`: this request takes only {known}; nothing was done"
+    )))
+}
+
 /// Runs `work`, on a blocking thread if it processes many bytes.
 pub(super) async fn off_runtime<T: Send + 'static>(
     bytes: usize,
@@ -130,7 +139,8 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
     match misnamed_filter {
         None => Ok((request, ignored)),
         Some(name) => Err(ApiError::invalid(format!(
-            "field `{name}` is not supported here: a search, count, scroll or delete takes `filter`; nothing was done"
+            "field `{name}` is not supported here: put a field named `filter` in a count, a scroll, a delete, or each single \
+             search; nothing was done"
         ))),
     }
 }

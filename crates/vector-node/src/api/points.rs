@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::batch::{Batch, MAX_POINTS};
-use super::body::{Answer, parse_request};
+use super::body::{Answer, parse_request, reject_unknown};
 use super::shards::{Shards, Store};
 use super::{ApiError, DeleteResponse, Service, requested_epoch, with_epoch};
 use crate::filter::{Condition, Filter};
@@ -134,8 +134,9 @@ pub(super) async fn count<S: Store>(
 ) -> Result<Response, ApiError> {
     let (filter, ignored) =
         parse_request(&headers, body, |CountBody { filter }| parse_filter(filter)).await?;
+    reject_unknown(&ignored, "`filter`")?;
     let count = service.shards(&uri)?.count(filter).await?;
-    Ok(Json(Answer { answer: CountResponse { count }, ignored }).into_response())
+    Ok(Json(CountResponse { count }).into_response())
 }
 
 #[derive(Deserialize)]
@@ -167,6 +168,7 @@ pub(super) async fn scroll<S: Store>(
         Ok((after, limit, parse_filter(filter)?, with.as_deref().map_or(WHOLE, with_of)))
     };
     let ((after, limit, filter, with), ignored) = parse_request(&headers, body, take).await?;
+    reject_unknown(&ignored, "`cursor`, `limit`, `filter` and `with`")?;
     let mut shards = service.shards(&uri)?;
     let (values, last) = shards.scroll(after, limit, filter.as_ref(), with).await?;
     shards
@@ -175,10 +177,7 @@ pub(super) async fn scroll<S: Store>(
             let points =
                 values.iter().map(|(id, point)| PointJson::new(id.to_string(), point.value.as_ref(), with));
             let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
-            Ok(Answer {
-                answer: ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor },
-                ignored,
-            })
+            Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor })
         })
         .await
 }
@@ -195,7 +194,7 @@ fn id_of_cursor(cursor: &str) -> Result<Key, ApiError> {
 }
 
 #[derive(Deserialize)]
-#[serde(expecting = "an object with `ids` or `filter`")]
+#[serde(expecting = "an object with `ids`, `filter` or `all`")]
 struct DeleteBody {
     ids: Option<Vec<String>>,
     filter: Option<Box<RawValue>>,
@@ -221,7 +220,7 @@ impl DeleteBody {
             },
             (None, None, true) => Ok(Deletion::Matching(None)),
             (None, None, false) => Err(ApiError::malformed(
-                "the body needs the field `ids` or `filter`; nothing was done".to_owned(),
+                "the body needs the field `ids`, `filter` or `all`; nothing was done".to_owned(),
             )),
             _ => refuse("the body may have only one of `ids`, `filter` and `all`"),
         }
@@ -237,6 +236,7 @@ pub(super) async fn delete<S: Store>(
     let (deleted, epoch) = match deletion {
         Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?).await?,
         Deletion::Matching(filter) => {
+            reject_unknown(&ignored, "`filter` or `all`")?;
             let (mut shards, mut deleted) = (service.primaries(), 0);
             let done = delete_matching(&mut shards, filter.as_ref(), &mut deleted).await;
             done.map_err(|error| error.after_deleting(deleted))?;

@@ -37,6 +37,8 @@ impl Output {
             Err(error) if error.kind() == io::ErrorKind::NotFound => (std::path::absolute(path)?, None),
             Err(error) => return Err(error),
         };
+        // Otherwise the error for a missing directory would name the temporary file.
+        fs::metadata(directory_of(&target))?;
         let temporary = tempfile::Builder::new()
             .prefix(".vector-node-export-")
             .permissions(permissions.clone().unwrap_or_else(|| Permissions::from_mode(NEW_FILE_MODE)))

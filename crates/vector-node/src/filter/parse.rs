@@ -19,6 +19,8 @@ const MAX_CONDITIONS: usize = 256;
 const MAX_VALUES: usize = 10_000;
 /// Characters of a key that an error shows.
 const SHOWN_CHARS: usize = 64;
+/// An array under one of these names gets its own error message.
+const QDRANT_CLAUSES: [&str; 3] = ["must", "should", "must_not"];
 
 /// Returns the syntax tree of a filter, and the paths in it.
 pub(super) fn parse(json: &RawValue) -> Result<(Condition, BTreeSet<String>), String> {
@@ -74,6 +76,11 @@ impl Parser {
         if path.len() > MAX_PATH_BYTES || path.split('.').count() > MAX_PATH_KEYS {
             return Err(format!(
                 "`{place}`: a path may have at most {MAX_PATH_BYTES} bytes and {MAX_PATH_KEYS} keys"
+            ));
+        }
+        if QDRANT_CLAUSES.contains(&path) && elements(json).is_some() {
+            return Err(format!(
+                r#"`{place}` is Qdrant's syntax, but filters use MongoDB's, such as {{"year": {{"$gte": 2020}}}}"#
             ));
         }
         self.paths.insert(path.to_owned());

@@ -205,6 +205,7 @@ async fn bad_filter_is_rejected_on_every_route_and_deletes_nothing() {
     let malformed = [
         (json!("n = 0"), "`filter` must be an object"),
         (json!({"n": {"$near": 0}}), "`filter.n.$near`"),
+        (json!({"must": [{"key": "n", "match": {"value": 0}}]}), "`filter.must` is Qdrant's syntax"),
         (json!({"$or": [{"n": 0}, {"n": {"$gt": true}}]}), "`filter.$or[1].n.$gt`"),
     ];
     let bad = malformed
@@ -230,9 +231,13 @@ async fn bad_filter_is_rejected_on_every_route_and_deletes_nothing() {
         (json!({"all": false}), 400, "`filter`"),
         (json!({"filter": {"n": 0}, "ids": [point(0).id]}), 422, "only one of"),
         (json!({"filter": {"n": 0}, "all": true}), 422, "only one of"),
+        (json!({"filter": {"n": 0}, "dry_run": true}), 422, "unknown field `dry_run`"),
+        (json!({"all": true, "filtr": {"n": 1}}), 422, "unknown field `filtr`"),
     ] {
         cluster.assert_rejected("/v1/delete", &body, status, named).await;
     }
+    cluster.assert_rejected("/v1/count", &json!({"filtr": {"n": 1}}), 422, "unknown field `filtr`").await;
+    cluster.assert_rejected("/v1/scroll", &json!({"offset": "a"}), 422, "unknown field `offset`").await;
     for (filter, limit) in filters_at_the_limits(0) {
         let count = cluster.query("d2", "/v1/count", &json!({ "filter": filter })).await;
         assert_eq!(count, json!({"count": 1}), "{limit}");
