@@ -56,3 +56,5 @@ class Scalars(OneNode):
         for value in (np.float32("nan"), np.datetime64(1, "ns"), pd.Timestamp(0), np.complex64(1)):
             self.assertRaisesRegex(ConfigError, r"point 'a': metadata\['x'\] .* no JSON form", put, "a", [1], {"x": value})
         self.assertRaisesRegex(ConfigError, "contains itself", put, "a", [1], {"x": loop})
+        self.assertRaisesRegex(ConfigError, "convert it to a list", put, "a", [1], {"x": {1, 2}})
+        self.assertRaisesRegex(ConfigError, r"shape \(1, 3\)", put, "a", np.ones((1, 3)))

@@ -101,7 +101,8 @@ def floats(vector: Iterable[SupportsFloat]) -> list[float]:
             raise TypeError(f"it is a {type(vector).__name__}")
         components = list(map(float, vector))
     except (TypeError, ValueError, OverflowError) as error:
-        raise ConfigError(f"the vector is not a sequence of numbers: {error}") from error
+        cause = f"it has the shape {shape}, so give one row" if len(shape := getattr(vector, "shape", ())) > 1 else error
+        raise ConfigError(f"the vector is not a sequence of numbers: {cause}") from error
     if not math.isfinite(sum(components)):
         for index, component in enumerate(components):
             if not math.isfinite(component):

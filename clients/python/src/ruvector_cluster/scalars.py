@@ -60,7 +60,8 @@ def _plain_tree(path: str, given: object) -> object:
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{path} is {value}, which has no JSON form: give a finite number or None")
     if value is not None and not isinstance(value, (str, int, float)):
-        raise ValueError(f"{path} is of type {type(value).__name__}, which has no JSON form: convert it to a string or a number")
+        instead = "a list" if isinstance(value, (set, frozenset)) else "a string or a number"
+        raise ValueError(f"{path} is of type {type(value).__name__}, which has no JSON form: convert it to {instead}")
     return value
 
 
