@@ -5,9 +5,12 @@
 //!
 //! A removed vector stays in the graph as a waypoint that searches never return, until a new vector takes over its node. The links
 //! that led to the old vector then lead somewhere else, which lowers the recall. So searches keep more candidates in such a graph.
+//!
+//! Many equal vectors would fill each other's links, and trap the searches that reach them. So a graph takes only a few of a kind.
 
 mod file;
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::num::NonZeroUsize;
 
 use ruvector_cluster_data_node::node::StoreFault;
@@ -23,6 +26,10 @@ const CONNECTIVITY: usize = 16;
 const EXPANSION_ADD: usize = 128;
 /// The largest squared length for which no distance overflows an `f32`. usearch can't order infinite distances.
 const MAX_SQUARED_LENGTH: f32 = f32::MAX / 8.0;
+/// The smallest squared length for the dot product. usearch subtracts a product from 1, which rounds smaller ones away.
+const MIN_SQUARED_LENGTH_FOR_DOT: f32 = 1e-5;
+/// The maximum number of equal vectors, so that most of their links lead elsewhere.
+const MAX_EQUAL: usize = CONNECTIVITY / 4;
 
 pub(super) type Label = u32;
 
@@ -34,11 +41,19 @@ pub(super) struct Graph {
     free: Vec<Label>,
     /// How many vectors took over the node of a removed one.
     reused: usize,
+    /// The number of owned vectors with each [`checksum`].
+    equal: HashMap<u32, u8>,
 }
 
 /// Whether a vector can be added to a graph, or be the query of a search in it.
-pub(super) fn accepts(vector: &[f32]) -> bool {
-    metric::squared_length(vector) <= MAX_SQUARED_LENGTH
+pub(super) fn accepts(metric: Metric, vector: &[f32]) -> bool {
+    let least = if metric == Metric::Dot { MIN_SQUARED_LENGTH_FOR_DOT } else { 0.0 };
+    (least..=MAX_SQUARED_LENGTH).contains(&metric::squared_length(vector))
+}
+
+fn checksum(vector: &[f32]) -> u32 {
+    let components: Vec<[u8; 4]> = vector.iter().map(|component| component.to_le_bytes()).collect();
+    crc32fast::hash(components.as_flattened())
 }
 
 impl Graph {
@@ -57,7 +72,7 @@ impl Graph {
             expansion_search: 1,
             multi: false,
         })?;
-        Ok(Self { index, owners: Vec::new(), free: Vec::new(), reused: 0 })
+        Ok(Self { index, owners: Vec::new(), free: Vec::new(), reused: 0, equal: HashMap::new() })
     }
 
     /// Returns the number of vectors.
@@ -76,6 +91,17 @@ impl Graph {
         Ok(self.index.reserve_capacity_and_threads(nodes, cores)?)
     }
 
+    /// Whether the graph has too many vectors like this one to take another.
+    pub(super) fn has_enough_of(&self, vector: &[f32]) -> bool {
+        self.equal.get(&checksum(vector)).is_some_and(|count| usize::from(*count) >= MAX_EQUAL)
+    }
+
+    fn set_owner(&mut self, label: Label, owner: Slot, vector: &[f32]) {
+        self.owners[label as usize] = Some(owner);
+        let count = self.equal.entry(checksum(vector)).or_default();
+        *count = count.saturating_add(1);
+    }
+
     pub(super) fn add(&mut self, owner: Slot, vector: &[f32]) -> Result<Label, StoreFault> {
         if self.free.is_empty() {
             if self.nodes() >= self.index.capacity() {
@@ -89,12 +115,21 @@ impl Graph {
         let label = self.free[self.free.len() - 1];
         self.index.add(label.into(), vector)?;
         self.free.pop();
-        self.owners[label as usize] = Some(owner);
+        self.set_owner(label, owner, vector);
         Ok(label)
     }
 
     pub(super) fn remove(&mut self, label: Label) {
-        self.owners[label as usize] = None;
+        let mut vector = vec![0.0; self.index.dimensions()];
+        if self.owners[label as usize].take().is_some()
+            && self.read(label, &mut vector)
+            && let Entry::Occupied(mut count) = self.equal.entry(checksum(&vector))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
         // A removal fails only without memory. Searches skip the vector then, since its label has no owner.
         if self.index.remove(label.into()).is_ok() {
             self.free.push(label);

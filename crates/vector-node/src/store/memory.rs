@@ -12,7 +12,6 @@ use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 
-use super::graph::Graph;
 use super::indexer::Counts;
 use super::table::Table;
 
@@ -112,7 +111,7 @@ impl Memory {
         let mut table = self.table.write();
         let result = change(&mut table);
         if let Some(indexing) = &self.indexing {
-            indexing.publish(table.backlog(indexing.threshold), table.graph().map_or(0, Graph::len));
+            indexing.publish(table.backlog(indexing.threshold), table.indexed());
         }
         RwLockWriteGuard::unlock_fair(table);
         result

@@ -41,7 +41,7 @@ pub(super) struct Table {
     /// The slots that have a point.
     used: RoaringBitmap,
     unindexed: Slab,
-    /// The vectors that a graph can't take.
+    /// The vectors that a graph can't take: very long or short ones, and repetitions.
     outliers: Slab,
     graph: Option<Graph>,
     postings: Postings,
@@ -75,7 +75,9 @@ impl Table {
         });
         let place = match saved.and_then(|saved| saved.claim(&id, vector, slot)) {
             Some(label) => Place::Graph(label),
-            None if graph::accepts(vector) => Place::Unindexed(self.unindexed.push(slot, vector)),
+            None if graph::accepts(self.metric, vector) => {
+                Place::Unindexed(self.unindexed.push(slot, vector))
+            }
             None => Place::Outlier(self.outliers.push(slot, vector)),
         };
         self.points[slot as usize] = Some((id.clone(), place));
@@ -137,13 +139,23 @@ impl Table {
         if self.graph.is_some() || waiting >= threshold { waiting } else { 0 }
     }
 
-    /// Moves one vector into the graph. Returns false if none is waiting.
+    /// Returns how many vectors the indexer is done with, including the outliers.
+    pub(super) fn indexed(&self) -> usize {
+        self.graph.as_ref().map_or(0, |graph| graph.len() + self.outliers.len())
+    }
+
+    /// Moves one vector into the graph, or to the outliers. Returns false if none is waiting.
     pub(super) fn index_one(&mut self) -> Result<bool, StoreFault> {
         let graph = match &mut self.graph {
             Some(graph) => graph,
             none => none.insert(Graph::new(self.dimensions, self.metric)?),
         };
         let Some((slot, vector)) = self.unindexed.pop() else { return Ok(false) };
+        if graph.has_enough_of(&vector) {
+            let index = self.outliers.push(slot, &vector);
+            self.set_place(slot, Place::Outlier(index));
+            return Ok(true);
+        }
         // If this fails, the vector returns to the index that it had.
         let label = graph.add(slot, &vector).inspect_err(|_| {
             self.unindexed.push(slot, &vector);

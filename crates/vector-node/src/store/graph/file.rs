@@ -121,7 +121,7 @@ impl Saved {
     pub(in crate::store) fn claim(&mut self, id: &str, vector: &[f32], owner: Slot) -> Option<Label> {
         let label = *self.labels.get(id)?;
         let is_same = self.graph.read(label, &mut self.buffer) && self.buffer == vector;
-        is_same.then(|| self.graph.owners[label as usize] = Some(owner))?;
+        is_same.then(|| self.graph.set_owner(label, owner, vector))?;
         Some(label)
     }
 

@@ -97,7 +97,7 @@ impl Table {
     /// Returns candidates for the nearest of those `slots` that are in the graph. Returns `None` if all are candidates.
     fn search_graph(&self, search: &Search, query: &[f32], slots: &RoaringBitmap) -> Option<Vec<Slot>> {
         let Some(graph) = &self.graph else { return Some(Vec::new()) };
-        if !graph::accepts(query) {
+        if !graph::accepts(self.metric, query) {
             return None;
         }
         let candidates = search.ef.unwrap_or(DEFAULT_EF).max(search.k);

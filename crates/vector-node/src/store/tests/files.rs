@@ -158,6 +158,41 @@ fn indexed_search_keeps_its_recall_with_filters_overwrites_and_deletes() {
 }
 
 #[test]
+fn equal_vectors_do_not_hide_other_points() {
+    let mut shard = Indexed::new();
+    // Every fourth point gets the same vector. They are indexed among others, as in a first load.
+    shard.write((0..POINTS).map(|n| (n, Some(POINTS + if n % 4 == 0 { 0 } else { n }))));
+    shard.index();
+    for _ in 0..2 {
+        let is_found =
+            |n: &u64| ids(&search_at(&shard.store, shard.model[n].clone(), 1)) == [n.to_string().as_str()];
+        let missed = (1..POINTS).step_by(4).filter(|n| !is_found(n)).count();
+        assert!(missed <= 7, "{missed} of 750 points were not found by their own vector");
+        let hits = search_at(&shard.store, shard.model[&0].clone(), 1_000);
+        assert_eq!(hits.iter().filter(|hit| hit.score == 0.0).count(), 750);
+        shard.store.close().unwrap();
+        shard = shard.reopen();
+        shard.index();
+    }
+}
+
+#[test]
+fn tiny_dot_products_are_ranked_exactly() {
+    let tiny = |seed| scattered(seed, WIDE).into_iter().map(|x| x * 1e-5).collect::<Vec<_>>();
+    let (dir, options) = (tempfile::tempdir().unwrap(), indexed(WIDE, Metric::Dot));
+    let store = Kept::<Points>::open(dir.path().join("7"), options.clone());
+    store.create().unwrap();
+    let point = |n| Write { value: value::encode(&tiny(n), "").ok(), ..write(1, n, &n.to_string(), None) };
+    store.append(&(1..=POINTS).map(point).collect::<Vec<_>>()).unwrap();
+    while store.tend(Idle::Yes).unwrap() {}
+    while options.indexer().unwrap().round() {}
+    for query in [tiny(0), scattered(0, WIDE)] {
+        let found = |n: u64| Found { id: n.to_string(), score: Metric::Dot.score(&query, &tiny(n)) };
+        assert_eq!(search_at(&store, query.clone(), 10), nearest_of((1..=POINTS).map(found).collect(), 10));
+    }
+}
+
+#[test]
 fn saved_index_is_loaded_repaired_or_rebuilt() {
     let mut shard = Indexed::new();
     shard.store.close().unwrap();
