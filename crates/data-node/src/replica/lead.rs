@@ -309,7 +309,10 @@ impl Lead {
         now_ms: u64,
         limits: &Limits,
     ) -> BTreeSet<NodeId> {
-        let fit = |other: &NodeId| self.peers.get(other).is_some_and(|peer| peer.is_fit(now_ms, limits));
+        // A node that has just joined rejects calls until it has stored the cluster's id, and is suspected meanwhile. If the shard
+        // were initialized without it, its copy would count as lost.
+        let is_fit = if self.in_sync.founding { Peer::is_fit_despite_suspicion } else { Peer::is_fit };
+        let fit = |other: &NodeId| self.peers.get(other).is_some_and(|peer| is_fit(peer, now_ms, limits));
         let caught_up = |other: &NodeId| self.peers.get(other).is_some_and(|peer| peer.acked.n >= stored.n);
         let stay = self.in_sync.set().iter().filter(|other| *other == node || fit(other));
         stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect()

@@ -124,10 +124,14 @@ impl Peer {
 
     /// Whether it may stay in the in-sync set.
     pub(super) fn is_fit(&self, now_ms: u64, limits: &Limits) -> bool {
-        let settling = now_ms < self.unsettled_since_ms.saturating_add(limits.settle_ms);
         let is_awaited = self.silent_since_ms.is_some() || self.confirmations.is_awaited();
-        let has_failed = (self.is_suspected && is_awaited)
-            || self.is_silent(now_ms, limits)
+        !(self.is_suspected && is_awaited) && self.is_fit_despite_suspicion(now_ms, limits)
+    }
+
+    /// Like [`Peer::is_fit`], but a suspected peer counts as fit until it times out.
+    pub(super) fn is_fit_despite_suspicion(&self, now_ms: u64, limits: &Limits) -> bool {
+        let settling = now_ms < self.unsettled_since_ms.saturating_add(limits.settle_ms);
+        let has_failed = self.is_silent(now_ms, limits)
             || self.confirmations.have_failed(now_ms, limits.silence_ms.saturating_add(self.transfer_ms));
         !self.down && !self.unfit && !has_failed && (self.is_settled() || settling)
     }

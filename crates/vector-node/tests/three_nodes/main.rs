@@ -141,8 +141,9 @@ impl Cluster {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let mut cluster = Self { coordinator, nodes: BTreeMap::new(), ports, flags, http, dir };
         NODES.into_iter().for_each(|node| cluster.restart(node));
-        let all = |c: &Self| NODES.iter().all(|node| c.coordinator.node(&id(node)).is_some());
-        cluster.until("three registrations", all).await;
+        // The mock does not rebuild the copy of a node that is still starting when its shard is initialized.
+        let all = |c: &Self| NODES.iter().all(|node| c.coordinator.installed(&id(node)).0 > 0);
+        cluster.until("three nodes that watch their assignments", all).await;
         cluster.coordinator.found();
         cluster.coordinator.until_opened().await;
         cluster
@@ -155,7 +156,8 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("in vain: {what}");
+        let shards: Vec<Shard> = (0..SHARDS).map(|shard| self.shard(shard)).collect();
+        panic!("timed out waiting for {what}; shards: {shards:?}; reports: {:?}", self.coordinator.reports());
     }
 
     fn url(&self, node: &str, path: &str) -> String {

@@ -282,3 +282,16 @@ async fn only_an_in_sync_copy_serves_stale_reads() {
     replica.install(Some(dropped)).await.unwrap();
     assert_eq!(read_stale(&replica).await, Outcome::Unavailable);
 }
+
+#[tokio::test(start_paused = true)]
+async fn shard_is_initialized_with_a_replica_that_is_suspected_while_it_starts() {
+    let net = Net::complete();
+    let mut primary = Node::start(1, &net, Arc::new(TokioSpawn)).await;
+    primary.grant(LEASE_MS);
+    primary.install(Some(assignment(1, 2, 1, true))).await.unwrap();
+    sleep(ms(500)).await;
+    assert!(!symptoms(&primary).is_empty(), "the replica is suspected");
+    let mut replica = Node::start(2, &net, Arc::new(TokioSpawn)).await;
+    replica.install(Some(assignment(2, 2, 1, true))).await.unwrap();
+    assert_eq!(proposed(&mut primary).await, [name(1), name(2)]);
+}
