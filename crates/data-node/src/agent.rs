@@ -54,6 +54,7 @@ use tokio_util::sync::CancellationToken;
 #[doc(hidden)]
 pub use lease::Lease;
 pub use lease::LeaseWatch;
+pub(crate) use reports::OUTCOME_UNKNOWN;
 pub use reports::{Outbox, Reporter};
 
 use install::Installer;
@@ -174,6 +175,7 @@ pub trait ShardHost: Send + Sync + 'static {
     fn on_suspected(&self, _nodes: &[NodeAddr]) {}
 
     /// Receives the result of a report of this session, with the report's tag. A report whose session has ended gets no result.
+    /// With the code `outcome_unknown`, the report may have taken effect.
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult);
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Backoff, ControlClient};
 use ruvector_cluster_protocol::ids::Incarnation;
-use ruvector_cluster_protocol::wire::{Report, ReportsRequest, ReportsResponse};
+use ruvector_cluster_protocol::wire::{Report, ReportResult, ReportsRequest, ReportsResponse};
 use tokio::sync::mpsc;
 
 use super::{AgentError, Session, SessionEnd, is_unknown};
@@ -16,6 +16,9 @@ const MAX_BATCH: usize = 500;
 
 /// The queue's capacity. If the queue is full, the host repeats the report later.
 const MAX_QUEUED: usize = 8_192;
+
+/// The result code of each report in a batch that was rejected as a whole.
+pub(crate) const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 
 #[derive(Debug)]
 struct Queued {
@@ -115,8 +118,15 @@ impl Session<'_> {
                     return Ok(None);
                 }
                 Err(error) if is_unknown(&error) => return Ok(Some(SessionEnd::Unknown)),
-                Err(error) if error.status().is_some_and(|status| !matches!(status, 401 | 403)) => {
+                Err(error)
+                    if error.status().is_some_and(|status| status < 500 && !matches!(status, 401 | 403)) =>
+                {
                     tracing::error!(%error, "the control nodes rejected a batch of reports, so this node drops the batch");
+                    // The host waits for a result before it sends the next report. An earlier attempt may have taken effect.
+                    let result = ReportResult { accepted: false, code: Some(OUTCOME_UNKNOWN.to_owned()) };
+                    for (tag, report) in tags.iter().zip(&request.reports) {
+                        self.agent.host.reported(*tag, report, &result).await;
+                    }
                     return Ok(None);
                 }
                 Err(error) => tracing::warn!(%error, "cannot send reports, retrying"),

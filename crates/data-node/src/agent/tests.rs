@@ -150,6 +150,9 @@ impl Control {
         }
         if request.target.ends_with("/reports") {
             let request: ReportsRequest = serde_json::from_str(&request.body).unwrap();
+            if request.reports[0].shard == ShardId(u32::MAX) {
+                return problem(422, "invalid");
+            }
             let results = vec![r#"{"accepted":true}"#; request.reports.len()].join(",");
             return Response::Json(200, format!(r#"{{"revision":1,"results":[{results}]}}"#));
         }
@@ -415,6 +418,15 @@ async fn reports_keep_order_and_old_sessions_are_dropped() {
     let shards: Vec<u32> =
         rig.host.results.lock().unwrap().iter().map(|(report, _)| report.shard.0).collect();
     assert_eq!(shards, vec![2, 3, 4]);
+}
+
+#[tokio::test]
+async fn report_in_a_rejected_batch_gets_a_result() {
+    let rig = rig().await;
+    until("a session", || rig.lease.incarnation() == Incarnation(1)).await;
+    assert!(rig.reporter.send(Incarnation(1), 0, Report::new(ShardId(u32::MAX), Epoch(1))));
+    until("a result", || !rig.host.results.lock().unwrap().is_empty()).await;
+    assert_eq!(rig.host.results.lock().unwrap()[0].1.code.as_deref(), Some("outcome_unknown"));
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use super::handle::CopyHandle;
 use super::store::{CopySize, CopyStore, DiskAge, NodeStore};
 use super::task::Input;
 use super::{Copies, unpoison};
-use crate::agent::{AssignmentUpdate, HostError, ShardHost};
+use crate::agent::{AssignmentUpdate, HostError, OUTCOME_UNKNOWN, ShardHost};
 use crate::replica::ReportId;
 use crate::replica::event::ReportOutcome;
 
@@ -234,7 +234,11 @@ impl<N: NodeStore> ShardHost for Copies<N> {
 
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {
         let code = || result.code.clone().unwrap_or_else(|| "refused".to_owned());
-        let outcome = if result.accepted { ReportOutcome::Accepted } else { ReportOutcome::Refused(code()) };
+        let outcome = match code() {
+            _ if result.accepted => ReportOutcome::Accepted,
+            code if code == OUTCOME_UNKNOWN => ReportOutcome::Unknown,
+            code => ReportOutcome::Refused(code),
+        };
         if let Some(handle) = self.get(report.shard) {
             handle.reported(ReportId(tag), outcome);
         }
