@@ -54,7 +54,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::agent::{HostError, LeaseWatch, Reporter};
 use crate::replica::Status;
@@ -94,6 +94,8 @@ pub struct Parts {
 pub struct Copies<N: NodeStore> {
     parts: Arc<Parts>,
     links: Arc<Links>,
+    /// Limits how many idle copies run their maintenance at a time.
+    idle_permits: Arc<Semaphore>,
     store: N,
     /// One handle for each shard that is or was assigned, or has a copy.
     all: Mutex<BTreeMap<ShardId, Arc<CopyHandle<N::Copy>>>>,
@@ -117,6 +119,7 @@ impl<N: NodeStore> Copies<N> {
         let parts = Arc::new(parts);
         let copies = Arc::new(Self {
             links: Links::new(parts.clone(), store.generation()),
+            idle_permits: Arc::new(Semaphore::new(worker::MAX_IDLE_MAINTENANCE)),
             parts,
             store,
             all: Mutex::default(),
@@ -218,6 +221,20 @@ impl<N: NodeStore> Copies<N> {
         outcomes
     }
 
+    /// Whether `shard` is or was assigned to this node, or has a copy here.
+    pub(crate) fn knows(&self, shard: ShardId) -> bool {
+        self.get(shard).is_some()
+    }
+
+    /// Waits until no write to `shard` is queued or in flight on this node. That includes writes whose outcome was unknown.
+    pub(crate) async fn until_no_writes(&self, shard: ShardId) {
+        let Some(handle) = self.get(shard) else { return };
+        let (done, acknowledged) = oneshot::channel();
+        handle.send(Input::Barrier(done)).await;
+        // A task that has exited writes nothing.
+        acknowledged.await.unwrap_or_default();
+    }
+
     /// Runs `read` on the store of `shard`, if this node is primary. The result is returned only if the replica confirms it.
     /// `read` returns `None` if the copy can't be read. `epoch` is the epoch that the request was routed by.
     pub async fn read_with<T, F, R>(&self, shard: ShardId, epoch: Option<Epoch>, read: F) -> Outcome<T>
@@ -290,7 +307,8 @@ impl<N: NodeStore> Copies<N> {
         }
         let store = self.store.open(shard).await?;
         let found_under = self.store.age().unwrap_or_default().incarnation;
-        let handle = Arc::new(CopyHandle::start(self.links.clone(), shard, store, found_under).await);
+        let (links, idle_permits) = (self.links.clone(), self.idle_permits.clone());
+        let handle = Arc::new(CopyHandle::start(links, idle_permits, shard, store, found_under).await);
         unpoison(&self.all).insert(shard, handle.clone());
         Ok(handle)
     }

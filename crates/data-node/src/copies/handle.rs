@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::health::Health;
 use super::links::Links;
@@ -36,7 +36,13 @@ pub(super) struct CopyHandle<S> {
 
 impl<S: CopyStore> CopyHandle<S> {
     /// Starts the tasks of `shard` over its opened store. `found_under` is the incarnation on the node's disk.
-    pub(super) async fn start(links: Arc<Links>, shard: ShardId, store: S, found_under: Incarnation) -> Self {
+    pub(super) async fn start(
+        links: Arc<Links>,
+        idle_permits: Arc<Semaphore>,
+        shard: ShardId,
+        store: S,
+        found_under: Incarnation,
+    ) -> Self {
         let parts = links.parts.clone();
         let found = store.found().await;
         let failing = store.failing().filter(|_| found.is_err());
@@ -64,7 +70,7 @@ impl<S: CopyStore> CopyHandle<S> {
         let storing =
             worker::run(monitored.clone(), is_unread, to_store, completions.clone(), changes.clone());
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
-        let maintaining = worker::maintain(monitored, parts.clock.clone(), changed);
+        let maintaining = worker::maintain(monitored, parts.clock.clone(), idle_permits, changed);
         parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(maintaining));
         let task = CopyTask::new(links, shard, replica, actions, completions.clone());
         let published = task.published();

@@ -38,7 +38,7 @@ pub enum Outcome<T> {
 
 impl<T> Outcome<T> {
     /// Returns the outcome for a shard that was never assigned to this node and has no copy here.
-    pub(super) fn nowhere() -> Self {
+    pub(crate) fn nowhere() -> Self {
         Self::NotPrimary { epoch: Epoch(0), primary: None }
     }
 }

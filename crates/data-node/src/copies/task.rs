@@ -40,6 +40,8 @@ pub(super) enum Input {
     LeaseLost(oneshot::Sender<()>),
     /// Start no more requests, and acknowledge once no write is in flight.
     Finish(oneshot::Sender<()>),
+    /// Acknowledge once no write is queued or in flight, even for a client that is gone.
+    Barrier(oneshot::Sender<()>),
     Client {
         epoch: Option<Epoch>,
         operation: Operation,
@@ -111,6 +113,8 @@ pub(super) struct CopyTask {
     assigned: Option<Box<Assignment>>,
     /// Acknowledgements of [`Input::Finish`], to be sent once no write is in flight.
     finishing: Vec<oneshot::Sender<()>>,
+    /// Pending acknowledgements of [`Input::Barrier`].
+    barriers: Vec<oneshot::Sender<()>>,
     age_logged_under: Epoch,
 }
 
@@ -139,6 +143,7 @@ impl CopyTask {
             without_quorum: WithoutQuorum::default(),
             assigned: None,
             finishing: Vec::new(),
+            barriers: Vec::new(),
             age_logged_under: Epoch(0),
         }
     }
@@ -208,6 +213,7 @@ impl CopyTask {
                 self.replica.finish();
                 self.finishing.push(done);
             }
+            Input::Barrier(done) => self.barriers.push(done),
             Input::Client { epoch, operation, reply } => {
                 let ticket = self.wait(Waiter::Client(reply));
                 self.step(Event::Client { ticket, epoch, operation });
@@ -246,7 +252,7 @@ impl CopyTask {
                 }
             }
         }
-        self.acknowledge_finish();
+        self.acknowledge_ended_writes();
         self.publish();
     }
 
@@ -296,9 +302,12 @@ impl CopyTask {
         self.answer(done, ());
     }
 
-    fn acknowledge_finish(&mut self) {
+    fn acknowledge_ended_writes(&mut self) {
         if !self.finishing.is_empty() && !self.replica.has_writes_under_way() {
             std::mem::take(&mut self.finishing).into_iter().for_each(|done| self.answer(done, ()));
+        }
+        if !self.barriers.is_empty() && !self.replica.has_unfinished_writes() {
+            std::mem::take(&mut self.barriers).into_iter().for_each(|done| self.answer(done, ()));
         }
     }
 
@@ -309,9 +318,10 @@ impl CopyTask {
                 self.step(Event::ClientGone(ticket));
             }
         }
+        self.barriers.retain(|done| !done.is_closed());
         self.step(Event::Tick);
         // The tick may have timed out overdue writes.
-        self.acknowledge_finish();
+        self.acknowledge_ended_writes();
         self.publish();
     }
 

@@ -375,3 +375,15 @@ async fn unopenable_copy_is_kept_reported_and_retried() {
     }
     assert_eq!(node.read("first").await, Outcome::Done { epoch: Epoch(2), body: Some("v".into()) });
 }
+
+#[tokio::test(start_paused = true)]
+async fn barrier_waits_for_a_write_whose_outcome_was_unknown() {
+    let node = alone().await;
+    node.trouble.is_full.store(true, Ordering::SeqCst);
+    assert_eq!(node.write("k", None).await, Outcome::Unknown);
+    let waited = tokio::time::timeout(Duration::from_secs(10), node.copies.until_no_writes(SHARD)).await;
+    assert!(waited.is_err(), "the write may still take effect");
+    node.trouble.is_full.store(false, Ordering::SeqCst);
+    node.copies.until_no_writes(SHARD).await;
+    assert!(node.disk().await.writes.contains_key("k"));
+}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::clock::Clock;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::health::{Health, Waits};
 use super::store::{Carried, CopyStore, Idle, PutOff};
@@ -20,7 +20,9 @@ use crate::replica::store::{StoreAction, StoreResult};
 const MAX_TAKEN: usize = 256;
 /// A copy without actions for this time counts as idle.
 const IDLE: Duration = Duration::from_millis(500);
-
+/// The maximum number of idle copies that a node maintains at a time. After a write to all shards, all copies become idle at once,
+/// and their maintenance would starve searches.
+pub(super) const MAX_IDLE_MAINTENANCE: usize = 2;
 /// The longest pause between two maintenance steps, in milliseconds. A longer step means a backlog, and actions would have to wait
 /// for the store if the backlog grew.
 const MAX_PAUSE_MS: u64 = 20;
@@ -158,9 +160,13 @@ async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSe
 
 /// Runs the store's maintenance concurrently with actions: after some were executed, and while the copy is idle. Each step is
 /// followed by a pause of the same length, up to [`MAX_PAUSE_MS`], since actions need the disk and CPU too.
+///
+/// An idle copy waits for one of the node's `idle_permits`. A busy or failing copy does not, since writes may depend on its
+/// maintenance.
 pub(super) async fn maintain<S: CopyStore>(
     MonitoredStore { store, health }: MonitoredStore<S>,
     clock: Arc<dyn Clock>,
+    idle_permits: Arc<Semaphore>,
     mut changes: watch::Receiver<()>,
 ) {
     let (mut left, mut wait, mut waits) = (PutOff::Some, IDLE, Waits::default());
@@ -171,20 +177,90 @@ pub(super) async fn maintain<S: CopyStore>(
         } else {
             waits = Waits::default();
         }
-        let next = changes.changed();
-        let changed = match left {
-            PutOff::Nothing => Ok(next.await),
-            PutOff::Some => tokio::time::timeout(wait, next).await,
-            PutOff::Stuck => tokio::time::timeout(Duration::ZERO, next).await,
+        let until_idle = async {
+            match left {
+                PutOff::Nothing => std::future::pending().await,
+                PutOff::Some => {
+                    tokio::time::sleep(wait).await;
+                    idle_permits.acquire().await.ok()
+                }
+                PutOff::Stuck => None,
+            }
+        };
+        let (idle, permit) = tokio::select! {
+            biased;
+            changed = changes.changed() => match changed {
+                Err(_) => return,
+                Ok(()) => (if left == PutOff::Stuck { Idle::Yes } else { Idle::No }, None),
+            },
+            permit = until_idle => (Idle::Yes, permit),
         };
         let begun_ms = clock.boot_ms();
-        (left, wait) = match changed {
-            Ok(Err(_)) => return,
-            Ok(Ok(())) if left != PutOff::Stuck => (store.tend(Idle::No).await, IDLE),
-            Ok(Ok(())) | Err(_) => (store.tend(Idle::Yes).await, Duration::ZERO),
-        };
+        left = store.tend(idle).await;
+        drop(permit);
+        wait = if idle == Idle::Yes { Duration::ZERO } else { IDLE };
         health.set_store_failing(store.failing());
         let took_ms = clock.boot_ms().saturating_sub(begun_ms);
         tokio::time::sleep(Duration::from_millis(took_ms.min(MAX_PAUSE_MS))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use async_trait::async_trait;
+    use ruvector_cluster_protocol::clock::SystemClock;
+    use ruvector_cluster_protocol::ids::ShardId;
+
+    use super::*;
+    use crate::agent::LeaseWatch;
+    use crate::copies::CopySize;
+    use crate::replica::store::{StoreError, StoreState};
+
+    /// A store that always has pending work, and whose idle maintenance never ends.
+    #[derive(Default)]
+    struct Hanging {
+        idle_calls: AtomicUsize,
+        busy_calls: AtomicUsize,
+    }
+
+    #[async_trait]
+    impl CopyStore for Hanging {
+        async fn found(&self) -> Result<Option<StoreState>, StoreError> {
+            Ok(None)
+        }
+        async fn carry_out(&self, left: Vec<StoreAction>) -> Carried {
+            Carried { results: Vec::new(), left }
+        }
+        async fn tend(&self, idle: Idle) -> PutOff {
+            if idle == Idle::Yes {
+                self.idle_calls.fetch_add(1, Ordering::SeqCst);
+                std::future::pending::<()>().await;
+            }
+            self.busy_calls.fetch_add(1, Ordering::SeqCst);
+            PutOff::Some
+        }
+        fn size(&self) -> Option<CopySize> {
+            None
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_copies_wait_for_a_permit_but_busy_ones_do_not() {
+        let (store, permits) = (Arc::new(Hanging::default()), Arc::new(Semaphore::new(MAX_IDLE_MAINTENANCE)));
+        let (changes, changed) = watch::channel(());
+        for shard in 0..10 {
+            let lease = LeaseWatch::new(Arc::new(SystemClock));
+            let health = Health::new(ShardId(shard), lease, mpsc::unbounded_channel().0);
+            let monitored = MonitoredStore { store: store.clone(), health };
+            tokio::spawn(maintain(monitored, Arc::new(SystemClock), permits.clone(), changed.clone()));
+        }
+        tokio::time::sleep(2 * IDLE).await;
+        assert_eq!(store.idle_calls.load(Ordering::SeqCst), MAX_IDLE_MAINTENANCE);
+
+        changes.send_replace(());
+        tokio::time::sleep(IDLE / 2).await;
+        assert_eq!(store.busy_calls.load(Ordering::SeqCst), 10 - MAX_IDLE_MAINTENANCE);
     }
 }

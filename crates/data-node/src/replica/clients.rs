@@ -90,6 +90,12 @@ impl Replica {
         pending.filter(|p| p.ticket == Some(ticket)).for_each(|pending| pending.ticket = None);
     }
 
+    /// Whether a write is queued or in flight. Such a write may take effect even if its client has timed out or disconnected.
+    pub(crate) fn has_unfinished_writes(&self) -> bool {
+        self.held.iter().any(|held| held.operation != Operation::Read)
+            || self.lead.as_ref().is_some_and(|lead| !lead.pending.is_empty())
+    }
+
     /// The highest epoch that this copy knows of.
     pub(super) fn known_epoch(&self) -> Epoch {
         let assigned = self.assignment.as_ref().map_or(Epoch(0), |assignment| assignment.epoch);

@@ -1,9 +1,9 @@
 //! Passes writes to this node's copy, and evaluates *conditional* writes. A conditional write carries the stamp that its key is
 //! expected to have, in the place of its position. If the key has another stamp, the write is skipped and counts as done.
 //!
-//! Each shard has a lock that ordinary writes share until they are acknowledged. Conditional writes hold it exclusively, from the
-//! linearizable read of the stamps until their own acknowledgement. So no write is acknowledged in between on this node. They are
-//! submitted under the epoch of that read, so no other primary has acknowledged one either.
+//! Each shard has a lock that ordinary writes share until they are acknowledged. Conditional writes hold it exclusively. They first
+//! wait for earlier writes whose clients have given up, and then read the stamps. So no write takes effect in between on this node.
+//! They are submitted under the epoch of that linearizable read, so no other primary has accepted a write either.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,7 +22,7 @@ use crate::replica::wire::Write;
 /// How long writes wait for their shard's lock. They are then refused, and the gateway retries them.
 const LOCK_WAIT: Duration = Duration::from_millis(400);
 
-/// The lock of each shard that this node has been asked to write.
+/// The lock of each shard that this node knows, and has been asked to write.
 #[derive(Default)]
 pub(super) struct ShardLocks(Mutex<BTreeMap<ShardId, Arc<RwLock<()>>>>);
 
@@ -34,6 +34,10 @@ impl<S: ShardStore> Gateway<S> {
         epoch: Option<Epoch>,
         writes: Vec<Write>,
     ) -> Vec<Outcome<Position>> {
+        let refuse = |outcome| vec![outcome; writes.len()];
+        if !self.copies.knows(shard) {
+            return refuse(Outcome::nowhere());
+        }
         let lock = self
             .shard_locks
             .0
@@ -42,7 +46,6 @@ impl<S: ShardStore> Gateway<S> {
             .entry(shard)
             .or_default()
             .clone();
-        let refuse = |outcome| vec![outcome; writes.len()];
         let is_conditional = |write: &Write| write.position != Position::default();
         if !writes.iter().any(is_conditional) {
             let Ok(_shared) = timeout(LOCK_WAIT, lock.read()).await else {
@@ -50,7 +53,12 @@ impl<S: ShardStore> Gateway<S> {
             };
             return self.copies.write(shard, epoch, writes).await;
         }
-        let Ok(_exclusive) = timeout(LOCK_WAIT, lock.write()).await else {
+        let exclusive = async {
+            let guard = lock.write().await;
+            self.copies.until_no_writes(shard).await;
+            guard
+        };
+        let Ok(_exclusive) = timeout(LOCK_WAIT, exclusive).await else {
             return refuse(Outcome::Unavailable);
         };
         let keys = writes.iter().map(|write| write.key.clone()).collect();
