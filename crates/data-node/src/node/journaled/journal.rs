@@ -192,7 +192,10 @@ impl Journal {
 
     fn write(&mut self, frame: &[u8]) -> io::Result<()> {
         let end = self.len + frame.len() as u64;
-        if end > self.reserved {
+        if frame.len() >= AHEAD_BYTES {
+            // Another frame of this size would not fit into the zeros, so they would save no update of the file's size.
+            self.reserved = self.reserved.max(end);
+        } else if end > self.reserved {
             self.reserved = match self.file.write_all_at(&[0; AHEAD_BYTES], end) {
                 Ok(()) => end + AHEAD_BYTES as u64,
                 Err(_) => {
@@ -284,6 +287,7 @@ mod tests {
         assert_eq!(length(), before, "it is written over the zeros");
         let long = "x".repeat(AHEAD_BYTES);
         journal.append(&frame(&long).unwrap()).unwrap();
+        assert_eq!(length(), journal.len(), "no zeros follow a large frame");
         assert_eq!(Journal::open::<String>(&path).unwrap().1, ["base", "one", "two", long.as_str()]);
     }
 
