@@ -4,6 +4,7 @@
 
 mod batch;
 mod body;
+mod list;
 mod points;
 mod problem;
 mod response;

@@ -1,9 +1,11 @@
 //! Stores and searches the points of one shard's copy. A *point* is a vector with its id and its metadata.
 //!
-//! The rows are durable in a ruvector-core database file (`rows`). Everything else is derived from them when the copy is opened,
-//! and is kept in memory (`table`): the vectors, an inverted index of the metadata (`postings`), and optionally an HNSW index
-//! (`graph`). A write changes the file first, and then the table. The crate `ruvector-cluster-data-node` puts a write-ahead
-//! journal in front of all this, so a query also considers the rows that have not arrived here yet (`content`).
+//! Each point is stored as one row of a ruvector-core database file (module `rows`). When the copy is opened, its rows are loaded
+//! into a table in memory (`table`). The table has the vectors, an inverted index of the metadata (`postings`), and optionally an
+//! HNSW index (`graph`). A write changes the file first, and then the table.
+//!
+//! The crate `ruvector-cluster-data-node` journals each write, and flushes it to this store later. So a query also reads the rows
+//! that are not flushed yet (`content`).
 //!
 //! The HNSW index is built in the background (`indexer`), and saved next to the rows. It is only a cache, so it may differ between
 //! the copies of a shard.
@@ -219,10 +221,8 @@ impl ShardStore for Points {
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         let parts: Vec<_> =
             put.iter().map(|row| self.parts(&row.key, &row.value)).collect::<Result<_, _>>()?;
-        let previous = self.rows.write(put, remove)?;
+        let mut old_terms = self.rows.write(put, remove)?;
         // Searches wait while the table changes, so everything else is computed first.
-        let mut old_terms: Vec<_> =
-            previous.iter().map(|text| Some(PointTerms::of(text.as_ref()?.as_bytes()))).collect();
         let removed = remove.iter().zip(old_terms.split_off(put.len()));
         let prepare = |(components, metadata)| {
             (self.metric.prepare(value::floats(components)), PointTerms::of(metadata))

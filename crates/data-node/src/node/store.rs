@@ -84,8 +84,8 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// If it can't be searched. The shard then counts as unavailable for the search.
     fn search(view: &View<'_, Self>, query: &Self::Query) -> Result<Self::Found, StoreFault>;
 
-    /// Called when the node shuts down gracefully, after the last write. A database may save what shortens its next
-    /// [`open`](ShardStore::open), such as a search index. It must also open correctly after a crash, without this call.
+    /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
+    /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}
 }
 

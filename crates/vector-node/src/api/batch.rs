@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::ids::Epoch;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::list::List;
 use super::vector::Components;
 use super::{ApiError, Store, check_id};
 use crate::store::StoreOptions;
@@ -23,7 +24,7 @@ const SHOWN_CHARS: usize = 64;
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `points`")]
 pub(super) struct RawWriteRequest {
-    points: Vec<RawPoint>,
+    points: List<RawPoint>,
 }
 
 /// A point with its metadata as text.
@@ -60,8 +61,8 @@ impl Batch {
     /// # Errors
     /// For the first point that can't be stored.
     pub(super) fn of_points(request: RawWriteRequest, options: &StoreOptions) -> Result<Self, ApiError> {
-        let mut batch = Self::new("points", "written", request.points.len())?;
-        for RawPoint { id, vector, metadata } in request.points {
+        let mut batch = Self::new("points", "written", request.points.count)?;
+        for RawPoint { id, vector, metadata } in request.points.items {
             batch.push(&id, value_of(&id, vector, metadata.as_deref(), options).map(Some))?;
         }
         Ok(batch)
@@ -69,7 +70,7 @@ impl Batch {
 
     /// # Errors
     /// For the first id that is not valid.
-    pub(super) fn of_ids(ids: Vec<String>) -> Result<Self, ApiError> {
+    pub(super) fn of_ids(ids: List<String>) -> Result<Self, ApiError> {
         Self::validate_ids(ids, "deleted")
     }
 
@@ -77,7 +78,7 @@ impl Batch {
     ///
     /// # Errors
     /// For the first id that is not valid.
-    pub(super) fn ids_to_read(ids: Vec<String>) -> Result<Vec<Key>, ApiError> {
+    pub(super) fn ids_to_read(ids: List<String>) -> Result<Vec<Key>, ApiError> {
         Ok(Self::validate_ids(ids, "read")?.ids)
     }
 
@@ -86,9 +87,9 @@ impl Batch {
         self.writes.len()
     }
 
-    fn validate_ids(ids: Vec<String>, verb: &'static str) -> Result<Self, ApiError> {
-        let mut batch = Self::new("ids", verb, ids.len())?;
-        for id in ids {
+    fn validate_ids(ids: List<String>, verb: &'static str) -> Result<Self, ApiError> {
+        let mut batch = Self::new("ids", verb, ids.count)?;
+        for id in ids.items {
             batch.push(&id, check_id(&id).map(|()| None))?;
         }
         Ok(batch)

@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 
 use super::batch::{Batch, MAX_POINTS};
 use super::body::{Answer, parse_request, reject_unknown};
+use super::list::List;
 use super::shards::{Shards, Store};
 use super::{ApiError, DeleteResponse, Service, requested_epoch, with_epoch};
 use crate::filter::{Condition, Filter};
@@ -82,7 +83,7 @@ pub(super) fn parse_filter(json: Option<Box<RawValue>>) -> Result<Option<Filter>
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`")]
 struct GetBody {
-    ids: Vec<String>,
+    ids: List<String>,
     with: Option<Vec<Part>>,
 }
 
@@ -196,7 +197,7 @@ fn id_of_cursor(cursor: &str) -> Result<Key, ApiError> {
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`, `filter` or `all`")]
 struct DeleteBody {
-    ids: Option<Vec<String>>,
+    ids: Option<List<String>>,
     filter: Option<Box<RawValue>>,
     all: Option<bool>,
 }

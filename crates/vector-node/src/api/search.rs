@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::body::{Answer, off_runtime, parse_request};
+use super::list::List;
 use super::points::{Part, PointJson, parse_filter, with_of};
 use super::shards::{Hits, Shards, Store, Values};
 use super::vector::Components;
@@ -48,7 +49,7 @@ struct SearchBody {
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `searches`")]
 struct BatchBody {
-    searches: Vec<SearchBody>,
+    searches: List<SearchBody>,
     partial: Option<bool>,
 }
 
@@ -127,17 +128,20 @@ impl Searches {
         BatchBody { searches, partial }: BatchBody,
         options: &StoreOptions,
     ) -> Result<Self, ApiError> {
-        if searches.len() > MAX_SEARCHES {
+        if searches.count > MAX_SEARCHES {
             let detail = format!(
                 "a batch may have at most {MAX_SEARCHES} searches, but this one has {}",
-                searches.len()
+                searches.count
             );
             return Err(ApiError::invalid(detail));
         }
-        let batch = searches.into_iter().enumerate().try_fold(Self::default(), |batch, (at, search)| {
-            let search = SearchBody { partial: search.partial.or(partial), ..search };
-            batch.and(search, options).map_err(|error| error.reworded(|why| format!("searches[{at}]: {why}")))
-        })?;
+        let batch =
+            searches.items.into_iter().enumerate().try_fold(Self::default(), |batch, (at, search)| {
+                let search = SearchBody { partial: search.partial.or(partial), ..search };
+                batch
+                    .and(search, options)
+                    .map_err(|error| error.reworded(|why| format!("searches[{at}]: {why}")))
+            })?;
         match batch.queries.iter().map(|search| search.k).sum() {
             0..=MAX_RESULTS => Ok(batch),
             all => Err(ApiError::invalid(format!(

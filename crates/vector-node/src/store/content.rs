@@ -1,7 +1,8 @@
 //! Answers queries on the content of one shard, which has two parts. The table has the rows that were flushed to the database. The
 //! data node library has the newer, *fresh* rows, and knows which of the table's rows are outdated.
 //!
-//! A row that can't be decoded is logged. Searches and counts skip it, and a page lists it without a value.
+//! A row that can't be decoded is logged. It matches no filter. Searches and counts skip it, and a page without a filter lists it
+//! without a value.
 
 use std::collections::BTreeSet;
 
@@ -145,6 +146,7 @@ impl<S: ShardStore> Content<'_, S> {
             let position = self.view.stamp(&key).unwrap_or_default();
             let value = match self.point(&key)? {
                 Stored::Absent => continue,
+                Stored::Unreadable if filter.is_some() => continue,
                 Stored::Unreadable => None,
                 Stored::Point(value) => {
                     let (components, text) = value::parts(&value)?;

@@ -1,7 +1,7 @@
 //! Builds and saves the HNSW indexes of a node's shards, on background threads of low priority. A write never waits for its own
 //! indexing. The *backlog* is the number of vectors that wait for an index; searches scan them meanwhile.
 //!
-//! The backlog is bounded by pacing the clients ([`Indexer::admit`]), not by slowing down replication. A replica that fell behind
+//! A large backlog slows down the clients ([`Indexer::admit`]), but never replication. A replica that fell behind
 //! would be dropped from the in-sync set, and its new copy would add to the backlog.
 
 use std::collections::VecDeque;

@@ -21,6 +21,7 @@ use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use serde::{Deserialize, Serialize};
 
+use super::postings::PointTerms;
 use super::{DamagedRow, VectorsError};
 use crate::metric::Metric;
 use crate::value;
@@ -189,16 +190,18 @@ impl Rows {
         Ok(value::join(self.components(id, vector)?, parse_fields(id, fields)?.metadata.as_bytes())?)
     }
 
-    /// Applies the changes in one durable transaction. Returns the previous metadata of each row of `put` and then of `remove`,
-    /// or `None` if there was no such row, or it was unreadable. Calls must not overlap, and all vectors must have the right dimensions.
-    pub(super) fn write(&self, put: &[Row], remove: &[Key]) -> Result<Vec<Option<String>>, StoreFault> {
+    /// Applies the changes in one durable transaction. Returns the terms of the previous metadata of each row of `put` and then
+    /// of `remove`, or `None` if there was no such row, or it was unreadable. The metadata themselves could fill the memory.
+    ///
+    /// Calls must not overlap, and all vectors must have the right dimensions.
+    pub(super) fn write(&self, put: &[Row], remove: &[Key]) -> Result<Vec<Option<PointTerms>>, StoreFault> {
         let database = match self.database.get() {
             Some(database) => database,
             None => self.create_database().map(|created| self.database.get_or_init(|| created))?,
         };
         let mut previous = Vec::with_capacity(put.len() + remove.len());
-        let text = |id: &str, old: Option<redb::AccessGuard<'_, &str>>| {
-            Some(parse_fields(id, old?.value()).ok()?.metadata.into_owned())
+        let terms = |id: &str, old: Option<redb::AccessGuard<'_, &str>>| {
+            Some(PointTerms::of(parse_fields(id, old?.value()).ok()?.metadata.as_bytes()))
         };
         let transaction = database.begin_write()?;
         {
@@ -213,11 +216,11 @@ impl Rows {
                 vectors.insert(&**key, vector.as_slice())?;
                 let own = std::str::from_utf8(own)?.into();
                 let fields = Fields { epoch: Some(position.epoch.0), n: Some(position.n), metadata: own };
-                previous.push(text(key, metadata.insert(&**key, serde_json::to_string(&fields)?.as_str())?));
+                previous.push(terms(key, metadata.insert(&**key, serde_json::to_string(&fields)?.as_str())?));
             }
             for key in remove {
                 vectors.remove(&**key)?;
-                previous.push(text(key, metadata.remove(&**key)?));
+                previous.push(terms(key, metadata.remove(&**key)?));
             }
         }
         transaction.commit()?;

@@ -9,6 +9,8 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use super::*;
+use crate::filter::Filter;
+use crate::query::{Payload, Reply, Request, With};
 
 const DIMENSIONS: usize = 3;
 
@@ -152,6 +154,13 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
     store.append(&writes.chain([write(1, 5, "plain", Some(3.0))]).collect::<Vec<_>>()).unwrap();
     let check = |store: &Kept<Points>| {
         assert_eq!(ids(&search(store, 9)), ["reserved", "not json", "plain"]);
+        let filter =
+            Filter::parse(serde_json::value::to_raw_value(&serde_json::json!({"x": {"$gt": 0}})).unwrap())
+                .ok();
+        let payload = Payload { with: With::default(), max_bytes: usize::MAX };
+        let scroll = Query(Request::Scroll { after: None, limit: 9, filter, payload });
+        let Reply::Page(page) = store.try_search(&scroll).unwrap().0 else { panic!("not a page") };
+        assert_eq!(page.points.iter().map(|point| &*point.key).collect::<Vec<_>>(), ["plain"]);
         for (key, value) in &odd {
             assert_eq!(store.get(key).unwrap().as_ref(), Some(value), "{key}");
         }

@@ -6,8 +6,7 @@ use proptest::prelude::*;
 use serde_json::value::RawValue;
 
 use super::*;
-use crate::filter::Filter;
-use crate::query::{Payload, Reply, Request, Search, With};
+use crate::query::Search;
 
 const KEYS: u64 = 40;
 

@@ -1,0 +1,55 @@
+//! Parses a list in a request without keeping more elements than any request may have. Parsed elements can take many times the
+//! memory of their JSON, so the limit on the body's size is not enough.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
+
+use super::batch::MAX_POINTS;
+
+/// The first [`MAX_POINTS`] elements of a list. The caller must reject a longer list.
+pub(super) struct List<T> {
+    pub(super) items: Vec<T>,
+    /// The number of elements in the request.
+    pub(super) count: usize,
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(ListVisitor(PhantomData))
+    }
+}
+
+struct ListVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
+    type Value = List<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
+        let parsed = std::iter::from_fn(|| elements.next_element().transpose());
+        let items: Vec<T> = parsed.take(MAX_POINTS).collect::<Result<_, _>>()?;
+        let mut count = items.len();
+        while count >= MAX_POINTS && elements.next_element::<IgnoredAny>()?.is_some() {
+            count += 1;
+        }
+        Ok(List { items, count })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elements_beyond_the_limit_are_counted_but_not_kept() {
+        for count in [0, MAX_POINTS, MAX_POINTS + 7] {
+            let list: List<String> = serde_json::from_value(vec!["a"; count].into()).unwrap();
+            assert_eq!((list.items.len(), list.count), (count.min(MAX_POINTS), count));
+        }
+    }
+}
