@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use percent_encoding::percent_decode_str;
+use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::Revision;
 use serde::de::DeserializeOwned;
@@ -201,9 +202,9 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
                 let location = if path == "." { String::new() } else { format!(", in field `{path}`") };
                 ApiError::malformed(format!("the body is not JSON{location}: {cause}"))
             } else if path == "." {
-                ApiError::malformed(format!("invalid request body: {cause}"))
+                ApiError::malformed(format!("invalid request body: {}", in_json_terms(&cause)))
             } else {
-                ApiError::malformed(format!("field `{path}`: {cause}"))
+                ApiError::malformed(format!("field `{path}`: {}", in_json_terms(&cause)))
             }
         },
     )?;

@@ -44,10 +44,7 @@ async fn a_page_of_another_origin_changes_nothing() {
             let answer = call_with(api, method, path, headers, body.clone(), 403).await;
             assert_eq!(answer.body["code"], "foreign_page", "{headers:?}");
             let detail = answer.body["detail"].as_str().unwrap();
-            assert!(
-                detail.contains("only pages of this cluster") && detail.contains("--allow-origin"),
-                "{detail}"
-            );
+            assert!(detail.contains("only trusted origins") && detail.contains("--allow-origin"), "{detail}");
             assert!(!is_readable_by_pages(&answer));
         }
         for path in ["/v1/nodes", "/v1/map", "/v1/health"] {

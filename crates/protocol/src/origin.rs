@@ -46,7 +46,7 @@ impl AllowedOrigins {
 
 /// The error for a state-changing request from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("rejected a request from a web page {}: only pages of this cluster may make changes", of(.origin.as_deref()))]
+#[error("rejected a cross-origin request from a web page {}: only trusted origins may make changes", of(.origin.as_deref()))]
 pub struct ForeignPage {
     /// The page's origin, or `None` if the browser did not send one, as for sandboxed pages.
     pub origin: Option<String>,

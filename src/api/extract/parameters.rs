@@ -44,10 +44,10 @@ impl Params {
     pub(crate) fn of(uri: &Uri) -> Result<Self, ApiError> {
         let query = uri.query().unwrap_or_default();
         if percent_decode_str(query).decode_utf8().is_err() {
-            return Err(ApiError::malformed("the query is not UTF-8"));
+            return Err(ApiError::malformed("the query string is not UTF-8"));
         }
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
-            .map_err(|e| ApiError::malformed(format!("cannot parse the query: {e}")))?;
+            .map_err(|e| ApiError::malformed(format!("cannot parse the query string: {e}")))?;
         Ok(Self(pairs))
     }
 

@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use ruvector_cluster_data_node::node::PEER_PATH;
+use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_security::Need;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,8 +27,8 @@ const MAX_NAMED: usize = 16;
 /// Maximum length of a listed field name.
 const MAX_NAME_BYTES: usize = 128;
 
-/// What other databases call a filter.
-const FILTER_NAMES: [&str; 4] = ["filter", "filters", "where", "query_filter"];
+/// The fields with which other databases restrict a search.
+const FILTER_NAMES: [&str; 6] = ["filter", "filters", "where", "query_filter", "expr", "namespace"];
 
 /// A response, with the fields of the request that were ignored.
 #[derive(Serialize)]
@@ -134,7 +135,8 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
             (false, true) => "the body is not JSON".to_owned(),
             (false, false) => format!("the body is not JSON, in field `{path}`{id}"),
         };
-        ApiError::malformed(format!("{why}: {error}; nothing was done"))
+        let hint = if is_at_non_finite(body, &error) { " (JSON has no NaN or Infinity)" } else { "" };
+        ApiError::malformed(format!("{why}: {}{hint}; nothing was done", in_json_terms(&error)))
     })?;
     match misnamed_filter {
         None => Ok((request, ignored)),
@@ -143,6 +145,13 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
              search; nothing was done"
         ))),
     }
+}
+
+/// Whether the error is at `NaN` or `Infinity`, which Python's `json` module writes by default.
+fn is_at_non_finite(body: &[u8], error: &serde_json::Error) -> bool {
+    let line = body.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
+    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..)).unwrap_or_default();
+    error.is_syntax() && (rest.starts_with(b"NaN") || rest.starts_with(b"Infinity"))
 }
 
 /// Whether an unknown field looks like a filter. The fields of a point to write don't.

@@ -18,7 +18,7 @@ use super::batch::{Batch, Encoding};
 use super::client::{Client, Connection, RequestError};
 use super::input::{self, Format, Offset};
 use super::point::{Location, Points};
-use super::progress::Progress;
+use super::progress::{Progress, print_line};
 use super::rows::RowIds;
 use super::until_signal;
 
@@ -46,6 +46,9 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let mut import = Import::new(client, Some(offset));
     let result = until_signal(import.write_all(points)).await;
     result.map_err(|error| anyhow!("{failed}: {error:#}\n{}", import.partial_outcome()))?;
+    if import.written_through.is_none() {
+        print_line(&format!("warning: {name} contains no points"));
+    }
     import.progress.finish();
     Ok(())
 }

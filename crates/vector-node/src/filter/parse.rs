@@ -75,7 +75,7 @@ impl Parser {
     fn field(&mut self, path: &str, json: &RawValue, place: &str) -> Result<Condition, String> {
         if path.len() > MAX_PATH_BYTES || path.split('.').count() > MAX_PATH_KEYS {
             return Err(format!(
-                "`{place}`: a path may have at most {MAX_PATH_BYTES} bytes and {MAX_PATH_KEYS} keys"
+                "`{place}`: a field path may have at most {MAX_PATH_BYTES} bytes and {MAX_PATH_KEYS} dot-separated parts"
             ));
         }
         if QDRANT_CLAUSES.contains(&path) && elements(json).is_some() {

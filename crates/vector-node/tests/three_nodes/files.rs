@@ -42,4 +42,7 @@ async fn export_returns_the_imported_text_and_failures_name_their_cause() {
     fs::write(path("bad.jsonl"), line(0) + "\n{\"id\":\"short\",\"vector\":[1]}\n").unwrap();
     let (_, stderr) = run(&cluster, &["import", "bad.jsonl"], Stdio::null(), 1).await;
     assert!(stderr.contains("bad.jsonl: line 3") && stderr.contains("imported 0 points;"), "{stderr}");
+
+    let (_, stderr) = run(&cluster, &["import", "-"], Stdio::null(), 0).await;
+    assert!(stderr.contains("warning: stdin contains no points"), "{stderr}");
 }

@@ -67,6 +67,7 @@ async fn a_bad_point_is_named_and_nothing_of_its_batch_is_written() {
         (r#""vector":[1,2,3]"#.to_owned(), 422, "must have 8 components (--dimensions), but has 3"),
         (r#""vector":[1,2,3,4,5,6,7,1e39]"#.to_owned(), 422, "vector[7]"),
         (r#""vector":[1,null]"#.to_owned(), 400, "vector[1]"),
+        (r#""vector":[1,"2"]"#.to_owned(), 400, "expected a number at"),
         (r#""vectr":[]"#.to_owned(), 400, "missing field `vector`"),
         (with_metadata("[]"), 400, "must be a JSON object"),
         (with_metadata(r#"{"a":"\ud800"}"#), 400, "surrogate"),
@@ -212,7 +213,8 @@ async fn bad_filter_is_rejected_on_every_route_and_deletes_nothing() {
         .into_iter()
         .chain(filters_at_the_limits(1))
         .map(|(filter, named)| ("filter", filter, named));
-    let misnamed = ["filters", "where", "query_filter"].map(|field| (field, json!({"n": 1}), field));
+    let misnamed = ["filters", "where", "query_filter", "expr", "namespace"]
+        .map(|field| (field, json!({"n": 1}), field));
     for (field, filter, named) in bad.chain(misnamed) {
         let (body, search) = (json!({ field: filter }), search_with(field, filter));
         for path in ["/v1/count", "/v1/scroll"] {
@@ -241,5 +243,19 @@ async fn bad_filter_is_rejected_on_every_route_and_deletes_nothing() {
     for (filter, limit) in filters_at_the_limits(0) {
         let count = cluster.query("d2", "/v1/count", &json!({ "filter": filter })).await;
         assert_eq!(count, json!({"count": 1}), "{limit}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nan_and_infinity_literals_are_named() {
+    let cluster = Cluster::start().await;
+    for literal in ["NaN", "Infinity", "-Infinity"] {
+        let body = format!("{{\"k\": 1,\n\"vector\": [1, {literal}]}}");
+        let (status, problem) = cluster.post_bytes("/v1/search", "identity", body).await;
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(
+            status == 400 && detail.contains("vector[1]") && detail.contains("no NaN or Infinity"),
+            "{problem}"
+        );
     }
 }
