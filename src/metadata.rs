@@ -3,7 +3,7 @@
 //! The state consists of records called *rows*, such as one for each node, shard and migration. The state is also stored on disk
 //! row by row.
 //!
-//! The module is pure: it uses no clock, randomness, floats, iteration over hash maps or I/O. The module depends only on std,
+//! The module is pure: it uses no clock, randomness, floats or I/O, and never iterates over a hash map. It depends only on std,
 //! serde and the API's wire types. So two control nodes that applied the same entries hold equal states, and their stored rows
 //! are byte-identical.
 

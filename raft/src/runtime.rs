@@ -2,7 +2,7 @@
 //! of a node can be aborted or paused together.
 //!
 //! Each control node has a task-local [`Scope`], which holds its random number generator and tracks its tasks. The node's tasks
-//! draw random numbers from the scope, and register the tasks that they spawn with the scope. A spawned task inherits the scope,
+//! draw random numbers from the scope. The scope also tracks every task that they spawn. A spawned task inherits the scope,
 //! and openraft spawns tasks only from its own tasks. So the node needs to enter the scope only once, when it starts.
 //!
 //! Caveat: some code runs outside any scope, such as a request handler that awaits a call into openraft. In such code, randomness

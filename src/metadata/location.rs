@@ -1,9 +1,9 @@
 //! Tracks data nodes that changed their zone or rack, and the copies that must move as a result.
 //!
 //! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. So copies may
-//! have to move if a node registers again with a different rack, perhaps because of a typo. An event records the old and new
-//! location. `GET /v1/health` reports the change for up to a day. The report ends earlier if the copies have moved and an
-//! operator has confirmed the new location.
+//! have to move if a node registers again with a different rack, perhaps because of a typo. A `place_changed` event records the
+//! old and new location. `GET /v1/health` lists the change for up to a day. It stops earlier once the copies have moved and an
+//! operator has confirmed the location with `nodes set`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

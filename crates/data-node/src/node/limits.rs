@@ -5,9 +5,9 @@
 //! Replication messages are limited only by their total size. Those messages don't share that limit with client requests, so
 //! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! Each kind of request has its own limit, and a running request holds one *permit* from that limit. Stale reads and searches
-//! are kinds of their own, so they continue while linearizable ones wait for a copy that has failed. This holds only on the node
-//! that received the request from the client. All forwarded requests share one limit, whether they are stale or linearizable.
+//! Each kind of request has its own limit, and a running request holds one *permit* from that limit. Stale and linearizable
+//! requests count as different kinds, so stale ones continue while linearizable ones wait for a failed copy. Only the node that the
+//! client contacted separates them: all forwarded requests share one limit.
 //!
 //! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
 //! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits
