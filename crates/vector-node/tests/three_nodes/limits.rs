@@ -47,7 +47,7 @@ impl Cluster {
     /// at a heartbeat times out after half an interval.
     pub(crate) async fn start_for_load() -> Self {
         Self::start_with(CoordinatorOptions {
-            lease_ms: 4_000,
+            lease_ms: LEASE_MS,
             heartbeat_interval_ms: 1_000,
             ..Default::default()
         })
@@ -292,8 +292,12 @@ async fn a_node_may_open_as_many_files_as_the_system_allows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_at_open_file_limit_takes_no_more_shards_and_logs_remedy() {
     const MANY: u32 = 100;
-    let options =
-        CoordinatorOptions { num_shards: MANY, replication_factor: 1, lease_ms: 4_000, ..Default::default() };
+    let options = CoordinatorOptions {
+        num_shards: MANY,
+        replication_factor: 1,
+        lease_ms: LEASE_MS,
+        ..Default::default()
+    };
     let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
     let node = Limited::start("-n 128", &coordinator, dir.path());
     coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;
@@ -327,7 +331,7 @@ async fn node_at_open_file_limit_takes_no_more_shards_and_logs_remedy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_leave_files_for_copies_and_lock_nobody_out() {
     let options =
-        CoordinatorOptions { num_shards: 2, replication_factor: 1, lease_ms: 4_000, ..Default::default() };
+        CoordinatorOptions { num_shards: 2, replication_factor: 1, lease_ms: LEASE_MS, ..Default::default() };
     let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
     let node = Limited::start("-n 200", &coordinator, dir.path());
     coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;

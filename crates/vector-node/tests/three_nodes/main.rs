@@ -37,6 +37,8 @@ use vector_node::node::{self, NodeError};
 const DIMENSIONS: usize = 8;
 const SHARDS: usize = 4;
 const NODES: [&str; 3] = ["d1", "d2", "d3"];
+/// The production lease. The mock's default is so short that a busy disk can let it expire during a write.
+const LEASE_MS: u64 = 4_000;
 /// The flags that give every shard an index, however small it is.
 const HNSW: &str = "--index hnsw --index-threshold 1";
 
@@ -113,7 +115,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
-        Self::start_with(CoordinatorOptions::default()).await
+        Self::start_with(CoordinatorOptions { lease_ms: LEASE_MS, ..Default::default() }).await
     }
 
     async fn start_with(options: CoordinatorOptions) -> Self {
@@ -127,7 +129,8 @@ impl Cluster {
     }
 
     async fn start_with_flags(flags: [String; 3]) -> Self {
-        let options = CoordinatorOptions { num_shards: SHARDS as u32, ..CoordinatorOptions::default() };
+        let options =
+            CoordinatorOptions { num_shards: SHARDS as u32, lease_ms: LEASE_MS, ..Default::default() };
         Self::start_under(Coordinator::start(options).await, flags).await
     }
 
