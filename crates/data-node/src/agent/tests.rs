@@ -102,6 +102,15 @@ impl ShardHost for Host {
     }
 }
 
+/// Accepts all reports, unless the first is about the highest shard id.
+fn results_of(request: &ReportsRequest) -> Response {
+    if request.reports[0].shard == ShardId(u32::MAX) {
+        return problem(422, "invalid");
+    }
+    let results = vec![r#"{"accepted":true}"#; request.reports.len()].join(",");
+    Response::Json(200, format!(r#"{{"revision":1,"results":[{results}]}}"#))
+}
+
 impl Control {
     fn answer(&self, request: &Request) -> Response {
         let (incarnation, generation) =
@@ -149,12 +158,7 @@ impl Control {
             return Response::Json(200, format!(r#"{{"generation":{generation}}}"#));
         }
         if request.target.ends_with("/reports") {
-            let request: ReportsRequest = serde_json::from_str(&request.body).unwrap();
-            if request.reports[0].shard == ShardId(u32::MAX) {
-                return problem(422, "invalid");
-            }
-            let results = vec![r#"{"accepted":true}"#; request.reports.len()].join(",");
-            return Response::Json(200, format!(r#"{{"revision":1,"results":[{results}]}}"#));
+            return results_of(&serde_json::from_str(&request.body).unwrap());
         }
         let beat: FullHeartbeat = serde_json::from_str(&request.body).unwrap();
         if beat.incarnation != Incarnation(incarnation) {
