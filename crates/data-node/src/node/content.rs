@@ -8,6 +8,7 @@
 //! overwrite or delete a key regardless of its current value. The exception is `FillRange`, which compares stamps, and so may
 //! keep a database value that is newer than the record. Such a value came from a later record, which the replay also applies.
 
+use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -37,6 +38,9 @@ pub(super) enum Record {
         epoch: Epoch,
         base: Position,
         chunk: Chunk,
+        /// How many keys the copy had in the chunk's range. Builds before 0.1.5 don't record it.
+        #[serde(default)]
+        replaces: Option<usize>,
     },
     EndFill,
 }
@@ -60,6 +64,29 @@ pub(super) struct Base {
     /// Keys whose row in the database is to be deleted, if it has one.
     #[serde(default, rename = "doomed")]
     pub(super) pending_deletes: Vec<Key>,
+    /// How many values are only in the database. Builds before 0.1.5 don't record it.
+    #[serde(default)]
+    pub(super) stored_rows: usize,
+}
+
+impl Base {
+    /// Returns the fewest rows that an intact database has, whichever of the `later` records were flushed to it.
+    pub(super) fn min_rows(&self, later: &[Record]) -> usize {
+        let (mut rows, mut deleted) = (self.stored_rows, BTreeSet::new());
+        for record in later {
+            match record {
+                Record::Append(writes) | Record::Align(Alignment { writes, .. }) => {
+                    deleted
+                        .extend(writes.iter().filter(|write| write.value.is_none()).map(|write| &write.key));
+                }
+                Record::FillRange { replaces, .. } => {
+                    rows = rows.saturating_sub(replaces.unwrap_or(usize::MAX))
+                }
+                Record::Base(_) | Record::Adopt(_) | Record::BeginFill { .. } | Record::EndFill => {}
+            }
+        }
+        rows.saturating_sub(deleted.len())
+    }
 }
 
 /// Where a key's value is stored.
@@ -149,6 +176,7 @@ impl Content {
             tombstones: dead.map(|(key, entry)| (key.clone(), entry.position)).collect(),
             fresh: self.fresh(usize::MAX).into_iter().map(write).collect(),
             pending_deletes: self.pending_deletes(usize::MAX),
+            stored_rows: self.keys_in_database().count(),
         }
     }
 
@@ -199,7 +227,7 @@ impl Content {
                 self.state.full = false;
                 self.state.tail = Tail::after(base);
             }
-            Record::FillRange { epoch, base, chunk } => self.fill_range(epoch, base, chunk),
+            Record::FillRange { epoch, base, chunk, .. } => self.fill_range(epoch, base, chunk),
             Record::EndFill => {
                 self.state.full = true;
                 self.entries.retain(|_, entry| entry.held != Held::Tombstone);
@@ -252,12 +280,17 @@ impl Content {
         self.vectors -= u64::from(old.held != Held::Tombstone);
     }
 
+    /// Returns the entries in the range of `chunk`.
+    pub(super) fn covered_by(&self, chunk: &Chunk) -> Range<'_, Key, Entry> {
+        let start = chunk.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let end = chunk.upto.as_ref().map_or(Bound::Unbounded, Bound::Included);
+        self.entries.range::<Key, _>((start, end))
+    }
+
     fn fill_range(&mut self, epoch: Epoch, base: Position, chunk: Chunk) {
-        let start = chunk.after.map_or(Bound::Unbounded, Bound::Excluded);
-        let end = chunk.upto.map_or(Bound::Unbounded, Bound::Included);
         // Overwrite a value with an equal stamp too: the source sent it because the two values differ.
         let forwarded = |entry: &Entry| entry.position.epoch == epoch && entry.position > base;
-        let in_range = self.entries.range::<Key, _>((start, end));
+        let in_range = self.covered_by(&chunk);
         let leave: Vec<Key> =
             in_range.filter(|(_, entry)| !forwarded(entry)).map(|(key, _)| key.clone()).collect();
         for key in &leave {

@@ -105,6 +105,7 @@ impl<S: ShardStore> Copy<S> {
             tombstones: Vec::new(),
             fresh: Vec::new(),
             pending_deletes: Vec::new(),
+            stored_rows: 0,
         };
         let content = Content::new(empty.clone(), []);
         let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(empty)]])?;
@@ -273,14 +274,20 @@ impl<S: ShardStore> Copy<S> {
         compaction::remove_others(dir, &base.database)?;
         let store = S::open(&database, options).map_err(OpenError::Database)?;
         let name = base.database.clone();
-        let mut content = Content::new(base, store.stamps().map_err(OpenError::Database)?);
+        let (records, stamps) = (Vec::from_iter(records), store.stamps().map_err(OpenError::Database)?);
+        // Many databases treat a truncated file as a new one. The copy would then claim the journal's position without its data.
+        let (found, expected) = (stamps.len(), base.min_rows(&records));
+        if found < expected {
+            return Err(OpenError::RowsMissing { database, found, expected });
+        }
+        let mut content = Content::new(base, stamps);
         for record in records {
             content.apply(record);
         }
         Ok(Some(Self::new(dir, (name, store), journal, content)))
     }
 
-    pub(super) fn log(&self, records: Vec<Record>) -> Result<(), StoreError> {
+    pub(super) fn log(&self, mut records: Vec<Record>) -> Result<(), StoreError> {
         if self.needs_new_journal() {
             // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
             return Err(io::Error::other(
@@ -289,6 +296,11 @@ impl<S: ShardStore> Copy<S> {
             .into());
         }
         self.check_gapless(&records)?;
+        for record in &mut records {
+            if let Record::FillRange { chunk, replaces, .. } = record {
+                *replaces = Some(unpoison(self.content.read()).covered_by(chunk).count());
+            }
+        }
         let frame = journal::frame(&records)?;
         unpoison(self.journal.lock()).append(&frame).map_err(|failure| match failure {
             AppendError::Nothing(error) => error,
@@ -398,6 +410,8 @@ pub(super) enum OpenError {
     NoBase(PathBuf),
     #[error("the database {0} is missing")]
     NoDatabase(PathBuf),
+    #[error("the database {database} has lost rows: it has {found}, and should have at least {expected}")]
+    RowsMissing { database: PathBuf, found: usize, expected: usize },
 }
 
 impl OpenError {
@@ -406,7 +420,10 @@ impl OpenError {
         match self {
             Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
             Self::Database(error) => Failing::told_by(&error.to_string()),
-            Self::Journal(JournalError::Damaged { .. }) | Self::NoBase(_) | Self::NoDatabase(_) => None,
+            Self::Journal(JournalError::Damaged { .. })
+            | Self::NoBase(_)
+            | Self::NoDatabase(_)
+            | Self::RowsMissing { .. } => None,
         }
     }
 }

@@ -1,5 +1,6 @@
 mod compaction;
 mod full_disk;
+mod lost_rows;
 mod plain;
 
 use std::path::Path;

@@ -1,0 +1,56 @@
+//! A database that has lost rows must not pass for an intact one, and an intact one must always open.
+
+use super::*;
+use crate::node::content::Base;
+
+/// Returns a copy whose keys a, b and c are only in the database.
+fn flushed(dir: &Path) -> Kept<Plain> {
+    let store = open(dir);
+    store.create().unwrap();
+    store.append(&[write(1, 1, "a", Some(1)), write(1, 2, "b", Some(2)), write(1, 3, "c", Some(3))]).unwrap();
+    store.close().unwrap();
+    store
+}
+
+/// Refills the keys after b with nothing, and deletes a. Only the database has the remaining key, b.
+fn remove_two(store: &Kept<Plain>) {
+    let chunk =
+        Chunk { after: Some("b".into()), upto: None, at: at(2, 9), writes: Vec::new(), total_bytes: None };
+    store.begin_fill(at(2, 9)).unwrap();
+    store.fill_range(Epoch(2), at(2, 9), &chunk).unwrap();
+    store.end_fill().unwrap();
+    store.append(&[write(2, 10, "a", None), write(2, 11, "a", None)]).unwrap();
+    while store.tend(Idle::Yes).unwrap() {}
+}
+
+fn error_with_empty_database(dir: &Path) -> String {
+    let mut files = std::fs::read_dir(dir.join("7")).unwrap().map(|file| file.unwrap());
+    let database = files.find(|file| file.file_name() != "journal").unwrap();
+    std::fs::write(database.path(), "{}").unwrap();
+    let Err(StoreError::Damaged(why)) = open(dir).state() else { panic!("the copy should be damaged") };
+    why
+}
+
+#[test]
+fn emptied_database_makes_the_copy_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(flushed(dir.path()));
+    assert!(error_with_empty_database(dir.path()).ends_with("it has 0, and should have at least 3"));
+}
+
+#[test]
+fn flushed_deletes_and_fills_explain_only_their_own_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    remove_two(&flushed(dir.path()));
+    assert_eq!(everything(&open(dir.path())).1, [write(1, 2, "b", Some(2))]);
+    assert!(error_with_empty_database(dir.path()).ends_with("it has 0, and should have at least 1"));
+}
+
+/// After a downgrade, an older build appends to a journal that this build has started.
+#[test]
+fn fill_by_an_older_build_may_have_removed_any_row() {
+    let base = Base { stored_rows: 3, ..Content::default().base("database") };
+    let chunk = Chunk { after: None, upto: None, at: at(2, 9), writes: Vec::new(), total_bytes: None };
+    let record = serde_json::json!({"fill_range": {"epoch": 2, "base": at(2, 9), "chunk": chunk}});
+    assert_eq!(base.min_rows(&[serde_json::from_str(&record.to_string()).unwrap()]), 0);
+}
