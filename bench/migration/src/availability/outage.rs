@@ -12,7 +12,7 @@ use ruvector_cluster_witness::vectors::Kind;
 use super::finding::Finding;
 use super::{Run, TWO_LEASES};
 use crate::cluster::epoch_changes;
-use crate::record::{Sample, Spread};
+use crate::record::{Micros, Records, Sample, Spread};
 use crate::testbed::VECTOR_NODES;
 
 /// The load runs as long before the outage as during it, up to this limit.
@@ -63,12 +63,24 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
         slowdown(format!("{event}: p99 during the outage"), &before, &during),
         slowdown(format!("{event}: p99 at the return"), &before, &after),
         Finding::new(format!("{event}: p99 before / during / at the return"), by_kind.join(", ")),
+        Finding::new(
+            format!("{event}: p99 of each minute of the outage"),
+            by_minute(records, killed, restarted),
+        ),
         Finding::zero(
             format!("{event}: failovers afterwards"),
             testbed.cluster.failovers_since(map.revision).await?,
         ),
         Finding::new(format!("{event}: shards with a new epoch"), changed),
     ])
+}
+
+/// Lists the p99 latency of each whole minute in a period. That tells a lasting slowdown from a stall of the machine.
+fn by_minute(records: &Records, from: Micros, to: Micros) -> String {
+    const MINUTE: Micros = 60_000_000;
+    let starts = (0..((to - from) / MINUTE).max(1)).map(|minute| from + minute * MINUTE);
+    let p99 = |start: Micros| Spread::of_samples(records.samples(start, to.min(start + MINUTE)).iter()).p99;
+    starts.map(|start| format!("{:.1}", p99(start))).collect::<Vec<_>>().join(", ") + " ms"
 }
 
 /// Compares the p99 latency of the successful requests in two periods. A period without any misses the requirement.
