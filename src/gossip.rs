@@ -1,8 +1,8 @@
 //! Runs the gossip protocol on a control node (docs/internals/gossip.md). Passes what gossip learns about other nodes to Raft and
 //! to the coordinator.
 //!
-//! Gossip uses the same port number as the connections between Raft peers. Besides its seeds, a control node also tries the peer
-//! addresses of the other members. Gossip serves two purposes:
+//! Gossip uses the same port number as the connections between Raft peers. To find other nodes, gossip contacts the configured
+//! seed addresses, and the peer addresses of the other Raft members. Gossip serves two purposes:
 //!
 //! - Until this node has joined a cluster, it tries to join through the control nodes discovered by gossip, in addition to the
 //!   configured seed addresses.

@@ -60,9 +60,10 @@
 //! - **Lease.** Each heartbeat renews a node's lease for 0.8 times [`failure_timeout`](ClusterConfig::failure_timeout). The leader
 //!   runs a slightly longer timer for each lease, and declares a silent node `down` once that timer expires. Control nodes
 //!   without a quorum renew no leases.
-//! - **Fencing.** A replaced primary must not serve. The primaries of a [`ShardHandler`] therefore serve only while their node's
-//!   lease is valid, and are replaced only after it has expired. The primaries of a node built on [`client::node`] are *fenced by
-//!   copies*: the other in-sync copies take part in each write and confirm each read. The leader may replace those at once.
+//! - **Fencing.** A replaced primary must not serve. How that is ensured depends on how you build the data node. If you implement
+//!   [`ShardHandler`], a primary serves only while its node's lease is valid, and is replaced only after the lease has expired.
+//!   If you build on [`client::node`], a primary is *fenced by copies*: it needs the other in-sync copies for each write and
+//!   read, and they refuse once it has been replaced. So the leader may replace such a primary without waiting for the lease.
 //! - **Control node and data node.** Control nodes (the [`Cluster`] in each process, or the `ruvector-cluster` binary) hold the
 //!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) control nodes are voters,
 //!   and further ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and

@@ -1,8 +1,9 @@
 //! Decides which commands the leader should propose now, such as failovers and migration steps. The decision is a pure function
 //! of the replicated state, the leader view and the time.
 //!
-//! One plan places all initial copies. The leader makes that plan when no data node has joined for two heartbeat intervals, or at
-//! the latest 10 s after the first node joined.
+//! In a new cluster, the leader waits for data nodes to join, and then places the first copies of all shards in one plan. The
+//! leader makes that plan when no data node has joined for two heartbeat intervals, or at the latest 10 s after the first node
+//! joined.
 
 use std::collections::BTreeSet;
 

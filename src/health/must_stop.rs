@@ -1,8 +1,15 @@
 //! Names the data nodes that an operator must stop before accepting the loss of data.
 //!
-//! Three operations can make a primary that was in no in-sync set: forcing a primary, a registration with `accept_data_loss`, and
-//! a resume without some nodes. No old copy learns of such a primary. With `without_quorum=serve`, old copies that are only cut
-//! off from the control cluster therefore keep acknowledging writes, and those writes are lost.
+//! Normally a new primary comes from the in-sync set, so the old primary can't acknowledge a write without it. Three operations
+//! can choose a primary from outside that set:
+//!
+//! - forcing a copy to become primary;
+//! - registering a data node with a new store and `accept_data_loss`;
+//! - resuming a restored cluster although some data nodes have not returned.
+//!
+//! The previous in-sync copies may still be running, cut off from the control nodes, and then don't learn of the new primary. The
+//! setting `without_quorum=serve` lets them serve after their leases expire. So unless their nodes are stopped, they keep
+//! acknowledging writes, and those writes are lost.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,7 +1,8 @@
 //! Counts the vectors of a data node and of the cluster, from the copies that heartbeats list.
 //!
-//! A heartbeat has the same value, 0, for an empty copy and for a copy whose node doesn't count vectors. This module takes a 0 as
-//! a count only if the copy has no bytes, and its node is known to count vectors. So a count may be missing, but not made up.
+//! Not every data node counts its vectors, and one that doesn't reports 0 for each copy. So a reported 0 means either "empty" or
+//! "unknown". This module reads it as "empty" only if the copy's size is 0 bytes and its node is known to count vectors.
+//! Otherwise the copy's count is unknown.
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::operator::VectorCount;

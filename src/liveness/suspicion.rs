@@ -1,17 +1,24 @@
 //! Decides which data nodes have probably failed, long before their leases expire. Such a node is *suspected*.
 //!
-//! The leader replaces a suspected node's primaries at once. That is safe only if the other copies fence those primaries
-//! (docs/reference/protocol.md, "Fencing"), so only nodes that follow those rules are ever suspected. A wrong suspicion then costs
-//! one change of primary. To keep that rare, a node is suspected only if another data node reports it, and a second sign agrees:
+//! The leader replaces a suspected node's primaries at once. The node may still be running, so that is safe only if each shard's
+//! other copies stop a replaced primary from serving (docs/reference/protocol.md, "Fencing"). The leader therefore suspects only
+//! nodes that have declared that they use this fencing. A wrong suspicion then costs only a needless change of primary.
 //!
-//! - The node's heartbeat is late, although the leader has a quorum. This sign confirms any report.
-//! - The report says that connections are *refused*, and a second node says so too, or the node's poll for assignments broke.
-//!   A later heartbeat refutes these signs. `reach.rs` handles a node that sends heartbeats although others can't reach it.
+//! A data node reports a peer that refuses connections, or that is *silent* (doesn't respond). To keep wrong suspicions rare, one
+//! report is not enough. The leader suspects the reported node only if it also sees one of these *second signs* of failure:
 //!
-//! Two reports of *silence* are not enough, because an overloaded node is slow for all its peers at once.
+//! - The reported node's heartbeat is late, although the leader has a quorum. This sign confirms either kind of report.
+//! - Two nodes report that the node refuses connections.
+//! - One node reports refused connections, and the reported node's long poll for its assignments was disconnected.
 //!
-//! A node that lost primary roles by suspicion gets none back during a *cooldown*. The cooldown starts when the node has
-//! recovered, and doubles with each repeat.
+//! A later heartbeat from the reported node cancels the last two signs. `reach.rs` handles a node that sends heartbeats although
+//! others can't reach it.
+//!
+//! Two reports of silence are not enough, because an overloaded node is slow for all its peers at once.
+//!
+//! If a node lost primary roles because it was suspected, a *cooldown* starts when the node has recovered. During the cooldown,
+//! the node gets a primary role only if that repairs a shard. The cooldown doubles, up to a limit, each time the node loses roles
+//! in this way again.
 
 use std::collections::BTreeMap;
 

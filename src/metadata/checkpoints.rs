@@ -8,8 +8,11 @@
 //! Every write of a vector can advance a checkpoint, so checkpoints change very often. To keep these changes cheap, raising a
 //! checkpoint changes no revision, and wakes neither watches nor the planner.
 //!
-//! The same command records two facts about a node, which also come from heartbeats: the incarnation that is on its disk, and the
-//! incarnation whose primaries are fenced by their other copies.
+//! The command that raises checkpoints also records two facts that a data node reports in its heartbeats:
+//!
+//! - The highest incarnation number that the node has persisted in its store.
+//! - Whether the node's current incarnation is *fenced by copies*: if one of its primaries is replaced, the shard's other copies
+//!   stop that primary from serving. The leader may then replace the primary without waiting for the node's lease to expire.
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};

@@ -10,8 +10,8 @@
 //!
 //! The rest of the backup may be outdated too, so the restore makes these changes:
 //!
-//! - Every shard that had finished initializing is marked `lost`. The shard is unavailable until the data nodes have reported
-//!   which copies they have (`apply/resume.rs`).
+//! - Every shard that had finished initializing is marked `lost`, as if its last in-sync copy were gone. The shard is unavailable
+//!   until the data nodes have reported which copies they have (`apply/resume.rs`).
 //! - Active migrations are aborted.
 //! - Pending deletions of copies are cancelled, because such a copy may now be the last one of its shard.
 //! - The outcomes cached under idempotency keys are dropped, because the restore may have undone the effects of the original

@@ -4,7 +4,8 @@
 //!
 //! In the table, "version" means the command version. That version selects the rules for applying commands, and rises after all
 //! control nodes are upgraded. "Log time" is the time in the timestamps of log entries. From version 5 on, the row `n/` also
-//! records the last incarnation that the data node is known to have persisted in its store.
+//! records the last incarnation that the data node is known to have persisted in its store. An incarnation is "fenced by copies"
+//! if its primaries may be replaced before its lease expires (`checkpoints.rs`).
 //!
 //! | key | value |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! The cluster settings that an operator can change at run time. `settings.rs` has those that are fixed at bootstrap.
 //!
 //! The setting `without_quorum` says whether data nodes keep serving after their leases expire. A new cluster starts with
-//! `serve`. A cluster that assigned shards under an older command version has no stored settings, and behaves as with `stop`.
+//! `serve`. Run-time settings were introduced with version 6 of the command set (`since.rs`). A cluster that assigned shards
+//! before it was upgraded to that version behaves as with `stop`, until an operator sets a value.
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::WithoutQuorum;

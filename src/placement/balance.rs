@@ -1,9 +1,10 @@
 //! Balances the number of copies per node, with the fewest moves.
 //!
-//! Each node has a *share*: the fractional number of copies that it should hold (`shares.rs`). The node counts as balanced if its
-//! number of copies is between its *low mark* and its *high mark*, inclusive. A node above its high mark has a *surplus*, and a
-//! node below its low mark has a *deficit*. A balanced node may have *slack*: it may take copies until it holds `ceil(share)`, or
-//! give copies away until it holds `floor(share)`.
+//! Each node has a *share*: the fractional number of copies that it should hold (`shares.rs`). The planner derives a range of
+//! acceptable numbers from that share. The node counts as balanced if its number of copies is in that range, from the *low mark*
+//! to the *high mark* inclusive. A node above its high mark has a *surplus*, and a node below its low mark has a *deficit*. A
+//! balanced node may have *slack*: it may take copies until it holds `ceil(share)`, or give copies away until it holds
+//! `floor(share)`.
 //!
 //! Balancing is a min-cost flow problem. For each copy, an edge leads from the node that holds the copy to every node that may
 //! take the copy. A plan is a flow from surplus to deficit, possibly through nodes with slack. The cost of a plan is the number

@@ -24,9 +24,10 @@
 //! `sum over nodes of max(0, load - share * stop_imbalance)^2`. Each change that balances load lowers this sum, and no change
 //! that balances bytes raises it.
 //!
-//! If two equal nodes have loads of 100 and 20, moving 80 would merely swap the loads. A step therefore moves at most 7/8 of the
-//! difference, here 70, so 10% noise cannot reverse the step. Likewise, an exchange moves back at most 4/5 of the load that it
-//! moves out.
+//! Measured loads are noisy, so a step must improve the balance by a clear margin. If two nodes of equal weight have loads of 100
+//! and 20, moving the whole difference of 80 would merely reverse the imbalance. A step therefore moves at most 7/8 of the
+//! difference, here 70, so that 10% noise can't make such a useless move look worthwhile. For the same reason, when two nodes
+//! swap copies or primary roles, the overloaded node gets back at most 4/5 of the load that it gives away.
 //!
 //! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. A
 //! node stays overloaded if one of its shards alone has more load than the node's share.

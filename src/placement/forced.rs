@@ -6,12 +6,13 @@
 //! - adds missing copies;
 //! - spreads copies that needlessly share a rack.
 //!
-//! The cost is proportional to the number of repairs. A healthy shard is checked once.
+//! The planning time is proportional to the number of repairs. A healthy shard is checked once.
 //!
 //! Each new copy goes to the eligible node with the fewest copies for its capacity. Because racks nest inside zones, this greedy
 //! choice never blocks the shard's remaining copies.
 //!
-//! Caveat: a surplus copy that is out of sync is removed, even if its node should get the shard's next copy.
+//! Caveat: the planner removes a shard's excess copies before it places new ones. So it may remove an out-of-sync copy from the
+//! very node that would be the best target for a new copy of that shard.
 
 use super::candidates::{Candidates, load, primary_load};
 use super::layout::{Counting, Crowd, Layout};

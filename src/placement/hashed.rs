@@ -21,7 +21,8 @@
 //! In `ketama`, a node of average capacity gets 40 MD5 digests (of `ID-0` to `ID-39`, where `ID` is the node's id). The number of
 //! digests scales with capacity, rounded down. Each digest yields four little-endian points on the ring.
 //!
-//! To pick a node for a shard, `jump` hashes `shard/0`, `shard/1` and so on with XXH64.
+//! In `jump`, a shard's successive draws use the XXH64 hashes of `SHARD/0`, `SHARD/1` and so on, where `SHARD` is the shard's
+//! number.
 //!
 //! Caveat: if a rack can take no copies, `ketama` walks the whole ring for each shard, at 160 points per node.
 

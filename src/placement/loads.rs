@@ -7,17 +7,17 @@
 //! - `load of a node = writes of all its copies + reads of its primaries`
 //! - `factor of a node = (its load / total load) / (its capacity / total capacity)`
 //!
-//! The totals are over the nodes that take part in balancing. The factor is stored in thousandths, so a node with average load
-//! has the factor 1,000.
+//! The totals are over the nodes that take part in balancing. The factor is expressed in thousandths: it is 1,000 if the node's
+//! load is exactly in proportion to its capacity, and higher if the node carries more.
 //!
 //! Balancing of stored bytes uses the same model: a shard's size takes the place of its writes, and there are no reads.
 //!
-//! For calculations, a load or a capacity is expressed as a fraction of the cluster's total. These fractions are fixed-point
-//! numbers with 32 fractional bits. The code below calls them "shares", but a fraction of the load is what a node actually has,
-//! not what the node should have.
+//! `NodeLoads` stores each node's load as a fraction of the total load, and its capacity as a fraction of the total capacity.
+//! These fractions are fixed-point numbers with 32 fractional bits. The method `NodeLoads::share` converts a measured load to
+//! such a fraction.
 //!
-//! The largest product is in `NodeLoads::gain`, which rates a move by multiplying three fractions: two loads and a capacity.
-//! That product stays far below 2^127, the limit of `i128`.
+//! The arithmetic can't overflow. Its largest product is in `NodeLoads::gain`, which rates a move by multiplying three fractions:
+//! two loads and a capacity. That product stays far below 2^127, the limit of `i128`.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Phase;

@@ -1,5 +1,5 @@
 //! Checks an operator's requested move against the placement rules. This module covers the rules that the state machine doesn't
-//! check: the target's free space, and the spread of copies over racks and zones.
+//! check: the target's free space, the target's ability to serve, and the spread of copies over racks and zones.
 //!
 //! The state machine can't check free space, because the replicated state has no sizes. The state machine doesn't check racks
 //! either, because a move may be decided before a node's rack is known. So a check at apply time could reject a move that was

@@ -6,7 +6,7 @@
 //! 4. If requested, balance the request load, and then the stored bytes.
 //!
 //! With `c` copies, `n` nodes, `r` racks and `m` moves, reading the state costs O(c), and each move costs O(r + log n). A search
-//! for a chain of moves costs O(c r), and ordering the steps costs O(m log m).
+//! for a chain of moves through several nodes (`chain.rs`) costs O(c r), and ordering the steps costs O(m log m).
 
 use super::balance::{Balancer, Targets};
 use super::balance_load::{LoadBalancing, balance_load, is_uneven};

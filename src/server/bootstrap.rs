@@ -1,8 +1,12 @@
 //! Bootstraps the cluster: the first leader commits the cluster's id and settings.
 //!
-//! If all control nodes support this build's command version, the bootstrap command puts that version in force. The cluster then
-//! has the defaults of a new cluster from its first entry on (`metadata/runtime_settings.rs`). Otherwise `upgrade.rs` raises the
-//! version later, and the cluster gets those defaults only if it has assigned no shard by then.
+//! The *command version* determines which commands the cluster may use. If all control nodes support the latest version that this
+//! build knows, the cluster starts at that version. Otherwise it starts at an older version, and `upgrade.rs` raises the version
+//! later.
+//!
+//! The starting version affects the default `without_quorum=serve` (`metadata/runtime_settings.rs`), which needs version 6. A
+//! cluster that starts at the latest version gets that default at bootstrap. A cluster that reaches version 6 later gets the
+//! default only if it has assigned no shard by then.
 
 use std::sync::Arc;
 use std::time::Duration;

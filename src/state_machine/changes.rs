@@ -4,10 +4,11 @@
 //! a watcher needs a change that is no longer retained, the watcher must read the whole map again. Such a watcher has missed so
 //! many changes that the map is the smaller download.
 //!
-//! The estimated memory use of a change includes the change's JSON and the full size of the changed records. At first the change
-//! shares these records with the replicated state. But the change keeps the records in memory after the state has replaced them,
-//! so they count in full. The exception is a node's list of copies. That list is a copy-on-write tree that later changes keep
-//! sharing, so the estimate includes only the tree path to the changed entry.
+//! To enforce the byte limit, this module estimates each change's memory use. The estimate includes the change's JSON and the
+//! full size of the changed records. At first the change shares these records with the replicated state. But the change keeps the
+//! records in memory after the state has replaced them, so they count in full. The exception is a node's list of copies. That
+//! list is a copy-on-write tree that later changes keep sharing, so the estimate includes only the tree path to the changed
+//! entry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};

@@ -2,7 +2,8 @@
 //!
 //! Each error names the offending parameter. This module doesn't read the replicated state.
 //!
-//! The crate percent-encoding decodes query strings, because axum would alter keys that are invalid UTF-8.
+//! axum silently replaces invalid UTF-8 in a query string, which would alter a vector's key. So this module first decodes the
+//! query string with the crate `percent-encoding`, and rejects it if it is not valid UTF-8.
 
 use std::time::Duration;
 

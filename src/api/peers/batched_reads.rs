@@ -10,8 +10,8 @@
 //! - The leader confirms its leadership after it has received the message.
 //! - The follower responds only after its own state has reached the revision that the leader returned.
 //!
-//! Caveat: a leader that runs an older build doesn't support the message. The follower then forwards each read as a separate
-//! request, and tries the message again later.
+//! Caveat: during a rolling upgrade, the leader may run a build that predates batched reads. The follower then forwards each read
+//! as a separate request, and tries the message again later.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,7 +16,7 @@
 //! - A background decision never declares a node down or alive, since a heartbeat that arrives while the decision runs could make
 //!   the declared status wrong.
 //! - A background decision's command holds a batch of *changes*. A change can become stale, for example because another command
-//!   modified the same shard after the decision's input was taken. The loop drops stale changes before it proposes them
+//!   modified the same shard after the decision's input was taken. The loop drops stale changes before it proposes the command
 //!   ([`drop_stale_changes`]). A change that becomes stale after that check carries an old epoch, so the state machine rejects
 //!   it.
 

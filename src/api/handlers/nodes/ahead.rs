@@ -1,5 +1,6 @@
 //! Tracks the data nodes that are ahead of the cluster, so that `GET /v1/health` can list them. Each heartbeat names the revision
-//! of the node's assignments. A node is *ahead* if the cluster has not reached that revision.
+//! of the assignments that the data node has. The node is *ahead* if that revision is higher than the revision of the control
+//! nodes' state.
 //!
 //! A node that is ahead is a sign that the control nodes' disks were rolled back.
 
