@@ -23,7 +23,7 @@
 //! additional addresses:
 //! - A fresh node at an additional address counts as an initial member only if the querying node has the setting
 //!   `bootstrap_expect`, which is the expected number of initial members. All initial members must still agree to the proposal.
-//! - If another node responds at one of the seeds, the querying node ignores any running cluster at an additional address.
+//! - The querying node joins a running cluster at an additional address only if no node other than itself responds at a seed.
 //!
 //! A removed member doesn't rejoin automatically, because an operator decided to remove it. But a node whose join never finished
 //! is missing from the membership too. To distinguish a removal from an unfinished join, a node that becomes a member records

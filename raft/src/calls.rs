@@ -20,7 +20,7 @@
 //! responses are outstanding and nothing arrives, the caller pings the peer. If the pings go unanswered too, the caller closes
 //! the stream.
 //!
-//! Caveat: a peer that runs an older build refuses multiplexed streams, so the caller sends each RPC to that peer as a separate
+//! Caveat: a peer whose build predates multiplexed streams refuses them, so the caller sends each RPC to that peer as a separate
 //! HTTP request. The caller tries a stream again after [`UNSUPPORTED_RETRY`], since the peer may have been upgraded.
 
 mod client;

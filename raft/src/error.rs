@@ -82,7 +82,7 @@ pub enum CallError {
 #[derive(Debug, thiserror::Error)]
 pub enum GreetError {
     /// The request got no response, or was refused.
-    #[error("the hello request failed")]
+    #[error("the request for the control node's identity failed")]
     NoAnswer(#[source] crate::transport::TransportError),
     /// The response is from another service, or from an incompatible version.
     #[error("the response is not from a compatible control node")]

@@ -5,10 +5,11 @@
 //!
 //! Invariants:
 //!
-//! - At most one competing bootstrap succeeds.
+//! - If several nodes try to bootstrap a cluster at once, and their proposed memberships overlap, at most one of them succeeds.
 //! - A leader transfers leadership before it stops being a voter.
-//! - A starting member waits briefly for contact with a leader before it accepts clients. The application does this waiting.
-//! - A stopping node finishes the requests forwarded to it.
+//! - A starting member waits briefly for contact with a leader before it accepts clients. The application implements that wait,
+//!   not this crate.
+//! - A stopping node finishes the requests that other control nodes have forwarded to it.
 //! - Appends are pipelined, but a follower's response to one append never counts as acknowledging a later one.
 //! - If a snapshot covers only entries that a follower already has, the follower applies them from its log instead of installing
 //!   the snapshot.

@@ -5,7 +5,7 @@
 //! - A vote is on disk when `save_vote` returns. The vote is written only after all earlier appends are on disk, because openraft
 //!   treats a completed `save_vote` as the completion of all earlier I/O.
 //! - The log id of the last purged entry is stored, so that even an empty log can report its last log id.
-//! - `save_committed` doesn't wait for the disk.
+//! - `save_committed`, which stores the log id of the last committed entry, doesn't wait for the disk.
 
 use std::fmt::Debug;
 use std::io;

@@ -45,7 +45,7 @@ pub(crate) enum StoreError {
     Wal(#[from] WalError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    #[error("cannot encode the changed rows")]
+    #[error("cannot encode the changes to the stored state")]
     Encode(#[source] std::io::Error),
 }
 

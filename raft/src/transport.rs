@@ -144,7 +144,7 @@ pub enum TransportError {
 #[serde(tag = "code", content = "detail", rename_all = "snake_case")]
 pub enum Refusal {
     /// The message is for another Raft id.
-    #[error("the message is addressed to a different raft id")]
+    #[error("the message is addressed to a raft id other than the receiving node's")]
     WrongNode,
     /// The sender belongs to another cluster.
     #[error("the calling node and the called node are not in the same cluster")]

@@ -2,9 +2,9 @@
 //! decisions. The decisions are pure functions of what the leader knows about the members.
 //!
 //! A learner that has caught up is promoted if two conditions hold: there are fewer than `max_voters` voters, and every voter
-//! responds. If a voter is dead, adding another voter could raise the quorum size, and the cluster would then need the new voter
-//! for every quorum. Neither condition applies to a learner that is designated to replace the dead voter. The dead voter leaves
-//! in the same membership change, so the quorum size stays the same.
+//! responds. The second condition protects availability: if a voter is dead, adding another voter could raise the quorum size,
+//! and the cluster would then need the new voter for every quorum. Neither condition applies to a learner that is designated to
+//! replace a dead voter. That voter leaves in the same membership change, so the quorum size stays the same.
 
 use std::collections::BTreeMap;
 

@@ -6,13 +6,16 @@
 //! the latest snapshot ([`snapshot`]) and the log. The rows shorten a restart, but durability never depends on the rows alone.
 //! Messages for operators call the rows the "stored state".
 //!
-//! This crate deals in indices, keys, bytes and files. It knows nothing about Raft or shards. No other crate uses sled, the
-//! embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation replaces.
+//! This crate deals in indices, keys, bytes and files. It knows nothing about shards or the rules of Raft. No other crate uses
+//! sled, the embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation
+//! replaces.
 //!
 //! Log entries that arrive during a sync share the next `pwrite` and `fdatasync`. A snapshot is synced, read back, and then
 //! durably renamed into place.
 //!
-//! After a reboot (detected from the file `rows.boot`), the node distrusts the rows and rebuilds them.
+//! A power failure can corrupt sled's files, and any reboot of the machine may have been a power failure. So after a reboot, the
+//! node rebuilds the rows. The node detects a reboot by comparing the operating system's boot id with the id in the file
+//! `rows.boot`.
 //!
 //! Invariants:
 //! - Nothing is reported as durable before it is on disk.

@@ -48,7 +48,9 @@ pub type RowsIter = Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send>;
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
     /// A key is longer than [`MAX_KEY_BYTES`], or a value than [`MAX_VALUE_BYTES`].
-    #[error("a row is too large: its key has {key_bytes} bytes, and its value {value_bytes} bytes")]
+    #[error(
+        "a row of the stored state is too large: its key has {key_bytes} bytes, and its value {value_bytes} bytes"
+    )]
     TooLarge {
         /// Length of the key.
         key_bytes: usize,

@@ -19,8 +19,8 @@
 //! A log that was truncated at a frame boundary looks complete. Opening the log detects such damage only if an affected entry is
 //! known to be committed or applied.
 //!
-//! Two `log-end` files store the number of frames at the last clean close (`wal/end_mark.rs`). If both files are missing, opening
-//! the log silently skips the check of that number.
+//! Two `log-end` files in the data directory each store the number of frames at the last clean close (`wal/end_mark.rs`). If both
+//! files are missing, opening the log silently skips the check of that number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -101,7 +101,7 @@ pub enum WalError {
         source: Arc<io::Error>,
     },
     /// The log was closed.
-    #[error("the log is closed")]
+    #[error("the Raft log is closed")]
     Closed,
 }
 

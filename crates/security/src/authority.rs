@@ -1,8 +1,8 @@
 //! The cluster's certificate authority, and its rotation.
 //!
-//! During a rotation there are two CAs. The new CA signs the nodes' certificates. Each node certificate comes with a
-//! *cross-signature*: the new CA's certificate, signed by the old CA. So a node accepts the new certificates whether it trusts
-//! the old CA or the new CA.
+//! A *rotation* replaces the certificate authority (CA) with a new one. Until the rotation finishes, both CAs exist. The new CA
+//! signs the nodes' certificates. Each node certificate comes with a *cross-signature*: the new CA's certificate, signed by the
+//! old CA. So a node accepts the new certificates whether it trusts the old CA or the new CA.
 //!
 //! Invariant: this module chooses a certificate's name, role, validity and key usages. The node that requests the certificate
 //! can't choose any of them.

@@ -2,9 +2,9 @@
 //! No algorithm is implemented here.
 //!
 //! rustls has such a provider behind its feature `ring`. But Cargo unifies features, so enabling that feature here would also
-//! enable it for any program that embeds this crate. If that program also used rustls's default provider, rustls would have two
-//! providers to choose from, and `ClientConfig::builder()` would panic. rustls 0.24 will ship its providers as separate crates.
-//! Once that version is released, replace this module with the crate `rustls-ring`.
+//! enable it for any program that embeds this crate. If that program also enabled rustls's default provider (aws-lc-rs), rustls
+//! would have two providers to choose from, and `ClientConfig::builder()` would panic. rustls 0.24 will ship its providers as
+//! separate crates. Once that version is released, replace this module with the crate `rustls-ring`.
 
 mod key_exchange;
 mod signing;

@@ -20,8 +20,7 @@
 //! its proposer for a release. On such a request, the proposer withdraws its proposal in any of these cases:
 //! - The proposer can no longer start the proposed cluster, because the proposer has itself promised to join another cluster, or
 //!   already belongs to one.
-//! - The asking node's promise forced that node to refuse a rival proposer. The rival has a lower Raft id than the proposer that
-//!   receives the request.
+//! - Because of its promise, the asking node had to refuse a rival proposer whose Raft id is lower than this proposer's.
 //! - The asking node has found a running cluster to join.
 //!
 //! Among deadlocked proposers, the one with the lowest Raft id never withdraws. The others withdraw, and back off exponentially
@@ -47,7 +46,7 @@ pub(crate) enum PromiseError {
     Member(String),
     #[error("the node already accepted the bootstrap proposal of the control node with raft id {0}")]
     Promised(u64),
-    #[error("the node withdrew this proposal in favor of another")]
+    #[error("the node withdrew this bootstrap proposal in favor of another")]
     Withdrawn,
     #[error("the node is joining a running cluster")]
     Joining,
@@ -59,7 +58,7 @@ pub(crate) enum PromiseError {
          nodes to --seeds"
     )]
     AddressOfMember(String),
-    #[error("the node is not among the proposed members")]
+    #[error("the node is not among the proposed members of the new cluster")]
     NotProposed,
     #[error("the flags disagree: {}", .0.join(", "))]
     Settings(Vec<String>),

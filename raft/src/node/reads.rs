@@ -6,8 +6,9 @@
 //! leader confirms its leadership. In both cases, the node then waits until the entries up to the read index are applied and
 //! visible to readers. A few rounds may run concurrently, so a new reader need not wait for the previous round to finish.
 //!
-//! A follower fetches one read index for all its waiting reads, together with the API's soft fields, which only the leader has in
-//! memory.
+//! Some API reads also need values that only the leader has in memory (*soft fields*). The server batches those reads outside
+//! this crate (`src/api/peers/batched_reads.rs`): with one request to the leader, a follower fetches both the soft fields and the
+//! revision that it must reach.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,9 +5,9 @@
 //! rejected. So a node that has had no leader contact for a while asks its peers whether it is still a member (see
 //! [`super::membership_query`]).
 //!
-//! If the removal happens while the node's process is running, the process keeps running. The node considers itself a member
-//! again once it hears from a leader and the membership lists the node. If the removal happened before the process started, the
-//! node stops with a fatal error.
+//! If the removal happens while the node's process is running, the process keeps running. If the node later hears from a leader
+//! and the membership lists the node, the node considers itself a member again. If the removal happened before the process
+//! started, the node stops with a fatal error.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Implements [`Rows`] in memory, for simulations. [`Rows`] is the store of the state machine's key-value pairs. In a simulated
 //! crash, this implementation loses data in the same ways as sled, the real store.
 //!
-//! A killed process loses unwritten batches, since sled buffers them in memory. After a power failure, opening the store may also
-//! fail permanently.
+//! sled buffers the latest batches of changes in memory, so a killed process may lose them. After a power failure, opening the
+//! store may also fail permanently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

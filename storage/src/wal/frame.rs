@@ -12,8 +12,8 @@
 //! write only if no valid frame follows it. If a valid frame follows, the unreadable frame had been synced, and is corrupt.
 //!
 //! The segment's field `salt` is the Raft id of the node that owns the data directory, and each frame's checksum includes the
-//! salt. So recovery can't mistake other bytes for a frame of this log. Such bytes could come from a record's body, or from a
-//! segment of another data directory.
+//! salt. Without the salt, recovery could mistake bytes that look like a frame for a frame of this log. Such bytes could come
+//! from a record's body, or from a segment of another data directory.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

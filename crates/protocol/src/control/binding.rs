@@ -2,8 +2,8 @@
 //!
 //! Addresses outlive clusters: containers and DHCP reuse addresses, and a control node that lost its disk may bootstrap a new
 //! cluster at its old address. So each request carries the client's cluster id, and each response carries the control node's
-//! cluster id. Control nodes of older versions neither check nor send the id. So the client first asks such a node for its
-//! cluster id, with `GET /v1/cluster`. The client asks again whenever a request to that node has failed.
+//! cluster id. A control node whose version predates this check neither checks nor sends the id. So before using such a node, the
+//! client asks it for its cluster id, with `GET /v1/cluster`. The client asks again whenever a request to that node has failed.
 //!
 //! A cluster that is restored from a backup has a new id. If the backup came from the client's cluster, directly or through
 //! earlier restores, the restored cluster's responses name the client's cluster as a predecessor. The client then binds to the
@@ -12,8 +12,8 @@
 //! Invariant: without TLS, a bound client verifies that a URL belongs to the client's cluster before using the URL. The only
 //! request that the client sends to an unverified URL is `GET /v1/cluster`.
 //!
-//! Caveat: a control node of an older version is checked again only after a failure. If another cluster takes over that node's
-//! address between two successful requests, the client doesn't notice.
+//! Caveat: a control node that doesn't send its cluster id is checked again only after a failure. If another cluster takes over
+//! that node's address between two successful requests, the client doesn't notice.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,9 +3,9 @@
 //!
 //! Each retry takes one token. Each new call adds a fraction of a token, and the bucket also refills over time. While the control
 //! nodes are healthy, the bucket is full. A full bucket has enough tokens to ride out an election or the loss of a control node.
-//! A longer outage can empty the bucket. Apart from the refill over time, new calls must then pay for each retry: if a call adds
-//! a tenth of a token, retries increase the load by at most a tenth. The design follows Finagle's RetryBudget and "Site
-//! Reliability Engineering", chapter 21.
+//! A longer outage can empty the bucket. The client can then retry only as fast as tokens are added. For example, if each new
+//! call adds a tenth of a token, the client makes at most one retry per ten calls, plus the retries that the refill over time
+//! allows. The design follows Finagle's RetryBudget and "Site Reliability Engineering", chapter 21.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -15,8 +15,8 @@
 //! These checks bound chitchat's memory: each member has a limited number of versions, and each version sets at most one value.
 //! The module does no I/O.
 //!
-//! A message is one datagram that lists all members. A member takes at most 41 bytes plus its name, and about 15 bytes once
-//! compressed. So 2,048 members fill 31 KiB of a 64 KiB datagram.
+//! The list of all members must fit into one datagram. A member takes at most 41 bytes plus its name, and about 15 bytes once
+//! compressed. So the maximum of 2,048 members fills 31 KiB of a 64 KiB datagram.
 //!
 //! Caveat: an accepted datagram can't harm the process, but its content may still be false.
 

@@ -1,6 +1,6 @@
 //! API responses that show what a shard or a migration is waiting for. A shard or migration may need reports from data nodes
-//! before it can make progress. Each response lists the missing reports with the shard or migration. Later versions may add
-//! fields to these types.
+//! before it can make progress. Each response describes the shard or migration, and lists the reports that are still missing.
+//! Later versions may add fields to these types.
 
 use serde::{Deserialize, Serialize};
 

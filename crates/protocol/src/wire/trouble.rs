@@ -1,8 +1,8 @@
-//! A data node's heartbeat and its response. In the heartbeat's field `trouble`, the node reports its problems: copies with storage errors,
-//! unreachable peers, and the node's own shutdown.
+//! API types for a data node's heartbeat and its response. In the heartbeat's field `trouble`, the node reports its problems:
+//! copies with storage errors, unreachable peers, and the node's own shutdown.
 //!
-//! The field `trouble` is absent if there is no problem. Data nodes of older versions never send the field, and control nodes of
-//! older versions ignore it.
+//! The field `trouble` is absent if there is no problem. In versions that predate the field, data nodes never send it, and
+//! control nodes ignore it.
 
 use serde::{Deserialize, Serialize};
 
