@@ -1,7 +1,8 @@
 //! Runs a data node's connections to the control nodes on a thread of their own.
 //!
-//! A connection is a task. On the runtime that serves clients, an overloaded node polls that task only after thousands of others.
-//! Its heartbeats would then time out, and the leader would declare a node down that is merely busy.
+//! Each connection is driven by an async task. If that task shared the runtime that serves clients, an overloaded node would poll
+//! it only after thousands of other tasks. The node's heartbeats would then time out, and the leader would declare a node down
+//! that is merely busy.
 
 use std::sync::Arc;
 

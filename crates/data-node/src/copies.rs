@@ -21,8 +21,8 @@
 //!    flight. The outcome of each counts as unknown. A result that arrives later for such a report is ignored.
 //! 5. The result of a client's read is returned only if the state machine confirms that the copy may still serve as primary. This
 //!    check comes after the data was read.
-//! 6. Every state machine follows the [fencing rules](crate::replica::fencing), so the control plane may replace its primary at any
-//!    time.
+//! 6. Every state machine follows the [fencing rules](crate::replica::fencing), so the control plane may replace a shard's
+//!    primary at any time.
 //!
 //! Caveat: a client counts as disconnected when the future of its request is dropped. The copy's task notices the disconnect only
 //! at the next tick of its timer.

@@ -16,9 +16,9 @@
 //!    primary's copy. A copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
 //! 4. A write is acknowledged, and readable at the primary, only after it is durable on every required copy. Only in-sync copies
 //!    are promoted, so a value can't be lost once a client has read it.
-//! 5. A primary responds only if, at the time of the response, its epoch and its copy are still valid. It must also know that it
-//!    had no successor when the request arrived. The other copies confirm that (see the module [`fencing`]). A replica that does
-//!    not use that module relies on its lease instead.
+//! 5. A primary responds only if, at the time of the response, its epoch and its copy are still valid. It must also know that no
+//!    other copy had taken over as primary when the request arrived. The other copies confirm that (see the module [`fencing`]).
+//!    If the caller has not enabled fencing, the primary relies on its node's lease instead.
 //! 6. A copy that is being filled stores new writes, although it may still lack older data. The copy is full only when its
 //!    content reflects every write up to its last position. The primary counts a write as stored on a copy only if that copy is
 //!    full.

@@ -12,8 +12,8 @@
 //!   node never asks for a new certificate for the old key.
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster. It accepts the tokens that it knows until they
-//! expire, and learns of no new or revoked ones. It can't renew its certificate either. A certificate is renewed 30 days before it
-//! expires, so only a longer outage makes other nodes and clients reject it.
+//! expire, and learns of no new or revoked ones. It can't renew its certificate either. A certificate is renewed 30 days before
+//! it expires, so only an outage of more than 30 days makes other nodes and clients reject it.
 
 mod refresh;
 mod revocations;

@@ -1,8 +1,8 @@
 //! Defines the queries that a node sends to shards, and the shards' responses. Both travel between nodes as JSON.
 //!
-//! Nodes of different versions work together during an upgrade, and older nodes ignore fields that they don't know. So only a
-//! single search without a filter has their form, `{vector, k}`. Every other query lacks those fields, and an older node rejects it
-//! instead of answering a different question.
+//! Nodes of different versions work together during an upgrade. Older nodes know only the query `{vector, k}`, and ignore unknown
+//! fields. If a filter were just one more field, such a node would return unfiltered results. So only a single search without a
+//! filter uses that form. Every other query lacks the top-level fields `vector` and `k`, so an older node rejects it.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
 //! Sends the calls of all copies to other data nodes. Each call passes through the node's failure detector, [`Suspects`].
 //!
-//! Requests for confirmation are batched: one message carries those of all shards for one node. One such message is in flight per
-//! node, and the requests that arrive meanwhile share the next one.
+//! To serve reads, a primary asks the shard's other copies to confirm its epoch. These requests are batched: all requests to the
+//! same node share one message, whatever their shard. One such message is in flight per node, and the requests that arrive
+//! meanwhile share the next one.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -4,10 +4,12 @@
 //! - A call to the node has failed.
 //! - A call to the node is in flight, or the node has been sending messages, and nothing has arrived from it for 100 ms.
 //!
-//! The node becomes a suspect if two probes in a row fail at once, or if it has been silent for 1 s. Any response clears it.
+//! The node becomes a suspect if two probes in a row are refused (they fail quickly instead of timing out), or if it has been
+//! silent for 1 s. Any response clears the suspicion.
 //!
-//! A suspect has three effects. This node reports it to the leader at once, this node's primaries drop its copies instead of
-//! waiting for them, and requests that were forwarded to it go to its successor. Safety never depends on a suspicion.
+//! A suspicion has three effects. This node reports the suspect to the leader immediately. This node's primaries ask to remove
+//! the suspect's copies from the in-sync sets, instead of waiting for those copies. A request that was forwarded to the suspect
+//! stops waiting for it as soon as the shard has a new primary. Safety never depends on a suspicion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

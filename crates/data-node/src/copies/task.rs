@@ -2,8 +2,9 @@
 //! feeds events to the state machine one at a time, and executes the effects that the state machine returns.
 //!
 //! The task has two input queues. The first has priority, and holds the results of earlier effects. Those effects are storage
-//! operations, calls to other copies, and reports to the control plane. That queue also holds the primary's requests for
-//! confirmation, which reads wait for. It is never longer than the number of effects and such requests in flight. The second queue holds incoming requests.
+//! operations, calls to other copies, and reports to the control plane. That queue also holds the primary's requests to confirm
+//! its epoch, because reads wait for them. The queue is never longer than the number of effects and such requests in flight. The
+//! second queue holds the other incoming requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,20 +5,21 @@
 //! path, `/peer/v1/at/{cluster}/{node}/...`. Any node other than the target rejects the call with 421. The names are in the path
 //! because this crate gets only the path and the body from the HTTP server. The data node's author supplies that server.
 //!
-//! Older builds don't support named calls, and respond with 404. The caller then uses a path without the names. But if the target
-//! has accepted a named call before, a 404 has two possible causes:
+//! Builds that predate named calls respond to them with 404. The caller then uses a path without the names. But if the target has
+//! accepted a named call before, a 404 has two possible causes:
 //! - The target was downgraded to an older build. A downgrade restarts the node, and a node registers at every start.
 //! - The target is dead, and another server has its address.
 //!
-//! To tell the two apart, the caller asks the control plane whether the target has registered again. Each registration raises the
-//! field `revision` in the control plane's record of that node.
+//! To tell the two apart, the caller asks the control plane whether the target has registered again. The control plane's record
+//! of a node has a field `revision`: the Raft log index of the record's last change, such as a registration. The map's revision
+//! is an index in the same log. Whenever the target accepts a named call, the caller remembers the revision that its cached map
+//! had before the call. Any later registration has a higher revision.
 //!
 //! Suppose that a caller gets the 404 from the node d2:
 //!
 //! - If d2 has never accepted a named call, the caller falls back to `/peer/v1/shards/{shard}/messages` for 60 s.
 //! - Otherwise the caller falls back only if `GET /v1/nodes/d2` shows that d2 is not down, still has that address, and has
-//!   registered again. That is, d2's `revision` must be above the map's revision at the time of the last named call that d2
-//!   accepted. If not, the 404 counts as no response.
+//!   registered again. That is, d2's `revision` must be above the remembered revision. If not, the 404 counts as no response.
 //! - While no control node responds, the caller keeps the result of its last look-up, so that a downgraded d2 stays reachable.
 //!
 //! Caveat: if two nodes both run an older build, and one takes over the other's address, the caller doesn't notice.

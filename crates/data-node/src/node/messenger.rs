@@ -1,4 +1,5 @@
-//! Carries the calls between copies over HTTP: replication messages, requests for confirmation, and probes.
+//! Carries the calls between copies over HTTP: replication messages, requests to confirm a primary's epoch, and the failure
+//! detector's probes.
 
 use async_trait::async_trait;
 use http::StatusCode;

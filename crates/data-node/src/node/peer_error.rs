@@ -24,7 +24,7 @@ pub(super) enum Cause {
     Misdirected,
     /// The databases of the two nodes hold different kinds of values.
     #[error(
-        "the node is configured for {theirs}, but other nodes for {ours}: start all data nodes with the same database options"
+        "the called node is configured for {theirs}, but other nodes for {ours}: start all data nodes with the same database options"
     )]
     OtherLayout {
         /// The layout of the other node's databases.

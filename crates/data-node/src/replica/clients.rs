@@ -1,6 +1,6 @@
 //! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy is ready
-//! to serve as primary. A read also waits for its confirmations (`fencing.rs`). The wait ends early if the copy refuses the
-//! request, or if the request times out.
+//! to serve as primary. A read also waits until the other copies have confirmed the primary's epoch (`fencing.rs`). The wait ends
+//! early if the copy refuses the request, or if the request times out.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};

@@ -1,7 +1,7 @@
 //! Encodes the binary values in replication messages as base64 in JSON. A JSON array of numbers would take four times the space.
 //!
-//! Any serializer gets a value as a string. serde_json would then scan that string for characters to escape, which takes longer
-//! than encoding it. [`to_json`] produces the same text without that scan.
+//! Through serde, a value reaches the serializer as a base64 string. serde_json would then scan that string for characters to
+//! escape, which takes longer than the base64 encoding itself. [`to_json`] produces the same text without that scan.
 
 use std::cell::Cell;
 use std::{fmt, io};

@@ -11,20 +11,24 @@
 //!   confirmation from that copy meanwhile.
 //!
 //! Invariants:
-//! 1. The primary counts a promise from before it sent the request. The copy counts 1.05 times as long, from after it received
-//!    the request. So the copy's timer expires last, as long as the clock rates differ by less than 5 %.
+//! 1. Both sides time a promise. The primary starts its timer before it sends the request. The copy starts its timer after it
+//!    receives the request, and that timer runs 1.05 times as long. So the copy's timer expires last, as long as the clock rates
+//!    differ by less than 5 %.
 //! 2. A copy that knows a higher epoch confirms nothing.
-//! 3. A new primary serves no client until each of its promises has expired, or the promise's holder has adopted the new epoch.
-//!    Until then it also adds no copy to the in-sync set, because that copy has promised nothing and could be promoted next.
+//! 3. A new primary may have made promises while it was a replica. It serves no client until each promise has expired, or the
+//!    former primary that received the promise has adopted the new epoch. Until then the new primary also adds no copy to the
+//!    in-sync set, because that copy has promised nothing and could be promoted next.
 //! 4. Promises are not persisted. A process that finds a copy on its disk assumes that it has just made a promise.
-//! 5. A copy without an assignment may be on an old disk, which has missed a promotion. It responds only to a primary that names
-//!    the node's incarnation: the current one or, until the node has registered, the one on the disk.
+//! 5. A copy without an assignment may be on a rolled-back disk that has lost the record of a promotion. So the copy responds
+//!    only to requests that name its own node's current incarnation. Until the node has registered, the incarnation stored on the
+//!    disk counts as current.
 //!
 //! Caveat: until it has registered, a node can't notice that its disk was rolled back. If the disk has lost a promotion, the copy
 //! confirms the replaced primary.
 //!
-//! Confirmations don't use [`Effect`]s, because they must not wait behind a write. The shell collects them with
-//! [`Replica::take_confirmation_requests`] after each step, and may send those of many shards in one message.
+//! Confirmations don't use [`Effect`]s, because they must not wait behind a write. The state machine's caller collects the
+//! requests for confirmation with [`Replica::take_confirmation_requests`] after each step, and may send those of many shards in
+//! one message.
 
 use std::collections::{BTreeMap, BTreeSet};
 

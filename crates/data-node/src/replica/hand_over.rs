@@ -1,8 +1,9 @@
 //! Stops a primary that hands its role over to another copy.
 //!
-//! The primary starts no more requests, finishes the writes in flight, and reports that it has stopped. The control cluster then
-//! promotes the target. If the control cluster fails in between, nobody would serve the shard. So a primary that its copies fence
-//! resumes after a while. That is safe even if the target is promoted later, or already was.
+//! The primary starts no more requests, finishes the writes in flight, and reports that it has stopped. The control plane then
+//! promotes the other copy, the *target*. If the control plane failed before that promotion, no copy would serve the shard. So if
+//! fencing is enabled (see the module `fencing`), the stopped primary resumes after a timeout. That is safe even if the target is
+//! promoted later, or already was, because a promoted target rejects the old primary's epoch.
 
 use super::Replica;
 

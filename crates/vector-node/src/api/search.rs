@@ -1,8 +1,8 @@
 //! Serves `POST /v1/search` and `POST /v1/search/batch`.
 //!
-//! Shards return only ids and scores. If the client wants metadata or vectors, the node then reads the final hits. A hit may have
-//! changed in between, for example to another tenant's point. So each one is checked again, and the search is repeated if any has
-//! changed.
+//! Shards return only ids and scores. If the client wants metadata or vectors, the node then reads the final hits. A point may be
+//! overwritten between the search and that read, so that, for example, it no longer matches a filter on the tenant. So the node
+//! checks each hit again, and repeats the search if any hit has changed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

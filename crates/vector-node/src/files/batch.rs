@@ -1,4 +1,5 @@
-//! Groups points into the bodies of `POST /v1/vectors`, and maps a node's error back to the file.
+//! Groups points into the bodies of `POST /v1/vectors`, and finds the place in the imported file that a data node's error refers
+//! to.
 
 use std::collections::BTreeSet;
 

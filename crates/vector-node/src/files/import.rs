@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Two batches that share an id are never in flight together, so the last point with an id wins.
-//! - Batches are counted in the order of the file, so the reported points are always a prefix of it.
+//! - Completed batches are counted in the order of the file. So if the command reports N points as imported, those are the file's
+//!   first N points.
 //! - If the file has an unreadable point, all points before it are written first.
 
 use std::collections::VecDeque;

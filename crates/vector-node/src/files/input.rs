@@ -74,7 +74,7 @@ impl Format {
             // .fvecs has no signature, and .ivecs and .bvecs start with the same bytes.
             _ if start.contains(&0) => {
                 bail!(
-                    "the file is in an unknown binary format: pass `--format fvecs` if it is that, or {CONVERT}"
+                    "the file is in an unknown binary format: pass `--format fvecs` if it is an fvecs file, or {CONVERT}"
                 )
             }
             _ => Ok(Self::Jsonl),

@@ -1,4 +1,4 @@
-//! Defines what the readers of all file formats produce.
+//! Defines a point as `vector-node import` reads it from a file. The readers of all file formats produce this form.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
 //! Flattens a point's metadata into *terms*, the form that filters match and that shards index.
 //!
-//! `{"a": {"b": [1, {"c": "x"}]}}` has these terms: `a` is nested, `a.b` is nested, `a.b` is 1, and `a.b.c` is "x". So a condition
-//! on an array holds if it holds for any element. As in MongoDB, an array directly inside another array is not entered.
+//! `{"a": {"b": [1, {"c": "x"}]}}` has these terms: `a` is *nested* (an object or an array), `a.b` is nested, `a.b` is 1, and
+//! `a.b.c` is "x". So a condition on an array holds if it holds for any element. As in MongoDB, the elements of an array directly
+//! inside another array yield no terms.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

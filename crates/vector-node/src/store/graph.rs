@@ -1,12 +1,14 @@
 //! Wraps one shard's HNSW index, which the library usearch implements. The *graph* holds the vectors that it indexes, so each
-//! vector is in memory once. It knows a vector by a *label*.
+//! vector is in memory once. The graph identifies each vector by a number, its *label*.
 //!
 //! usearch's methods take `&self`, but not all of them may run concurrently. Here, every change takes `&mut self`.
 //!
-//! A removed vector stays in the graph as a waypoint that searches never return, until a new vector takes over its node. The links
-//! that led to the old vector then lead somewhere else, which lowers the recall. So searches keep more candidates in such a graph.
+//! A removed vector stays in the graph as a waypoint that searches never return, until a new vector takes over its graph node.
+//! The links that led to the old vector then lead somewhere else, which lowers the recall. So searches keep more candidates in
+//! such a graph.
 //!
-//! Many equal vectors would fill each other's links, and trap the searches that reach them. So a graph takes only a few of a kind.
+//! If a graph held many equal vectors, they would link only to each other, and a search that reached them could not leave. So a
+//! graph accepts only a few duplicates of a vector. Further duplicates stay outside the graph, where searches scan them.
 
 mod file;
 

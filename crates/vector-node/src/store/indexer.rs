@@ -1,8 +1,9 @@
 //! Builds and saves the HNSW indexes of a node's shards, on background threads of low priority. A write never waits for its own
 //! indexing. The *backlog* is the number of vectors that wait for an index; searches scan them meanwhile.
 //!
-//! A large backlog slows down the clients ([`Indexer::admit`]), but never replication. A replica that fell behind
-//! would be dropped from the in-sync set, and its new copy would add to the backlog.
+//! While the backlog is large, the node throttles clients' writes ([`Indexer::admit`]). It never throttles replication, because a
+//! throttled replica could respond so late that its primary would have it removed from the in-sync set. The copy would then have
+//! to be filled again, which would add even more vectors to the backlog.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;

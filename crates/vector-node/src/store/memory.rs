@@ -1,7 +1,7 @@
-//! Shares a shard's [`Table`] among searches, writes and the indexer, and decides when its graph is saved.
+//! Shares a shard's [`Table`] among searches, writes and the indexer, and decides when the table's HNSW graph is saved.
 //!
-//! Searches share the table's lock. The indexer takes it exclusively for a few vectors at a time, and hands it to waiting searches
-//! in between. A save blocks changes, but no search.
+//! Searches share the table's lock. The indexer takes it exclusively for a few vectors at a time, and hands it to waiting
+//! searches in between. Saving the graph blocks changes to the table, but not searches.
 
 use std::path::PathBuf;
 use std::sync::Arc;

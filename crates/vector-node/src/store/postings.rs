@@ -1,5 +1,6 @@
-//! Indexes the metadata of a shard's points, so that a filter finds its matches without reading them. This is an inverted index:
-//! for each path and value, it lists the slots of the points that have that term.
+//! Indexes the metadata of a shard's points, so that a filter finds its matches without reading each point's metadata. This is an
+//! inverted index: for each pair of a field's path and a value, it lists the points that have that pair. A point is listed by its
+//! *slot*, its number in the shard's table.
 //!
 //! Every field is indexed, and users declare nothing. To bound the memory per point, the index leaves out long strings, long
 //! arrays, and points with very many fields. For a filter that depends on such a field, it reports those points as *undecided*.

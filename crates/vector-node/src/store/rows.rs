@@ -3,8 +3,8 @@
 //! This module uses redb directly, because ruvector-core's own storage API has two limits. It gives every database a cache of
 //! 1 GiB, which would hold a second copy of all vectors in memory. It also makes every deletion a transaction with its own fsync.
 //!
-//! ruvector-core has no write positions, so a row's stamp is stored in its metadata. The point's own metadata is one more field
-//! there, as JSON text, which preserves it exactly.
+//! ruvector-core has no write positions, so a row's stamp is stored in the metadata map that ruvector-core has for each row. The
+//! client's metadata for the point is another field of that map, as JSON text, which preserves it exactly.
 //!
 //! An open redb database takes memory even if it is empty. So a shard without rows is an empty file, until its first write.
 

@@ -1,9 +1,9 @@
 //! Holds the searchable form of a shard's rows in memory: their ids, their vectors, and the index of their metadata. This module
 //! does no I/O, and takes no locks.
 //!
-//! Each point has a *slot*, a small number that bitmaps can hold. Its vector is in exactly one place. A new vector enters a slab,
-//! which searches scan. With `--index hnsw`, the indexer later moves it into the graph. A search combines both, so it finds a
-//! point whether or not the indexer has reached it.
+//! Each point has a *slot*, a small number that bitmaps can hold. Its vector is in exactly one place. A new vector enters the
+//! *slab*, a contiguous array, which searches scan. With `--index hnsw`, the indexer later moves the vector into the HNSW graph.
+//! A search combines both, so it finds a point whether or not the indexer has reached it.
 
 mod nearest;
 

@@ -1,9 +1,11 @@
-//! Passes writes to this node's copy, and evaluates *conditional* writes. A conditional write carries the stamp that its key is
-//! expected to have, in the place of its position. If the key has another stamp, the write is skipped and counts as done.
+//! Passes writes to this node's copy, and evaluates *conditional* writes. A conditional write uses its field `position` for the
+//! stamp that its key is expected to have. If the key has another stamp, the write is skipped and counts as done.
 //!
-//! Each shard has a lock that ordinary writes share until they are acknowledged. Conditional writes hold it exclusively. They first
-//! wait for earlier writes whose clients have given up, and then read the stamps. So no write takes effect in between on this node.
-//! They are submitted under the epoch of that linearizable read, so no other primary has accepted a write either.
+//! No other write may take effect between the check of the stamps and the conditional writes. On this node, a lock per shard
+//! ensures that. Ordinary writes share the lock until they are acknowledged, and conditional writes hold it exclusively. A write
+//! whose client has given up releases the lock while still in flight, so conditional writes also wait for such writes. The stamps
+//! are then fetched with a linearizable read. The conditional writes are submitted under that read's epoch, so they fail if
+//! another primary has taken over in between.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

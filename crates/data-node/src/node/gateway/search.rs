@@ -1,6 +1,6 @@
 //! Runs a client's search on all shards. One data node receives the search from the client. That node looks up each shard's
 //! primary, and makes one call to each node that holds any of the primaries. A stale search chooses an in-sync copy of each shard
-//! instead, in the same order as a stale read.
+//! instead, with the same order of preference as a stale read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! Routes stale reads. Any in-sync copy serves one without asking another node, so it needs neither a primary nor a control node.
+//! Routes stale reads. Any in-sync copy serves one without asking another node, so a stale read needs neither a primary nor a
+//! control node.
 //!
-//! The gateway prefers its own node's copy. It tries the other copies in random order, and skips nodes that are down or suspected.
-//! A node of a build before 0.1.3 treats the read as linearizable, so it may refuse or hold it. The gateway then tries the next copy.
+//! The gateway prefers its own node's copy. It tries the other copies in random order, and skips nodes that are down or
+//! suspected. A node of a build before 0.1.3 treats the read as linearizable, and so may refuse or delay the read. The gateway
+//! then tries the next copy.
 
 use std::time::Duration;
 

@@ -56,7 +56,7 @@ impl Graph {
         let bytes = self.index.serialized_length() as u64;
         let needed = bytes + SPARE_BYTES;
         if path.parent().and_then(DiskSpace::of).is_some_and(|space| space.free_bytes < needed) {
-            return Err(format!("the disk has less than {} MiB free", needed >> 20).into());
+            return Err(format!("saving the index needs {} MiB of free disk space", needed >> 20).into());
         }
         let ids = self.owners.iter().map(|owner| owner.map(&id_of)).collect();
         let (temporary, path) = (path.with_added_extension("new"), path.to_owned());

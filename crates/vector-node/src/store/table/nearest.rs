@@ -1,7 +1,7 @@
-//! Finds the nearest neighbours in a table, by a scan, by a search of the graph, or by both.
+//! Finds the nearest neighbours in a shard's in-memory table, by a scan, by a search of the HNSW graph, or by both.
 //!
 //! Every score comes from [`Metric::score`](crate::metric::Metric::score), also for hits from the graph. So a point has the same
-//! score on every copy, wherever its vector is.
+//! score on every copy, whether or not that copy has indexed the vector.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
