@@ -316,10 +316,10 @@ fn hand_over_completes_without_an_unresponsive_primary() {
 fn stray_copy_is_retired_once_the_shard_is_in_sync() {
     let mut world = settled();
     let shard = world.metadata.shard(ShardId(7)).unwrap();
-    let stranger = world.nodes.keys().find(|node| shard.role_of(node).is_none()).unwrap().clone();
-    world.nodes.get_mut(&stranger).unwrap().held.insert(ShardId(7));
+    let outsider = world.nodes.keys().find(|node| shard.role_of(node).is_none()).unwrap().clone();
+    world.nodes.get_mut(&outsider).unwrap().held.insert(ShardId(7));
     world.settle();
-    assert!(!world.nodes[&stranger].held.contains(&ShardId(7)));
+    assert!(!world.nodes[&outsider].held.contains(&ShardId(7)));
     assert!(world.decided.iter().any(|change| matches!(change, Change::Retire { shard: ShardId(7), .. })));
 }
 

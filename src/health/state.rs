@@ -226,8 +226,7 @@ fn without_quorum_unset(state: &Metadata) -> Option<Finding> {
     if state.is_without_quorum_set() || !state.nodes().any(|row| state.is_fenced_by_copies(&row.id)) {
         return None;
     }
-    let detail = "data nodes stop serving when the control cluster loses its quorum, because nobody has set `without_quorum` \
-                  since the upgrade";
+    let detail = "data nodes stop serving when the control cluster loses its quorum, because nobody has set `without_quorum`";
     let advice = "With `serve` they keep serving, but you must stop cut-off nodes yourself before you accept a loss of data, and \
                   such nodes don't learn of revoked tokens. Setting `stop` also ends this notice. To keep serving";
     let finding = Finding::new(Healthy, "without_quorum_unset", detail.to_owned());

@@ -116,7 +116,7 @@ pub(crate) struct LoadBalancing<'a> {
     pub(crate) upto: u64,
 }
 
-/// A shard's load as a share, and the shard's index.
+/// A shard's load as a fraction of the total, and the shard's index.
 type Amount = (i128, usize);
 
 /// A candidate change, and its gain minus its cost.
@@ -250,7 +250,7 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
         for (shard, from, to) in halves.into_iter().flatten() {
             let amount = self.amount(shard, from, means);
             if let Some((loads, nodes)) = &mut self.beside {
-                let amount = nodes.share(loads.of_copy(shard, self.layout.leads(shard, from)));
+                let amount = nodes.fraction(loads.of_copy(shard, self.layout.leads(shard, from)));
                 nodes.shift(from, to, amount);
             }
             match means {
@@ -262,9 +262,9 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
         }
     }
 
-    /// Returns the load, as a share, that leaves `node` with the shard's primary role or copy.
+    /// Returns the load, as a fraction of the total, that leaves `node` with the shard's primary role or copy.
     fn amount(&self, shard: usize, node: NodeIndex, means: Means) -> i128 {
-        self.nodes.share(match means {
+        self.nodes.fraction(match means {
             Means::HandOver => self.balancing.loads.reads[shard],
             Means::Copy => self.balancing.loads.of_copy(shard, self.layout.leads(shard, node)),
         })
@@ -418,7 +418,7 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
     /// Whether a change for bytes keeps the request load balanced.
     fn keeps_load(&self, from: NodeIndex, to: NodeIndex, shard: usize, back: Option<usize>) -> bool {
         self.beside.as_ref().is_none_or(|(loads, nodes)| {
-            let load = |shard, node| nodes.share(loads.of_copy(shard, self.layout.leads(shard, node)));
+            let load = |shard, node| nodes.fraction(loads.of_copy(shard, self.layout.leads(shard, node)));
             let amount = load(shard, from) - back.map_or(0, |back| load(back, to));
             let upto = self.balancing.stop;
             nodes.bears(to, amount, upto) && nodes.bears(from, -amount, upto)

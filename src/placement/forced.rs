@@ -217,8 +217,8 @@ impl Force<'_, '_> {
     /// Returns a copy that can be promoted immediately, if the primary's copy has to leave.
     fn successor(&self) -> Option<NodeIndex> {
         let (primary, others) = self.layout.copies[self.shard].split_first()?;
-        let heirs = others.iter().filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node);
-        let least = heirs.min_by_key(|node| (primary_load(self.layout, *node), *node));
+        let successors = others.iter().filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node);
+        let least = successors.min_by_key(|node| (primary_load(self.layout, *node), *node));
         least.filter(|_| !self.usage(primary.node).keeps())
     }
 
@@ -307,8 +307,9 @@ pub(crate) fn leave_maintenance(layout: &mut Layout<'_>) {
         {
             continue;
         }
-        let heirs = layout.copies[shard].iter().filter(|copy| layout.may_lead(copy)).map(|copy| copy.node);
-        if let Some(to) = heirs.min_by_key(|node| (primary_load(layout, *node), *node)) {
+        let successors =
+            layout.copies[shard].iter().filter(|copy| layout.may_lead(copy)).map(|copy| copy.node);
+        if let Some(to) = successors.min_by_key(|node| (primary_load(layout, *node), *node)) {
             layout.promote(shard, to);
         }
     }

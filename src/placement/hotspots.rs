@@ -194,7 +194,7 @@ impl View<'_> {
     fn is_more_than_a_node(&self, place: usize) -> bool {
         let nodes = self.built.problem.nodes.iter().zip(&self.nodes.weight);
         let biggest = nodes.filter(|(node, _)| counts(node)).map(|(_, weight)| *weight).max();
-        biggest.is_some_and(|weight| self.nodes.share(self.loads.of_copy(place, true)) > weight)
+        biggest.is_some_and(|weight| self.nodes.fraction(self.loads.of_copy(place, true)) > weight)
     }
 }
 

@@ -13,7 +13,7 @@
 //! Balancing of stored bytes uses the same model: a shard's size takes the place of its writes, and there are no reads.
 //!
 //! `NodeLoads` stores each node's load as a fraction of the total load, and its capacity as a fraction of the total capacity.
-//! These fractions are fixed-point numbers with 32 fractional bits. The method `NodeLoads::share` converts a measured load to
+//! These fractions are fixed-point numbers with 32 fractional bits. The method `NodeLoads::fraction` converts a measured load to
 //! such a fraction.
 //!
 //! The arithmetic can't overflow. Its largest product is in `NodeLoads::gain`, which rates a move by multiplying three fractions:
@@ -32,7 +32,7 @@ use crate::metadata::Metadata;
 /// which prevents oscillation.
 pub const COOL_DOWN_MS: u64 = 300_000;
 
-/// Fractional bits of a share of the load or of the capacity.
+/// Fractional bits of a fraction of the load or of the capacity.
 const PLACES: u32 = 32;
 
 /// All of the load, or of the capacity.
@@ -127,7 +127,7 @@ pub(crate) fn counts(node: &NodeSpec) -> bool {
     node.usage.gives() && node.weight > 0
 }
 
-/// How loaded each node is, as shares.
+/// How loaded each node is, as fractions of the total.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeLoads {
     /// By node; 0 where it does not count.
@@ -160,18 +160,18 @@ impl NodeLoads {
             return None;
         }
         let capacity = of_counted(&|node| u128::from(nodes[node].weight));
-        let share = |node: NodeIndex, value: u128, of: u128| {
+        let part = |node: NodeIndex, value: u128, of: u128| {
             if counts(&nodes[node]) { scaled(value, of) } else { 0 }
         };
-        let load = (0..nodes.len()).map(|node| share(node, raw_load[node], total)).collect();
+        let load = (0..nodes.len()).map(|node| part(node, raw_load[node], total)).collect();
         let weight = (0..nodes.len())
-            .map(|node| share(node, u128::from(nodes[node].weight), capacity).max(1))
+            .map(|node| part(node, u128::from(nodes[node].weight), capacity).max(1))
             .collect();
         Some(Self { load, weight, total, counted })
     }
 
-    /// A shard's load as a share.
-    pub(crate) fn share(&self, thousandths: u64) -> i128 {
+    /// A shard's load as a fraction of the total.
+    pub(crate) fn fraction(&self, thousandths: u64) -> i128 {
         scaled(u128::from(thousandths), self.total)
     }
 
@@ -223,7 +223,7 @@ impl NodeLoads {
 }
 
 fn scaled(value: u128, of: u128) -> i128 {
-    let share = value.checked_shl(PLACES).unwrap_or(u128::MAX) / of.max(1);
-    // A shard's share can exceed the total if its copies are on nodes that don't count.
-    i128::try_from(share).unwrap_or(i128::MAX).min(4 * ALL)
+    let fraction = value.checked_shl(PLACES).unwrap_or(u128::MAX) / of.max(1);
+    // A shard's fraction can exceed the total if its copies are on nodes that don't count.
+    i128::try_from(fraction).unwrap_or(i128::MAX).min(4 * ALL)
 }

@@ -172,8 +172,8 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
         let Some((primary, others)) = self.layout.copies[shard].split_first() else { return };
         match way {
             Way::Giving if primary.node == node => {
-                let heirs = others.iter().filter(|copy| copy.in_sync && self.leads(copy.node));
-                heirs.for_each(|copy| each(copy.node));
+                let successors = others.iter().filter(|copy| copy.in_sync && self.leads(copy.node));
+                successors.for_each(|copy| each(copy.node));
             }
             Way::Taking if primary.node != node && self.leads(primary.node) => {
                 if others.iter().any(|copy| copy.node == node && copy.in_sync) {

@@ -72,7 +72,7 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
         match step.action {
             Action::Move { from, to } => {
                 assert!(!shard.idle.contains(&to), "an idle copy is filled where it is: {step:?}");
-                let copy = shard.copies.iter_mut().find(|copy| copy.node == from).expect("the giver has it");
+                let copy = shard.copies.iter_mut().find(|copy| copy.node == from).expect("the source has it");
                 *copy = Copy { node: to, in_sync: true };
             }
             Action::Add { to } => {

@@ -212,8 +212,8 @@ async fn unknown_nodes_and_stale_incarnations_are_rejected() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     alone.lead(Some(1));
     until_leading(&coordinator).await;
-    let stranger = NodeId::new("z").unwrap();
-    assert!(matches!(coordinator.renew_lease(&stranger, &request()).await, Err(HeartbeatError::NotFound)));
+    let outsider = NodeId::new("z").unwrap();
+    assert!(matches!(coordinator.renew_lease(&outsider, &request()).await, Err(HeartbeatError::NotFound)));
     let node = alone.register("a");
     alone.register("a");
     let stale = coordinator.renew_lease(&node, &request()).await;

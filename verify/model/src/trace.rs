@@ -69,7 +69,7 @@ impl World {
             text.push_str(&format!("      n{apart} is partitioned from the other data nodes\n"));
         }
         for message in &self.net {
-            text.push_str(&format!("      under way: {message:?}\n"));
+            text.push_str(&format!("      in flight: {message:?}\n"));
         }
         if let Some(broken) = &self.ghost.broken {
             text.push_str(&format!("    BROKEN {:?}: {}\n", broken.rule, broken.how));

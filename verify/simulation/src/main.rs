@@ -181,7 +181,7 @@ mod mutated {
     use super::{Campaign, campaign};
 
     /// A real-time limit. Some mutants make the leader repeat a decision forever, so that the simulation never finishes.
-    const PATIENCE: Duration = Duration::from_secs(600);
+    const TIMEOUT: Duration = Duration::from_secs(600);
 
     /// Runs one mutant in this process, or for `all`, each mutant in its own process.
     pub(super) fn run(name: &str, seeds: u64, from: u64, jobs: usize, without: Vec<u64>) -> ExitCode {
@@ -195,8 +195,8 @@ mod mutated {
         mutants::switch_on(mutant);
         let mutant_name = name.to_owned();
         std::thread::spawn(move || {
-            std::thread::sleep(PATIENCE);
-            println!("{mutant_name:<30} SURVIVED  {} s", PATIENCE.as_secs());
+            std::thread::sleep(TIMEOUT);
+            println!("{mutant_name:<30} SURVIVED  {} s", TIMEOUT.as_secs());
             std::process::exit(1);
         });
         let outcome = campaign(&Campaign { stops_at_first: true, ..plan(seeds, from, jobs, without) });

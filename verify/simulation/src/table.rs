@@ -111,11 +111,11 @@ named! {
         /// The primary and the target are paused for longer than their leases, then resumed.
         BothPaused = "primary and target paused beyond their leases",
         /// The source replica is killed, and restarted within its lease.
-        GiverRestarts = "giving replica killed, restarted",
+        SourceRestarts = "source replica killed, restarted",
         /// The source replica is killed permanently.
-        GiverGone = "giving replica killed for good",
+        SourceGone = "source replica killed for good",
         /// The source replica is paused for longer than its lease, then resumed.
-        GiverPaused = "giving replica paused beyond its lease",
+        SourcePaused = "source replica paused beyond its lease",
         /// The Raft leader loses power, and restarts after another leader is elected.
         LeaderKilled = "leader killed, restarted",
         /// Two of the three control nodes lose power, and restart.
@@ -139,7 +139,7 @@ named! {
         /// An operator drains the target.
         TargetDrained = "target drained",
         /// An operator drains the source.
-        GiverDrained = "giver drained",
+        SourceDrained = "source drained",
         /// An operator puts the target into maintenance.
         TargetInMaintenance = "target in maintenance",
         /// An operator pauses automatic migrations.
@@ -293,10 +293,10 @@ impl Fault {
             | Self::TargetInMaintenance
             | Self::TargetDiskFull => has_target,
             Self::TargetDamaged => target_has_copy,
-            Self::GiverRestarts | Self::GiverGone | Self::GiverPaused => {
+            Self::SourceRestarts | Self::SourceGone | Self::SourcePaused => {
                 matches!(kind, Kind::MoveReplica | Kind::Remove)
             }
-            Self::GiverDrained => kind != Kind::Add,
+            Self::SourceDrained => kind != Kind::Add,
             // A queued migration is not waiting for a report.
             Self::ReportTwice | Self::ReportLate | Self::ReportOfOldRun => stage != Stage::Queued,
             Self::Nothing

@@ -200,7 +200,7 @@ async fn reports_repeat_only_after_response_or_timeout() {
     rig.install(&[in_phase(Role::Learner, Phase::Preparing)]).await;
     let first = rig.report().await;
     rig.passes(20_000).await;
-    assert_eq!(rig.reports(), [], "one without an answer is under way");
+    assert_eq!(rig.reports(), [], "one without an answer is in flight");
     rig.passes(15_000).await;
     assert_eq!(rig.reports(), from_ref(&first.2), "its batch was refused as a whole");
     rig.accept(&first).await;

@@ -146,7 +146,7 @@ fn new_primary_probes_early_but_serves_after_adoption() {
         settle_without(&mut world, &n2);
         world.tick(10);
     }
-    assert!(!world.nodes[&n2].replica.as_ref().unwrap().status().serving, "its own adoption is under way");
+    assert!(!world.nodes[&n2].replica.as_ref().unwrap().status().serving, "its own adoption is in flight");
     assert_eq!(world.reply(ticket), None);
     world.run(3_000);
     assert!(matches!(world.reply(ticket), Some(Reply::Written { .. })));

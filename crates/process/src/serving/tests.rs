@@ -5,7 +5,7 @@ use tokio::task::JoinSet;
 use super::*;
 
 /// A timeout that is long enough for any step, even on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SLOTS: usize = 64;
 
 /// The address of a test listener, and the handles that control it.
@@ -64,7 +64,7 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
         }
         received
     };
-    tokio::time::timeout(PATIENCE, reading).await.expect("an answer, or the end")
+    tokio::time::timeout(TIMEOUT, reading).await.expect("an answer, or the end")
 }
 
 async fn ask(stream: &mut TcpStream, path: &str, end: &str) -> String {

@@ -9,7 +9,7 @@ use crate::control::{Call, ControlClient, ControlOptions};
 use crate::ids::NodeId;
 use crate::map::MapCache;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a local UDP address that is currently free.
 async fn free_addr() -> SocketAddr {
@@ -33,7 +33,7 @@ fn data(name: &str, listen: SocketAddr, seeds: &[SocketAddr]) -> GossipConfig {
 
 async fn until(gossip: &Gossip, what: &str, holds: impl FnMut(&Arc<Sighting>) -> bool) {
     let mut seen = gossip.sightings();
-    let waited = tokio::time::timeout(PATIENCE, seen.wait_for(holds)).await.map(drop);
+    let waited = tokio::time::timeout(TIMEOUT, seen.wait_for(holds)).await.map(drop);
     assert!(waited.is_ok(), "never: {what}; seen {:?}", gossip.sightings().borrow());
 }
 

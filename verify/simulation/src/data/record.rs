@@ -245,7 +245,7 @@ mod tests {
         assert!(wrong(found(9, Some("a"))), "a delete undone");
         assert!(wrong(found(9, Some("c"))));
         let early = record(2, 4, Recorded::Read(None));
-        assert!(!wrong(Record { act: found(0, Some("b")).act, ..early.clone() }), "one under way");
+        assert!(!wrong(Record { act: found(0, Some("b")).act, ..early.clone() }), "one in flight");
         assert!(wrong(Record { act: found(0, Some("x")).act, ..early }));
         let lost = [&writes[..1], &[found(9, None)]].concat();
         assert_eq!(wrong_reads_of_own_keys(&lost).len(), 1);

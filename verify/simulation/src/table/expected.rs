@@ -54,10 +54,10 @@ fn by_fault(Cell { kind, stage, fault }: Cell, target_was_down: bool) -> &'stati
             Fault::Nothing
             | Fault::PrimaryRestarts
             | Fault::BothRestart
-            | Fault::GiverRestarts
-            | Fault::GiverGone
-            | Fault::GiverPaused
-            | Fault::GiverDrained
+            | Fault::SourceRestarts
+            | Fault::SourceGone
+            | Fault::SourcePaused
+            | Fault::SourceDrained
             | Fault::LeaderKilled
             | Fault::MajorityKilled
             | Fault::AllControlKilled

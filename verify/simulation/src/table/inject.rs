@@ -32,7 +32,7 @@ impl Rig {
         };
         self.cluster.world.trace.note(&["fault", self.cell.fault.text()]);
         let target = to.unwrap_or_else(|| primary.clone());
-        let giver = from.unwrap_or_else(|| primary.clone());
+        let source = from.unwrap_or_else(|| primary.clone());
         let both = [primary.clone(), target.clone()];
         let one = |node: &NodeId| [node.clone()];
         let late = match self.cell.fault {
@@ -40,15 +40,15 @@ impl Rig {
             Fault::PrimaryRestarts => self.restart(&one(&primary)).await?,
             Fault::TargetRestarts => self.restart(&one(&target)).await?,
             Fault::BothRestart => self.restart(&both).await?,
-            Fault::GiverRestarts => self.restart(&one(&giver)).await?,
+            Fault::SourceRestarts => self.restart(&one(&source)).await?,
             Fault::PrimaryGone => self.lose(&one(&primary)).await?,
             Fault::TargetGone => self.lose(&one(&target)).await?,
             Fault::BothGone => self.lose(&both).await?,
-            Fault::GiverGone => self.lose(&one(&giver)).await?,
+            Fault::SourceGone => self.lose(&one(&source)).await?,
             Fault::PrimaryPaused => self.pause(&one(&primary)).await?,
             Fault::TargetPaused => self.pause(&one(&target)).await?,
             Fault::BothPaused => self.pause(&both).await?,
-            Fault::GiverPaused => self.pause(&one(&giver)).await?,
+            Fault::SourcePaused => self.pause(&one(&source)).await?,
             Fault::LeaderKilled | Fault::MajorityKilled | Fault::AllControlKilled => {
                 self.kill_control().await?
             }
@@ -60,7 +60,7 @@ impl Rig {
             Fault::ReportOfOldRun => self.report_of_old_run().await?,
             Fault::Cancelled => self.cancel().await?,
             Fault::TargetDrained => self.wish(&target, "drain", json!({})).await?,
-            Fault::GiverDrained => self.wish(&giver, "drain", json!({})).await?,
+            Fault::SourceDrained => self.wish(&source, "drain", json!({})).await?,
             Fault::TargetInMaintenance => {
                 self.wish(&target, "maintenance", json!({ "duration_ms": 60_000 })).await?
             }

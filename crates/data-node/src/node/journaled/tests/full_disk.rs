@@ -183,10 +183,7 @@ fn unreadable_database_fails_copy_but_one_bad_row_does_not() {
         *gate.corrupt.lock().unwrap() = Some("k");
         assert_eq!((is_read(&store), cause(&store)), (false, Some(CopyFault::Store)));
         store.tend(Idle::Yes).unwrap_err();
-        assert!(
-            store.failing().unwrap().detail().contains("checksum mismatch"),
-            "opening it anew did not help"
-        );
+        assert!(store.failing().unwrap().detail().contains("checksum mismatch"), "reopening it did not help");
         *gate.corrupt.lock().unwrap() = None;
         store.tend(Idle::Yes).unwrap();
         assert_eq!((is_read(&store), cause(&store)), (true, None));
