@@ -8,6 +8,8 @@
 //! overwrite or delete a key regardless of its current value. The exception is `FillRange`, which compares stamps, and so may
 //! keep a database value that is newer than the record. Such a value came from a later record, which the replay also applies.
 
+mod row_bound;
+
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -26,7 +28,8 @@ use super::row::{Row, Stamp, StoreFault};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Record {
-    /// Starts a journal. Holds all of the copy's state that is not in the database.
+    /// Starts a journal. Holds all of the copy's state that is not in the database. A later one holds only
+    /// [`Base::stored_rows`].
     Base(Base),
     Adopt(Epoch),
     Append(Vec<Write>),
@@ -38,9 +41,6 @@ pub(super) enum Record {
         epoch: Epoch,
         base: Position,
         chunk: Chunk,
-        /// How many keys the copy had in the chunk's range. Builds before 0.1.5 don't record it.
-        #[serde(default)]
-        replaces: Option<usize>,
     },
     EndFill,
 }
@@ -49,7 +49,7 @@ pub(super) enum Record {
 const FRAME_BYTES: usize = 8 << 20;
 
 /// The first record of a journal.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Base {
     /// The name of the database, which is in the journal's directory.
     pub(super) database: String,
@@ -64,29 +64,9 @@ pub(super) struct Base {
     /// Keys whose row in the database is to be deleted, if it has one.
     #[serde(default, rename = "doomed")]
     pub(super) pending_deletes: Vec<Key>,
-    /// How many values are only in the database. Builds before 0.1.5 don't record it.
+    /// A lower bound for the number of rows in the database. Builds before 0.1.5 don't record it.
     #[serde(default)]
-    pub(super) stored_rows: usize,
-}
-
-impl Base {
-    /// Returns the fewest rows that an intact database has, whichever of the `later` records were flushed to it.
-    pub(super) fn min_rows(&self, later: &[Record]) -> usize {
-        let (mut rows, mut deleted) = (self.stored_rows, BTreeSet::new());
-        for record in later {
-            match record {
-                Record::Append(writes) | Record::Align(Alignment { writes, .. }) => {
-                    deleted
-                        .extend(writes.iter().filter(|write| write.value.is_none()).map(|write| &write.key));
-                }
-                Record::FillRange { replaces, .. } => {
-                    rows = rows.saturating_sub(replaces.unwrap_or(usize::MAX))
-                }
-                Record::Base(_) | Record::Adopt(_) | Record::BeginFill { .. } | Record::EndFill => {}
-            }
-        }
-        rows.saturating_sub(deleted.len())
-    }
+    pub(super) stored_rows: u64,
 }
 
 /// Where a key's value is stored.
@@ -176,7 +156,7 @@ impl Content {
             tombstones: dead.map(|(key, entry)| (key.clone(), entry.position)).collect(),
             fresh: self.fresh(usize::MAX).into_iter().map(write).collect(),
             pending_deletes: self.pending_deletes(usize::MAX),
-            stored_rows: self.keys_in_database().count(),
+            stored_rows: self.stored_rows(),
         }
     }
 
@@ -204,7 +184,7 @@ impl Content {
     /// Applies a record that is on disk.
     pub(super) fn apply(&mut self, record: Record) {
         match record {
-            // Only the first record is a base, and `new` has consumed it.
+            // Only the first base has content, and `new` has consumed it.
             Record::Base(_) => {}
             Record::Adopt(epoch) => self.state.adopted = self.state.adopted.max(epoch),
             Record::Append(writes) => {
@@ -227,7 +207,7 @@ impl Content {
                 self.state.full = false;
                 self.state.tail = Tail::after(base);
             }
-            Record::FillRange { epoch, base, chunk, .. } => self.fill_range(epoch, base, chunk),
+            Record::FillRange { epoch, base, chunk } => self.fill_range(epoch, base, chunk),
             Record::EndFill => {
                 self.state.full = true;
                 self.entries.retain(|_, entry| entry.held != Held::Tombstone);
@@ -281,7 +261,7 @@ impl Content {
     }
 
     /// Returns the entries in the range of `chunk`.
-    pub(super) fn covered_by(&self, chunk: &Chunk) -> Range<'_, Key, Entry> {
+    fn covered_by(&self, chunk: &Chunk) -> Range<'_, Key, Entry> {
         let start = chunk.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let end = chunk.upto.as_ref().map_or(Bound::Unbounded, Bound::Included);
         self.entries.range::<Key, _>((start, end))

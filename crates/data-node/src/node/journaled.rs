@@ -17,7 +17,7 @@
 //! - Everything that a reader sees is durable.
 //! - The database may hold an outdated value for a key. So a value from the database is used only if the index in memory marks
 //!   that value as current.
-//! - The journal records how many rows the database has. A database that opens with too few rows counts as corrupt.
+//! - The journal records a lower bound for the number of rows in the database. A database with fewer rows counts as corrupt.
 //!
 //! System errors (no space, no file descriptors, an I/O error) lose no data, since every journaled change also stays in memory
 //! until it is in the database. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before
@@ -294,7 +294,7 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
-        self.log(vec![Record::FillRange { epoch, base, chunk: chunk.clone(), replaces: None }])
+        self.log(vec![Record::FillRange { epoch, base, chunk: chunk.clone() }])
     }
 
     fn end_fill(&self) -> Result<(), StoreError> {
@@ -409,9 +409,7 @@ fn record_of(action: &StoreAction) -> Option<Record> {
         StoreAction::Append(writes) => Some(Record::Append(writes)),
         StoreAction::Align(alignment) => Some(Record::Align(alignment)),
         StoreAction::BeginFill { base } => Some(Record::BeginFill { base }),
-        StoreAction::FillRange { epoch, base, chunk } => {
-            Some(Record::FillRange { epoch, base, chunk, replaces: None })
-        }
+        StoreAction::FillRange { epoch, base, chunk } => Some(Record::FillRange { epoch, base, chunk }),
         StoreAction::EndFill => Some(Record::EndFill),
         StoreAction::Create
         | StoreAction::Delete

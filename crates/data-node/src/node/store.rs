@@ -2,8 +2,8 @@
 //!
 //! A database stores values by key, each with its stamp, and searches the values. The database needs no knowledge of epochs, logs
 //! or other nodes, and no atomicity across keys. This crate puts a write-ahead journal ([`Kept`](super::Kept)) in front of the
-//! database. The journal persists every write before the write is acknowledged, and so can replay any writes that the database
-//! loses in a crash.
+//! database. The journal persists every write before the write is acknowledged, and so can replay the writes that had not
+//! reached the database at the time of a crash.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,6 +23,7 @@ use crate::replica::{Key, Value};
 /// - The effect of [`write`](ShardStore::write) is durable when it returns, since the journal may be dropped then.
 /// - After a crash, each row has its state from before or after a call, never a mixture. A call may be applied to only some of
 ///   its rows.
+/// - A row stays until `write` removes it. A database that opens with too few rows counts as corrupt.
 /// - Only one call at a time changes the database, but any number of reads may run concurrently with it.
 pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The options of all databases of a node.

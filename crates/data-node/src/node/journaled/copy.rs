@@ -11,12 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use ruvector_cluster_protocol::ids::{Epoch, Position};
+use ruvector_cluster_protocol::ids::Position;
 
 use crate::copies::{CopySize, Failing, Idle};
 use crate::files::sync_parent;
 use crate::replica::store::{StoreError, StoreState};
-use crate::replica::tail::Tail;
 use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
 
@@ -97,16 +96,7 @@ impl<S: ShardStore> Copy<S> {
         let database = random_name()?;
         let store = S::open(&dir.join(&database), options).map_err(unopened)?;
         check_spare_descriptors()?;
-        let empty = Base {
-            database: database.clone(),
-            adopted: Epoch(0),
-            full: true,
-            tail: Tail::default(),
-            tombstones: Vec::new(),
-            fresh: Vec::new(),
-            pending_deletes: Vec::new(),
-            stored_rows: 0,
-        };
+        let empty = Base { database: database.clone(), full: true, ..Base::default() };
         let content = Content::new(empty.clone(), []);
         let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(empty)]])?;
         Ok(Self::new(dir, (database, store), journal, content))
@@ -275,8 +265,7 @@ impl<S: ShardStore> Copy<S> {
         let store = S::open(&database, options).map_err(OpenError::Database)?;
         let name = base.database.clone();
         let (records, stamps) = (Vec::from_iter(records), store.stamps().map_err(OpenError::Database)?);
-        // Many databases treat a truncated file as a new one. The copy would then claim the journal's position without its data.
-        let (found, expected) = (stamps.len(), base.min_rows(&records));
+        let (found, expected) = (stamps.len() as u64, base.min_rows(&records));
         if found < expected {
             return Err(OpenError::RowsMissing { database, found, expected });
         }
@@ -296,11 +285,8 @@ impl<S: ShardStore> Copy<S> {
             .into());
         }
         self.check_gapless(&records)?;
-        for record in &mut records {
-            if let Record::FillRange { chunk, replaces, .. } = record {
-                *replaces = Some(unpoison(self.content.read()).covered_by(chunk).count());
-            }
-        }
+        let bound = unpoison(self.content.read()).row_bound_after(&records);
+        records.extend(bound);
         let frame = journal::frame(&records)?;
         unpoison(self.journal.lock()).append(&frame).map_err(|failure| match failure {
             AppendError::Nothing(error) => error,
@@ -411,7 +397,7 @@ pub(super) enum OpenError {
     #[error("the database {0} is missing")]
     NoDatabase(PathBuf),
     #[error("the database {database} has lost rows: it has {found}, and should have at least {expected}")]
-    RowsMissing { database: PathBuf, found: usize, expected: usize },
+    RowsMissing { database: PathBuf, found: u64, expected: u64 },
 }
 
 impl OpenError {

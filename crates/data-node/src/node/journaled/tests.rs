@@ -213,12 +213,12 @@ fn long_journal_is_rotated_with_unflushed_rows() {
     assert_eq!(everything(&store).1[..8], before.1[..]);
 }
 
-/// Journals of older builds have no `fresh` or `doomed` in their base, and must stay readable.
+/// Journals of older builds have no `fresh`, `doomed` or `stored_rows` in their base, and must stay readable.
 #[test]
 fn old_base_record_has_no_unflushed_changes() {
     let base = Content::default().base("database-1");
     let mut json = serde_json::to_value(Record::Base(base)).unwrap();
-    for field in ["fresh", "doomed"] {
+    for field in ["fresh", "doomed", "stored_rows"] {
         assert!(json["base"].as_object_mut().unwrap().remove(field).is_some());
     }
     let Record::Base(read) = serde_json::from_value(json).unwrap() else { panic!("another record") };

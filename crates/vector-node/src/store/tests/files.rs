@@ -10,6 +10,20 @@ use super::*;
 use crate::query::{Reply, Request, Search};
 
 #[test]
+fn truncated_database_does_not_open_as_an_empty_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    store.append(&[write(1, 1, "a", Some(1.0))]).unwrap();
+    store.close().unwrap();
+    drop(store);
+    let mut files = std::fs::read_dir(dir.path().join("7")).unwrap().map(|file| file.unwrap());
+    std::fs::write(files.find(|file| file.file_name() != "journal").unwrap().path(), "").unwrap();
+    let error = open(dir.path()).state().unwrap_err().to_string();
+    assert!(error.contains("has lost rows"), "{error}");
+}
+
+#[test]
 fn ruvector_core_and_this_store_read_each_others_files() {
     // The number of components is encoded in 1, 3 or 5 bytes.
     for dimensions in [250, 251, 65_536] {

@@ -46,11 +46,22 @@ fn flushed_deletes_and_fills_explain_only_their_own_rows() {
     assert!(error_with_empty_database(dir.path()).ends_with("it has 0, and should have at least 1"));
 }
 
+#[test]
+fn short_lived_keys_do_not_hide_a_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = flushed(dir.path());
+    for n in 4..14 {
+        store.append(&[write(1, n, &format!("k{}", n / 2), (n % 2 == 0).then_some(n))]).unwrap();
+        store.tend(Idle::Yes).unwrap();
+    }
+    drop(store);
+    assert!(error_with_empty_database(dir.path()).ends_with("it has 0, and should have at least 3"));
+}
+
 /// After a downgrade, an older build appends to a journal that this build has started.
 #[test]
-fn fill_by_an_older_build_may_have_removed_any_row() {
-    let base = Base { stored_rows: 3, ..Content::default().base("database") };
-    let chunk = Chunk { after: None, upto: None, at: at(2, 9), writes: Vec::new(), total_bytes: None };
-    let record = serde_json::json!({"fill_range": {"epoch": 2, "base": at(2, 9), "chunk": chunk}});
-    assert_eq!(base.min_rows(&[serde_json::from_str(&record.to_string()).unwrap()]), 0);
+fn delete_by_an_older_build_voids_the_bound() {
+    let base = Base { stored_rows: 3, ..Base::default() };
+    assert_eq!(base.min_rows(&[Record::Append(vec![write(1, 4, "a", Some(1))])]), 3);
+    assert_eq!(base.min_rows(&[Record::Append(vec![write(1, 4, "a", None)])]), 0);
 }
