@@ -23,7 +23,8 @@
 //! additional addresses:
 //! - A fresh node at an additional address counts as an initial member only if the querying node has the setting
 //!   `bootstrap_expect`, which is the expected number of initial members. All initial members must still agree to the proposal.
-//! - The querying node joins a running cluster at an additional address only if no node other than itself responds at a seed.
+//! - The querying node joins a running cluster at an additional address only if none of its seeds responds. A seed that is the
+//!   node's own address doesn't count.
 //!
 //! A removed member doesn't rejoin automatically, because an operator decided to remove it. But a node whose join never finished
 //! is missing from the membership too. To distinguish a removal from an unfinished join, a node that becomes a member records

@@ -13,12 +13,11 @@
 //! particular, if a stream breaks, the outcome is unknown for every call that was written to the stream and has no response yet.
 //! The peer's identity and cluster are checked when the stream opens, and are fixed for the stream's lifetime.
 //!
-//! Votes, snapshots and messages over 128 KiB each take a separate HTTP request.
+//! Votes, snapshots and requests larger than [`REQUEST_LIMIT_BYTES`] (128 KiB) each take a separate HTTP request.
 //!
-//! Bounds: both sides allow [`MAX_CALLS_IN_FLIGHT`] calls in flight. A request larger than [`REQUEST_LIMIT_BYTES`] is sent as a
-//! separate HTTP request. Responses are split into parts and interleaved, so that a large response doesn't block small ones. If
-//! responses are outstanding and nothing arrives, the caller pings the peer. If the pings go unanswered too, the caller closes
-//! the stream.
+//! Bounds: both sides allow [`MAX_CALLS_IN_FLIGHT`] calls in flight. Responses are split into parts and interleaved, so that a
+//! large response doesn't block small ones. If responses are outstanding and nothing arrives, the caller pings the peer. If the
+//! pings go unanswered too, the caller closes the stream.
 //!
 //! Caveat: a peer whose build predates multiplexed streams refuses them, so the caller sends each RPC to that peer as a separate
 //! HTTP request. The caller tries a stream again after [`UNSUPPORTED_RETRY`], since the peer may have been upgraded.

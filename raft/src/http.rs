@@ -10,7 +10,8 @@
 //! - Heartbeats, votes and read-index requests have a connection of their own, the *urgent* one. So they never queue behind log
 //!   entries, snapshots or application traffic.
 //! - A task that serves an API client never uses the urgent connection. A connection stays on the tokio runtime that first used
-//!   it. So if such a task opened the urgent connection, heartbeats would depend on the runtime that serves API clients.
+//!   it. So if such a task opened the urgent connection, heartbeats would run on the runtime that serves API clients, where
+//!   client load could delay them.
 //! - If several messages for a stream are ready at the same time, they share one write.
 //! - A message whose wire version differs from the receiver's is refused before its body is read.
 //! - Body sizes are bounded.

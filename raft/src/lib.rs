@@ -10,7 +10,8 @@
 //! - A starting member waits briefly for contact with a leader before it accepts clients. The application implements that wait,
 //!   not this crate.
 //! - A stopping node finishes the requests that other control nodes have forwarded to it.
-//! - Appends are pipelined, but a follower's response to one append never counts as acknowledging a later one.
+//! - Appends are pipelined, but a follower's response to one append never counts as acknowledging a later append. Otherwise a
+//!   deposed leader could take an old response as proof of its leadership, and serve a stale read.
 //! - If a snapshot covers only entries that a follower already has, the follower applies them from its log instead of installing
 //!   the snapshot.
 

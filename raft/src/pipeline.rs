@@ -25,8 +25,9 @@
 //!
 //! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. If a request with entries
 //! follows within that time, that request carries the commit index too, and the deferred request is dropped. Deferring halves the
-//! messages of a busy leader. A deferred request could cause the same stale read as request B. So if an earlier request ends at
-//! the same entry as the deferred request, the response to the earlier request is not returned.
+//! messages of a busy leader. openraft treats a deferred request as already sent, so it could wrongly count that request as
+//! acknowledged, like request B. So if an earlier request ends at the same entry as the deferred request, the response to the
+//! earlier request is not returned.
 
 use std::collections::VecDeque;
 use std::time::Duration;

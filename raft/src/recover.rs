@@ -8,8 +8,8 @@
 //! the latest snapshot, or starts empty if there is no snapshot. openraft then applies the remaining committed entries.
 //!
 //! A node may crash after receiving a snapshot but before installing it. Loading that snapshot is safe, because a snapshot holds
-//! only committed state. The log may have a different entry at the snapshot's last index. In that case, the log's entries from
-//! that index on were never committed, and recovery drops them.
+//! only committed state. The log may conflict with that snapshot, by having an entry from another term at the snapshot's last
+//! index. In that case, the log's entries from that index on were never committed, and recovery drops them.
 
 use std::io;
 

@@ -11,9 +11,9 @@
 //! - Installing a snapshot discards any batch that was collected earlier and is not yet written.
 //! - Each key is queued at most once, so the number of rows bounds the queue.
 //!
-//! Caveat: a write failure stops the node. The rows are only a cache, but if the disk can't write the rows, it will soon fail to
-//! write the log too. A full disk is the exception, and doesn't stop the node. On a full disk, the task discards all further
-//! changes, and the next start has to replay more of the log.
+//! Caveat: if the disk is full, the node keeps running, but the task writes no further changes. The next start then has to replay
+//! more of the log. Any other write failure stops the node, although the rows are only a cache: a disk that can't write the rows
+//! will soon fail to write the log too.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

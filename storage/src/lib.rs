@@ -13,9 +13,9 @@
 //! Log entries that arrive during a sync share the next `pwrite` and `fdatasync`. A snapshot is synced, read back, and then
 //! durably renamed into place.
 //!
-//! A power failure can corrupt sled's files, and any reboot of the machine may have been a power failure. So after a reboot, the
-//! node rebuilds the rows. The node detects a reboot by comparing the operating system's boot id with the id in the file
-//! `rows.boot`.
+//! A power failure can corrupt sled's files, and the node can't distinguish a power failure from a clean reboot of the machine.
+//! So after every reboot, the node rebuilds the rows. The node detects a reboot by comparing the operating system's boot id with
+//! the id in the file `rows.boot`.
 //!
 //! Invariants:
 //! - Nothing is reported as durable before it is on disk.

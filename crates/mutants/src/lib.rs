@@ -6,10 +6,10 @@
 //! With the feature, a process enables at most one mutant, at startup. The feature does not compile without debug assertions, so
 //! a release build can't include a mutant.
 //!
-//! Most mutants of the data nodes' replication protocol cause a failure only under event orders that the simulation rarely
-//! produces. Other mutants can also take several simulation runs to catch, each run with a different random seed. For example,
-//! the Raft mutant `read-joins-older-round` takes 17 seeds. By default, `scripts/simulate.sh --mutants` simulates up to 40 seeds
-//! per mutant.
+//! Catching a mutant can take many simulation runs, each with a different random seed. For example, the Raft mutant
+//! `read-joins-older-round` takes 17 seeds. Most mutants of the data nodes' replication protocol are hard to catch by simulation,
+//! because they cause a failure only under rare event orders. By default, `scripts/simulate.sh --mutants` simulates up to 40
+//! seeds per mutant.
 
 #[cfg(all(feature = "armed", not(debug_assertions)))]
 compile_error!("a release build must not contain mutants: disable the feature `armed`");

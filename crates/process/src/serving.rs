@@ -14,7 +14,7 @@
 //!   chunk of the response counts as unwritten for as long as the HTTP library, hyper, holds the chunk.
 //!
 //! Caveats:
-//! - Handlers must bound the duration of their requests, because a connection with a request in progress keeps its slot. The
+//! - Request handlers must finish within a bounded time, because a connection with a request in progress keeps its slot. The
 //!   kernel drops such a connection only if the client is dead or has stopped reading (`UNREAD_TIMEOUT`).
 //! - Handlers must not act on a partial body, because a connection may be evicted while its request is arriving.
 

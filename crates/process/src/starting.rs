@@ -3,7 +3,8 @@
 //!
 //! Only plaintext `/livez` and `/readyz` requests are answered. Every other connection stays unread until the node's main HTTP
 //! server starts, as if the connection were still in the kernel's listen backlog. Rejecting those connections would mislead the
-//! callers. A client would conclude that the node has no TLS, and another data node would conclude that a write was lost.
+//! callers. A client would conclude that the node has no TLS, and another data node would conclude that a write it had sent to
+//! this node was lost.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

@@ -22,7 +22,7 @@
 //! Caveats:
 //! - A call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect.
 //! - Some methods take an index into the client's list of control nodes. The list changes with the membership, so an index
-//!   doesn't always mean the same node. The index only selects the node to try first.
+//!   doesn't always mean the same node. That is harmless, because the index only selects the node to try first.
 
 mod attempt;
 mod backoff;

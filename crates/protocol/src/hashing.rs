@@ -6,7 +6,7 @@
 //!
 //! A hash determines only the shard, not the nodes that store the shard. Clients look up those nodes in the shard map. The
 //! consistent hash [`Ring`] plays no part in routing. The control nodes can optionally use the ring to place copies, and
-//! measurements use it as a baseline.
+//! measurements of placement use it as a baseline.
 //!
 //! For ports to other languages, this is XXH64 as pseudocode. Arithmetic wraps around at 2^64, `>>` shifts zeros in, `^` is
 //! exclusive or, and `rotl` rotates left. "Left" in a condition means not yet consumed.

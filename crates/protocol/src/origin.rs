@@ -6,8 +6,8 @@
 //! request with neither header is not from a browser, and is allowed.
 //!
 //! A page can't be trusted just because the header `Origin` matches the header `Host`. An attacker can point their own host name
-//! at an address in the user's network (DNS rebinding), and both headers then carry that name. So a page is trusted only if the
-//! page's host is one of these:
+//! at an address in the user's network (DNS rebinding), and both headers then carry that name. So a page is trusted only if its
+//! origin is explicitly allowed (`AllowedOrigins`), or if its host is one of these:
 //! - a name or address that the cluster publishes as its own;
 //! - the local machine;
 //! - the IP address that the browser connected to.

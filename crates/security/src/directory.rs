@@ -11,11 +11,12 @@
 //! During a rotation, `ca.pem` holds three certificates: the new CA's certificate as signed by the old CA, then the new CA's
 //! self-signed certificate, and then the old CA's certificate.
 //!
-//! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). So if a directory is only partly
-//! written or partly copied, a reader gets the stage before the update, the stage after the update, or an error.
+//! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). A process may read the directory
+//! while an update is only partly written or copied. That process sees the stage before the update or the stage after it, or gets
+//! an error.
 //!
-//! A directory is never rejected for the dates in its certificates. A wrong date is fixed by rotating the CA, and the rotation
-//! has to read the directory first.
+//! Reading a directory succeeds even if its certificates are expired or not yet valid. Otherwise they could not be replaced,
+//! because a CA rotation has to read the directory first.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;

@@ -1,8 +1,8 @@
 //! Keeps a TLS handshake running after the request that started it is cancelled.
 //!
-//! Raft's votes and heartbeats time out after roughly 100 ms. If each timeout cancelled the request's handshake, no handshake
-//! would finish on a busy machine or a slow link, and the retries would add load. So the handshake continues, and the next
-//! request to the same host uses that handshake instead of starting a new one.
+//! Raft's vote requests and heartbeats time out after roughly 100 ms. If each timeout cancelled the request's handshake, no
+//! handshake would finish on a busy machine or a slow link, and the retries would add load. So the handshake continues, and the
+//! next request to the same host uses that handshake instead of starting a new one.
 
 use std::collections::BTreeMap;
 use std::io;

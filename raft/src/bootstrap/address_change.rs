@@ -2,8 +2,9 @@
 //! knows the new addresses, the cluster sends messages for this node to the old addresses.
 //!
 //! So the leader can't reach the node, and the node has to find the leader. The node can't rely on the leader that it remembers:
-//! leadership may have changed since, or the node itself may have been that leader. The node therefore asks the known members
-//! first and then its seeds (the configured addresses of control nodes), and follows their redirects to the leader.
+//! leadership may have changed since, or the node itself may have been that leader. The node therefore sends the new addresses to
+//! the members that it knows, and then to its seeds (the configured addresses of control nodes). It follows their redirects to
+//! the leader.
 //!
 //! The node's own log doesn't show whether the node was removed while it was down. The leader knows the current membership, and
 //! accepts new addresses only from members.

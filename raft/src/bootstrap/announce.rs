@@ -1,7 +1,7 @@
-//! Announces the running cluster to control nodes outside it. Each member periodically sends the announcement to its *seeds*, the
-//! addresses of control nodes in its configuration. The member skips seeds that are members themselves.
+//! Tells non-member control nodes that this cluster is running. Each member periodically sends such an *announcement* to its
+//! *seeds*, the addresses of control nodes in its configuration. The member skips seeds that are members themselves.
 //!
-//! The announcement keeps those nodes from bootstrapping a second cluster. Suppose that one of the initial members loses its
+//! The announcement keeps its receivers from bootstrapping a second cluster. Suppose that one of the initial members loses its
 //! disk, and an operator removes that node from the membership. The node then restarts at the same address with an empty
 //! directory. Without the announcement, the node might never learn that its cluster is still running.
 //!

@@ -4,9 +4,9 @@
 //! A node looks for peers at its *seeds*, the configured addresses of control nodes. Suppose that all initial members, including
 //! member A, have A's address as their only seed. If A loses its disk, it finds no peers, and could bootstrap a second cluster.
 //! But the other members know A's address, so two kinds of evidence reach A:
-//! - Once A's old Raft id is removed from the membership, the members announce the cluster to A, because A is a seed but not a
-//!   member (see [`super::announce`]).
-//! - Until A's old Raft id is removed from the membership, A receives the messages for that id. Those messages carry the cluster
+//! - A restarts with a new Raft id. Once its old id is removed from the membership, the members announce the cluster to A,
+//!   because A is a seed but not a member (see [`super::announce`]).
+//! - Until that removal, the members keep sending Raft messages for the old id to A's address. Those messages carry the cluster
 //!   id.
 //!
 //! So a node with an empty directory and a single seed waits [`LISTEN_PERIOD`] for such evidence, before it proposes a new

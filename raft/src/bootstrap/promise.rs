@@ -16,11 +16,13 @@
 //! So among proposals that share a member, at most one collects promises from all its members, and no node can bootstrap two
 //! clusters.
 //!
-//! Two proposers would deadlock if each had collected a promise that the other needs. So a node that has promised keeps asking
-//! its proposer for a release. On such a request, the proposer withdraws its proposal in any of these cases:
+//! Two proposers would deadlock if each had collected a promise that the other needs. So a node that has made a promise keeps
+//! asking the proposer of that cluster to release it. On such a request, the proposer withdraws its proposal in any of these
+//! cases:
 //! - The proposer can no longer start the proposed cluster, because the proposer has itself promised to join another cluster, or
 //!   already belongs to one.
-//! - Because of its promise, the asking node had to refuse a rival proposer whose Raft id is lower than this proposer's.
+//! - A rival proposer has a lower Raft id than this proposer, and the asking node had to refuse that rival because of the
+//!   promise.
 //! - The asking node has found a running cluster to join.
 //!
 //! Among deadlocked proposers, the one with the lowest Raft id never withdraws. The others withdraw, and back off exponentially

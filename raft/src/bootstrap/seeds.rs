@@ -1,6 +1,6 @@
 //! Discovers other control nodes at startup. The node first queries its *seeds*, the configured addresses of control nodes. If
-//! the seeds yield neither a running cluster nor enough initial members, the node also queries addresses that it has learned in
-//! other ways.
+//! the seeds yield neither a running cluster nor enough initial members, the node also queries the addresses passed to
+//! `Node::set_more_seeds`, and those of cluster members that have contacted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

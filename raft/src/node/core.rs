@@ -1,8 +1,8 @@
 //! The state that the tasks of one control node share.
 //!
-//! The module `start` spawns those tasks, and this module doesn't depend on them. The tasks call methods of this module to read
-//! the node's state and to stop the node. This module also persists two results of bootstrap in the data directory: the node's
-//! promise to join a proposed cluster, and the id of the cluster that the node belongs to.
+//! The module `start` spawns those tasks. This module doesn't depend on the tasks' code. The tasks call methods of this module to
+//! read the node's state and to stop the node. This module also persists two results of bootstrap in the data directory: the
+//! node's promise to join a proposed cluster, and the id of the cluster that the node belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;

@@ -3,7 +3,7 @@
 //! A leader with a full disk can't accept writes, but it still serves reads and grants leases to data nodes. A leadership
 //! transfer is risky, because it can't be cancelled: only a new term ends a transfer. From the start of the transfer until a new
 //! leader is elected, openraft serves no read and doesn't confirm the leadership, so no lease can be granted. The leader
-//! therefore probes the voters first, and keeps the leadership in two cases:
+//! therefore probes the voters first, and keeps the leadership in either of these cases:
 //! - No other voter can take over. To take over, a voter must respond, have free space, and have the whole log.
 //! - The leader's last entries can't commit, because too many voters have full disks. Those voters could not store a vote or a
 //!   new leader's first entry either. So after a transfer, no leader could serve reads.

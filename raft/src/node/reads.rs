@@ -8,7 +8,7 @@
 //!
 //! Some API reads also need values that only the leader has in memory (*soft fields*). The server batches those reads outside
 //! this crate (`src/api/peers/batched_reads.rs`): with one request to the leader, a follower fetches both the soft fields and the
-//! revision that it must reach.
+//! revision that its own state must reach before it responds.
 
 use std::sync::Arc;
 use std::time::Duration;

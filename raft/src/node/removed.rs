@@ -5,9 +5,8 @@
 //! rejected. So a node that has had no leader contact for a while asks its peers whether it is still a member (see
 //! [`super::membership_query`]).
 //!
-//! If the removal happens while the node's process is running, the process keeps running. If the node later hears from a leader
-//! and the membership lists the node, the node considers itself a member again. If the removal happened before the process
-//! started, the node stops with a fatal error.
+//! A node that was removed before its process started stops with a fatal error. A node that is removed while running doesn't
+//! stop. It considers itself a member again if it later hears from a leader and is listed in the membership.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,9 +7,9 @@
 //! - If the process is killed while opening the database, one of sled's own snapshot files can be left half written, and the next
 //!   open would trust that file. So this module removes such files before opening.
 //!
-//! A power failure may corrupt sled's files, and opening corrupt files can abort the process. Any reboot of the machine may have
-//! been a power failure (see [`super::folder`]). After a reboot, the state is therefore rebuilt from a snapshot and the log.
-//! sled's files are then opened only if that rebuild is impossible.
+//! A power failure may corrupt sled's files, and opening corrupt files can abort the process. This crate can't distinguish a
+//! power failure from a clean reboot of the machine (see [`super::folder`]). After a reboot, the state is therefore rebuilt from
+//! a Raft snapshot and the Raft log. sled's files are then opened only if that rebuild is impossible.
 //!
 //! The tree has one metadata key, "m", and a key for each piece of a row's value. In this table, bars separate the fields:
 //!

@@ -1,10 +1,10 @@
 //! Appends frames to the current segment file of the write-ahead log. A *frame* is a batch of records. The writer fills the space
 //! after the last frame with zeros in advance.
 //!
-//! Segment files are preallocated. After the first write to a preallocated block, a sync must also flush the file system's
-//! journal, and takes twice as long. By writing zeros to many blocks at once, the writer pays that cost once. Otherwise many of
-//! the later small frames would each pay that cost. The zeros don't affect recovery, because preallocated blocks that were never
-//! written read as zeros too.
+//! The zeros make syncs faster. Segment files are preallocated, which reserves their blocks without writing them. After the first
+//! write to a preallocated block, a sync must also flush the file system's journal, and takes twice as long. By writing zeros to
+//! many blocks at once, the writer pays that cost once. Otherwise many of the later small frames would each pay that cost. The
+//! zeros don't affect recovery, because preallocated blocks that were never written read as zeros too.
 
 use bytes::{Bytes, BytesMut};
 

@@ -2,7 +2,8 @@
 //! synced together.
 //!
 //! A log that was truncated at a frame boundary looks complete. The frame count is stored outside the log, so the missing frames
-//! are detected when the log is next opened. The count is only a lower bound, because a process that is killed doesn't update it.
+//! are detected when the log is next opened. A process that is killed doesn't update the count, so an intact log may have more
+//! frames than the count says.
 
 use std::sync::Arc;
 

@@ -5,7 +5,8 @@
 //! - The entries are contiguous.
 //! - Every entry is cached in memory, has a file location, or both.
 //! - The cached entries are the newest ones.
-//! - The entries with a file location are the oldest ones. The field `durable` is the number of those entries.
+//! - The entries with a file location are the oldest ones, and may overlap with the cached entries. The field `durable` is the
+//!   number of entries with a file location.
 
 use std::collections::VecDeque;
 

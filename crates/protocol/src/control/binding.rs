@@ -2,8 +2,9 @@
 //!
 //! Addresses outlive clusters: containers and DHCP reuse addresses, and a control node that lost its disk may bootstrap a new
 //! cluster at its old address. So each request carries the client's cluster id, and each response carries the control node's
-//! cluster id. A control node whose version predates this check neither checks nor sends the id. So before using such a node, the
-//! client asks it for its cluster id, with `GET /v1/cluster`. The client asks again whenever a request to that node has failed.
+//! cluster id. Each side compares the id that it receives with its own. A control node whose build predates this check neither
+//! compares nor sends the id. So before using such a node, the client asks it for its cluster id, with `GET /v1/cluster`. The
+//! client asks again whenever a request to that node has failed.
 //!
 //! A cluster that is restored from a backup has a new id. If the backup came from the client's cluster, directly or through
 //! earlier restores, the restored cluster's responses name the client's cluster as a predecessor. The client then binds to the

@@ -2,9 +2,9 @@
 //!
 //! - The node saves the addresses of the control nodes. After a restart, the node passes those addresses to its `ControlClient`,
 //!   since the configured control nodes may be gone.
-//! - After the cluster is restored from a backup, the node sends its *history* to the control nodes. The history consists of the
-//!   node's stored cluster id and generation, the node's highest epoch, and the node's peers. A peer is a data node with which
-//!   the node has shared a shard.
+//! - After the cluster is restored from a backup, the node sends its *history* to the control nodes, because the node may know of
+//!   changes that the backup lacks. The history includes the node's stored cluster id and generation, an epoch that the node was
+//!   assigned, and the node's peers. A peer is a data node with which the node has shared a shard.
 
 use http::{HeaderName, Method};
 

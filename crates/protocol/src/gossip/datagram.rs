@@ -3,20 +3,21 @@
 //! chitchat trusts its input. Some well-formed datagrams make chitchat panic, which would abort a control node. chitchat also
 //! remembers every node (*member*) that a datagram names, so its memory could grow without limit.
 //!
-//! Each member publishes key-value pairs, and gives each change to those pairs a version number. This module parses the format of
-//! chitchat 0.13 (protocol version 1), and accepts a datagram only if:
+//! Each member publishes key-value pairs, and gives each change to those pairs a version number. Each member also has a
+//! *heartbeat counter*, which it raises to show that it is alive. This module parses the format of chitchat 0.13 (protocol
+//! version 1), and accepts a datagram only if:
 //! - names and values have a bounded length;
 //! - the version numbers ascend;
-//! - version numbers and counters are too small to be at risk of overflow;
+//! - no version number exceeds `MAX_VERSION`, and no heartbeat counter is large enough to risk an overflow;
 //! - the datagram deletes no key and resets no member's state;
-//! - the datagram doesn't set the values of the local node;
+//! - the datagram doesn't set the receiving node's own key-value pairs;
 //! - there are at most [`MAX_MEMBERS`] members, counting those that chitchat already knows.
 //!
 //! These checks bound chitchat's memory: each member has a limited number of versions, and each version sets at most one value.
 //! The module does no I/O.
 //!
 //! The list of all members must fit into one datagram. A member takes at most 41 bytes plus its name, and about 15 bytes once
-//! compressed. So the maximum of 2,048 members fills 31 KiB of a 64 KiB datagram.
+//! compressed. So the maximum of 2,048 members, compressed, fills 31 KiB of a 64 KiB datagram.
 //!
 //! Caveat: an accepted datagram can't harm the process, but its content may still be false.
 

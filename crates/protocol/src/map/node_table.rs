@@ -1,9 +1,9 @@
 //! The table of data nodes in the client's cached shard map. Each node has a slot in the table, so that a shard's entry can refer
 //! to the node by a small integer, the slot's index.
 //!
-//! Every node that holds a copy of a shard gets a slot, even if it is not registered. Slots are never reused within one map, so a
-//! node keeps its slot after it is unregistered. When too many slots belong to unregistered nodes, the map is rebuilt. The rebuild
-//! frees the slot of each unregistered node that has no copy.
+//! Every node that holds a copy of a shard gets a slot, even if it is not registered. A node keeps its slot after it is
+//! unregistered, and no slot is reused until the map is rebuilt. That happens when too many slots belong to unregistered nodes.
+//! The rebuild frees the slot of each unregistered node that has no copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! API responses for operators. They give the cluster's health (with a remedy for each problem), the cluster's status, and
 //! details of data nodes and events.
 //!
-//! Later versions may add fields to these types. For some of these types, the parent module ([`super`]) has a counterpart with
-//! fewer fields. A client can deserialize the response into either of the two types.
+//! Later versions may add fields to these types. Some of them extend a type of the parent module ([`super`]), such as `Node`,
+//! with more fields. A client that doesn't need the extra fields can deserialize the same response into the parent module's type.
 
 use serde::{Deserialize, Serialize};
 

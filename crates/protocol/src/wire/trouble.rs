@@ -1,8 +1,8 @@
 //! API types for a data node's heartbeat and its response. In the heartbeat's field `trouble`, the node reports its problems:
 //! copies with storage errors, unreachable peers, and the node's own shutdown.
 //!
-//! The field `trouble` is absent if there is no problem. In versions that predate the field, data nodes never send it, and
-//! control nodes ignore it.
+//! The field `trouble` is absent if there is no problem. A data node whose build predates the field never sends it, and a control
+//! node of such a build ignores it.
 
 use serde::{Deserialize, Serialize};
 

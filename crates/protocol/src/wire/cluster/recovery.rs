@@ -1,7 +1,8 @@
 //! API types for a cluster that is restored from a backup.
 //!
-//! This module defines the format of the restored cluster's id. The module also defines the request in which a data node reports
-//! what it has stored about the cluster. The node's information may be newer than the backup.
+//! This module defines the format of the restored cluster's id. The module also defines the request in which a data node tells
+//! the restored control nodes what it has stored about the cluster, such as the generation and its peers. The node's information
+//! may be newer than the backup.
 
 use std::collections::BTreeMap;
 
