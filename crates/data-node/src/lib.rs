@@ -32,8 +32,8 @@
 //! - Storage fails with a [`StoreError`](replica::store::StoreError), which clients never see.
 //! - The state machine rejects a request with a [`Refusal`](replica::event::Refusal), which travels between nodes as an
 //!   [`Outcome`](copies::Outcome).
-//! - One node received the request from the client. That node retries the request if a retry is safe. If no attempt succeeds, the
-//!   node returns a [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
+//! - The node that received the request from the client retries it if a retry is safe. If no attempt succeeds, the node returns
+//!   a [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;
 mod control_thread;

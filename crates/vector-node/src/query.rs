@@ -1,8 +1,9 @@
 //! Defines the queries that a node sends to shards, and the shards' responses. Both travel between nodes as JSON.
 //!
-//! Nodes of different versions work together during an upgrade. Older nodes know only the query `{vector, k}`, and ignore unknown
-//! fields. If a filter were just one more field, such a node would return unfiltered results. So only a single search without a
-//! filter uses that form. Every other query lacks the top-level fields `vector` and `k`, so an older node rejects it.
+//! Nodes of different versions work together during an upgrade. Older nodes know only the query `{vector, k}`, and ignore
+//! unknown fields. If a filter were just one more field, such a node would return unfiltered results. So the old form is used
+//! only for a query made of one search without a filter. Every other query lacks the top-level fields `vector` and `k`, so
+//! an older node rejects it.
 
 use std::collections::BTreeSet;
 

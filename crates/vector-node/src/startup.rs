@@ -1,5 +1,5 @@
-//! Starts a `vector-node`. The node checks its files, and sends the readiness notification to systemd. The node then joins the
-//! cluster and opens its copies.
+//! Starts a `vector-node`. The node checks its data directory and security files against its options, and sends the readiness
+//! notification to systemd. The node then joins the cluster and opens its copies.
 //!
 //! systemd is notified after the check, so that `systemctl start` fails if the check finds a wrong option. systemd is notified
 //! before the node joins, so that `systemctl start` does not hang while the control nodes are unreachable.

@@ -5,8 +5,9 @@
 //!   addresses, because the control nodes in its configuration may be gone.
 //! - The node's *peers*: the other data nodes with which it has shared a shard. A restored cluster reads this list to learn which
 //!   nodes joined after the backup was taken.
-//! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. A
-//!   restore raises epochs by a large amount, and only such a rise updates the stored epoch. So a failover needs no extra fsync.
+//! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. The
+//!   stored epoch is updated only after the large jump in epochs that a restore causes. The small rise at a failover is not
+//!   stored, and so needs no extra fsync.
 //!
 //! Invariant: a new peer is persisted before any assignment that names the peer takes effect. So the peer's name is on disk
 //! before this node can send a write to that peer.

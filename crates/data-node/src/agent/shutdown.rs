@@ -7,8 +7,8 @@
 //! 3. The node reports that it has stopped. The control nodes immediately mark the node down. If a shard's primary was on the
 //!    stopped node, the control nodes promote an in-sync copy on another node. If the stopped node held a replica, the shard's
 //!    primary stops waiting for that replica to store writes.
-//! 4. Other nodes may still be waiting for this node. So this node keeps responding to them until its assignments show that no
-//!    other node waits for it.
+//! 4. Primaries on other nodes may still wait for this node's replicas to store writes. So this node keeps responding until its
+//!    assignments show that no primary waits for it.
 //!
 //! Steps 3 and 4 only save time. If the report of step 3 is lost, the other nodes wait for the lease to expire, as after a crash.
 

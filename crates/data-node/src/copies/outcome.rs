@@ -1,5 +1,5 @@
-//! Defines the result of a client's request to one shard. The request was executed, it was refused, or its outcome is unknown. If
-//! a data node forwards the request, the receiving node responds with this result.
+//! Defines the result of a client's request to one shard. There are three cases: the request was executed, it was refused, or
+//! its outcome is unknown. A data node that handles a forwarded request returns this result to the node that forwarded it.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;

@@ -40,10 +40,10 @@ pub struct ConfirmCall {
 #[non_exhaustive]
 pub enum ConfirmError {
     /// The call failed.
-    #[error("the node did not respond")]
+    #[error("the called data node did not respond")]
     NoResponse,
     /// The receiver or the transport does not know this call.
-    #[error("the node does not support confirmations")]
+    #[error("the called data node or the transport does not support requests to confirm a primary's epoch")]
     Unsupported,
 }
 

@@ -1,15 +1,15 @@
 //! A data node's failure detector. It finds the other data nodes that have probably failed: the *suspects*.
 //!
-//! The detector probes a node only if there is a reason, so idle nodes exchange nothing:
-//! - A call to the node has failed.
-//! - A call to the node is in flight, or the node has been sending messages, and nothing has arrived from it for 100 ms.
+//! The detector probes another node (a *peer*) only in these cases, so it causes no traffic between idle nodes:
+//! - A call to the peer has failed.
+//! - Nothing has arrived from the peer for 100 ms, although a call to it is in flight or it had been sending messages.
 //!
-//! The node becomes a suspect if two probes in a row are refused (they fail quickly instead of timing out), or if it has been
+//! The peer becomes a suspect if two probes in a row are refused (they fail quickly instead of timing out), or if it has been
 //! silent for 1 s. Any response clears the suspicion.
 //!
-//! A suspicion has three effects. This node reports the suspect to the leader immediately. This node's primaries ask to remove
-//! the suspect's copies from the in-sync sets, instead of waiting for those copies. A request that was forwarded to the suspect
-//! stops waiting for it as soon as the shard has a new primary. Safety never depends on a suspicion.
+//! A suspicion has three effects. This node reports the suspect to the leader immediately. This node's primaries ask the
+//! coordinator to remove the suspect's copies from the in-sync sets, instead of waiting for those copies. A request that was
+//! forwarded to the suspect stops waiting for it as soon as the shard has a new primary. Safety never depends on a suspicion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -2,9 +2,11 @@
 //! feeds events to the state machine one at a time, and executes the effects that the state machine returns.
 //!
 //! The task has two input queues. The first has priority, and holds the results of earlier effects. Those effects are storage
-//! operations, calls to other copies, and reports to the control plane. That queue also holds the primary's requests to confirm
-//! its epoch, because reads wait for them. The queue is never longer than the number of effects and such requests in flight. The
-//! second queue holds the other incoming requests.
+//! operations, calls to other copies, and reports to the control plane. The second queue holds incoming requests.
+//!
+//! One kind of incoming request uses the first queue: the shard's primary, on another node, asks this copy to confirm that the
+//! primary's epoch is still current. A delay here would delay clients' reads at that primary. The first queue is never longer
+//! than the number of effects and confirmation requests in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

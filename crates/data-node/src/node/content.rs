@@ -5,8 +5,9 @@
 //!
 //! After a restart, the database may already contain the effects of some journal records. Replaying the whole journal over that
 //! database still yields the same content, because the last record that changes a key decides the key's value. Most records
-//! overwrite or delete a key regardless of its current value. The exception is `FillRange`, which compares stamps, and so may
-//! keep a database value that is newer than the record. Such a value came from a later record, which the replay also applies.
+//! overwrite or delete a key regardless of its current value. The exception is `FillRange`, the record for a key range fetched
+//! from another copy. Applying it compares stamps, and so may keep a database value that is newer than the record. Such a value
+//! came from a later record, which the replay also applies.
 
 mod row_bound;
 

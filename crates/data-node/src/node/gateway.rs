@@ -7,7 +7,8 @@
 //! request survives a handover or failover, provided that the new primary serves before the request's deadline. The exception is
 //! a write that was in flight when its primary died.
 //!
-//! Any in-sync copy serves a *stale* read or search. The gateway never waits for a control node once it has a map.
+//! A *stale* read or search may return outdated data, so any in-sync copy can serve it. The gateway never waits for a control
+//! node once it has a map.
 
 mod forward;
 mod local_write;

@@ -38,13 +38,13 @@ pub(super) enum Cause {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     /// The node was not reached: nothing was done.
-    #[error("the node is unreachable")]
+    #[error("the called data node is unreachable")]
     NotReached(#[source] Cause),
     /// The node was reached, or may have been: the call may have taken effect.
-    #[error("the node did not respond")]
+    #[error("the called data node did not respond")]
     NoAnswer(#[source] Cause),
     /// The node responded with an error status.
-    #[error("the node responded with {0}")]
+    #[error("the called data node responded with {0}")]
     Status(StatusCode),
 }
 

@@ -1,9 +1,9 @@
 //! Decides how a copy behaves during a temporary storage fault. The same rules apply while the storage cannot be opened yet.
 //!
-//! The task that runs the copy's replication state machine retries the storage operations in order until they succeed. Meanwhile
-//! the copy sends other nodes the same responses as a copy that is not completely filled. Even a primary that runs an older build
-//! understands these responses, and continues without this copy. In each epoch, the copy sends the first such response
-//! immediately. The copy delays later responses, to keep the primary from polling in a tight loop.
+//! The task that runs the copy's replication state machine retries the storage operations in order until they succeed.
+//! Meanwhile the copy sends other nodes the same responses as a copy that is not completely filled. So the primary continues
+//! without this copy, even if the primary's build knows nothing of storage faults. In each epoch, the copy sends the first such
+//! response immediately. The copy delays later responses, to keep the primary from polling in a tight loop.
 //!
 //! A primary whose storage is failing starts no new writes. It still serves reads while its node holds the lease. In a handover,
 //! such a primary doesn't wait for the writes in flight.

@@ -5,8 +5,9 @@
 //! copy adopts the new epoch before it serves. So the primary has no successor yet if every required copy still has the primary's
 //! epoch.
 //!
-//! - A write proves that by itself, since every required copy stores it under the primary's epoch.
-//! - A read waits for a *confirmation* from every required copy: a response to a request that was sent after the read arrived.
+//! - A write needs no separate check of the copies' epochs, since every required copy stores it under the primary's epoch.
+//! - A read waits for a *confirmation* from every required copy: after the read has arrived, the primary sends each of them a
+//!   request to confirm the primary's epoch.
 //! - A confirmation may carry a *promise*. The copy promises not to act as primary for a short time, and reads need no further
 //!   confirmation from that copy meanwhile.
 //!
@@ -19,9 +20,9 @@
 //!    former primary that received the promise has adopted the new epoch. Until then the new primary also adds no copy to the
 //!    in-sync set, because that copy has promised nothing and could be promoted next.
 //! 4. Promises are not persisted. A process that finds a copy on its disk assumes that it has just made a promise.
-//! 5. A copy without an assignment may be on a rolled-back disk that has lost the record of a promotion. So the copy responds
-//!    only to requests that name its own node's current incarnation. Until the node has registered, the incarnation stored on the
-//!    disk counts as current.
+//! 5. A copy without an assignment may be on a rolled-back disk that has lost the record of a promotion. Each request names the
+//!    incarnation that the sender expects the receiving node to have. Such a copy responds only if that is its node's current
+//!    incarnation. Until the node has registered, the incarnation stored on the disk counts as current.
 //!
 //! Caveat: until it has registered, a node can't notice that its disk was rolled back. If the disk has lost a promotion, the copy
 //! confirms the replaced primary.

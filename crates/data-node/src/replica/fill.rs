@@ -32,7 +32,8 @@
 //! pulled range does overwrite a tombstone from an earlier stream, since only keys with a stamp from the current stream are
 //! protected. All tombstones are dropped when the fill ends.
 //!
-//! The chunk size limit, `max_bytes`, starts at 64 KiB, and adapts between 16 KiB and 1 MiB so that a chunk takes about a second.
+//! The source returns a range's entries as a *chunk*. Each request limits the chunk's size with `max_bytes`, which starts at
+//! 64 KiB, and adapts between 16 KiB and 1 MiB so that a chunk takes about a second.
 //!
 //! Comparing an equal range costs one read on each side, and about 150 bytes of traffic. A differing range adds a request, a
 //! second read at the source, and 11 bytes per entry.

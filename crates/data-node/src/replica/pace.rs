@@ -1,8 +1,8 @@
 //! Adapts the size of data messages between copies to the speed of the network link. Each message should take about a second.
 //!
 //! A message that is too large would exceed the transport's timeout, and be retried for ever. Small messages cost more round
-//! trips. This module therefore keeps adjusting a size limit. The limit rises only after a message has used at least half of the
-//! limit. The duration of a much smaller message would measure latency rather than bandwidth.
+//! trips. This module therefore keeps adjusting a size limit. The duration of a small message measures latency rather than
+//! bandwidth, so the limit rises only after a message has used at least half of it.
 
 /// The target duration of a transfer, in milliseconds.
 const AIM_MS: u64 = 1_000;

@@ -1,8 +1,9 @@
 //! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
 //!
-//! An unknown field is usually not an error, because newer clients may send more fields. The response lists the unknown fields, so
-//! that the client can notice typos. There are two exceptions, where ignoring a field could return or delete the wrong points: a
-//! misnamed filter, and any unknown field of a request that selects all points by default ([`reject_unknown`]).
+//! An unknown field is usually not an error, because newer clients may send more fields. The response lists the unknown fields,
+//! so that the client can notice typos. There are two exceptions, where ignoring a field could return or delete the wrong
+//! points: a field that looks like a filter under the wrong name, and any unknown field of a count, a scroll or a delete by
+//! filter ([`reject_unknown`]).
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -141,8 +142,8 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
     match misnamed_filter {
         None => Ok((request, ignored)),
         Some(name) => Err(ApiError::invalid(format!(
-            "field `{name}` is not supported here: put a field named `filter` in a count, a scroll, a delete, or each single \
-             search; nothing was done"
+            "field `{name}` is not supported here: a filter must be named `filter`, and belongs in a count, a scroll, a delete \
+             or a search (in a batch, inside each search); nothing was done"
         ))),
     }
 }

@@ -1,5 +1,5 @@
-//! Parses a list in a request without keeping more elements than any request may have. Parsed elements can take many times the
-//! memory of their JSON, so the limit on the body's size is not enough.
+//! Parses a JSON array in a request, and keeps only as many elements as the largest valid request can have. Parsed elements can
+//! take many times the memory of their JSON, so the limit on the body's size is not enough.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -56,7 +56,7 @@ impl Reservation {
     pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), ApiError> {
         if bytes > MAX_BYTES {
             return Err(ApiError::too_large(format!(
-                "the requested points have more than {MAX_BYTES} bytes: ask for fewer, with fewer `ids` or a lower `k`"
+                "the requested points total more than {MAX_BYTES} bytes: send fewer `ids` or a lower `k`"
             )));
         }
         if let Ok(more @ 1..) = u32::try_from(bytes.saturating_sub(self.bytes.max(FREE_BYTES))) {

@@ -1,8 +1,9 @@
 //! Sends queries to the shards, and merges their replies.
 //!
-//! Points are read in *rounds*. Each shard returns its points in id order, up to its share of a size limit. A round is complete
-//! up to the lowest id at which any shard stopped, and the next round continues there. So the size of a round is bounded, and a
-//! cursor is just an id, which stays valid whichever copies or shards hold the points.
+//! Points are read in *rounds*. Each shard returns its points in id order, up to its share of a size limit. A shard that
+//! reaches its share stops early, and may have more points. So the merged result is complete only up to the lowest id at which
+//! a shard stopped early, and the next round continues after that id. The size of a round is thus bounded, and a client's
+//! paging cursor is just an id, which stays valid whichever copies or shards hold the points.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Sends requests to one data node, and retries those that may succeed later. All requests must be safe to repeat.
 //!
-//! Only [`Https`] knows the token, so no token is sent without TLS.
+//! Only the TLS client, [`Https`], holds the access token, so the token is never sent without TLS.
 
 use std::path::PathBuf;
 use std::time::Duration;

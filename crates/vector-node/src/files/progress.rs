@@ -1,6 +1,7 @@
-//! Reports progress on stderr. A terminal gets one line that is redrawn. A log file gets a new line at longer intervals.
+//! Reports the progress of an import or export on stderr. A terminal gets one line that is redrawn. A log file gets a new line
+//! at longer intervals.
 //!
-//! Write errors are ignored, because a closed stderr is no reason to stop a transfer.
+//! Errors in writing to stderr are ignored, because a closed stderr is no reason to stop the command.
 
 use std::io::{IsTerminal, Write, stderr};
 use std::time::Duration;

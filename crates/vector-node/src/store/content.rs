@@ -1,8 +1,9 @@
 //! Answers queries on the content of one shard, which has two parts. The in-memory table has the rows that were flushed to the
-//! database. The data node library has the newer, *fresh* rows, and knows which of the table's rows are outdated.
+//! database. The crate `ruvector-cluster-data-node` holds the *fresh* rows, which are not flushed yet, and knows which of the
+//! table's rows are outdated.
 //!
-//! A row that can't be decoded is logged. It matches no filter. Searches and counts skip it. A get, or a scroll without a filter,
-//! lists it without a value.
+//! A row that can't be decoded is logged. It matches no filter. Searches and counts skip it. A get, or a scroll (a paged
+//! listing) without a filter, lists it without a value.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
 //! Shares a shard's [`Table`] among searches, writes and the indexer, and decides when the table's HNSW graph is saved.
 //!
-//! Searches share the table's lock. The indexer takes it exclusively for a few vectors at a time, and hands it to waiting
-//! searches in between. Saving the graph blocks changes to the table, but not searches.
+//! Searches share the table's lock. The indexer, which adds vectors to the graph in the background, takes the lock exclusively
+//! for a few vectors at a time, and lets waiting searches run in between. Saving the graph blocks changes to the table, but not
+//! searches.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! *slot*, its number in the shard's table.
 //!
 //! Every field is indexed, and users declare nothing. To bound the memory per point, the index leaves out long strings, long
-//! arrays, and points with very many fields. For a filter that depends on such a field, it reports those points as *undecided*.
-//! The caller has to read their metadata.
+//! arrays, and points with very many fields. If a filter depends on data that was left out, the index reports the affected
+//! points as *undecided*. The caller has to read their metadata.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

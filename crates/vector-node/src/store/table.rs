@@ -2,8 +2,9 @@
 //! does no I/O, and takes no locks.
 //!
 //! Each point has a *slot*, a small number that bitmaps can hold. Its vector is in exactly one place. A new vector enters the
-//! *slab*, a contiguous array, which searches scan. With `--index hnsw`, the indexer later moves the vector into the HNSW graph.
-//! A search combines both, so it finds a point whether or not the indexer has reached it.
+//! *slab*, a contiguous array, which searches scan. With `--index hnsw`, a background thread (the *indexer*) later moves the
+//! vector into the HNSW graph. A search covers both the slab and the graph, so it finds a point whether or not the indexer has
+//! reached it.
 
 mod nearest;
 

@@ -1,11 +1,11 @@
 //! Keeps a lower bound for the number of rows in a copy's database, so that a node notices at startup that rows were lost.
 //!
-//! Many databases open a truncated file as a new one. Without the bound, such a copy would still report its last position from the
-//! journal, stay in the in-sync set, and serve without its data.
+//! Many databases open a truncated file as an empty database. Without the bound, a copy with such a file would still report the
+//! last position in its write-ahead journal, stay in the in-sync set, and serve without its data.
 //!
-//! The journal's first record holds the bound. Each frame that removes keys ends with a record that holds a new bound. That
-//! record is a [`Record::Base`] without content, because builds before 0.1.5 skip it, whereas they would reject a new kind of
-//! record.
+//! The journal's first record holds the bound. Records are appended in groups (*frames*). Each frame that removes keys ends
+//! with a record that holds a new bound. That record is a [`Record::Base`] without content, because builds before 0.1.5 skip
+//! it, whereas they would reject a new kind of record.
 
 use std::collections::BTreeSet;
 

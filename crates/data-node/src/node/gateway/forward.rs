@@ -1,8 +1,8 @@
-//! Waits for a request that the gateway has forwarded to another node, and decides when to abandon it.
+//! Waits for a request that this data node has forwarded to another node, and decides when to abandon the call.
 //!
-//! The failure detector (`copies/suspects.rs`) observes every such call. A node is *superseded* for a shard once the map shows a
-//! higher epoch with another primary. A call to a node that is both superseded and suspected is abandoned immediately. Otherwise
-//! a call to a hung or partitioned node would wait until its connection is declared dead.
+//! The failure detector (`copies/suspects.rs`) observes every such call. A call to a hung or partitioned node could keep the
+//! client waiting until the connection is declared dead. So a call is abandoned immediately if the called node is both
+//! suspected and *superseded*: the map shows that the shard now has a higher epoch and another primary.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Passes writes to this node's copy, and evaluates *conditional* writes. A conditional write uses its field `position` for the
-//! stamp that its key is expected to have. If the key has another stamp, the write is skipped and counts as done.
+//! Passes writes to this node's copy, and evaluates *conditional* writes. A conditional write applies only if its key still has
+//! an expected stamp, which the write carries in its field `position`. If the key has another stamp, the write is skipped and
+//! counts as done.
 //!
 //! No other write may take effect between the check of the stamps and the conditional writes. On this node, a lock per shard
 //! ensures that. Ordinary writes share the lock until they are acknowledged, and conditional writes hold it exclusively. A write

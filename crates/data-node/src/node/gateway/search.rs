@@ -1,6 +1,7 @@
 //! Runs a client's search on all shards. One data node receives the search from the client. That node looks up each shard's
-//! primary, and makes one call to each node that holds any of the primaries. A stale search chooses an in-sync copy of each shard
-//! instead, with the same order of preference as a stale read.
+//! primary, and makes one call to each node that holds any of the primaries. For a *stale* search, which may return outdated
+//! results, the node chooses any in-sync copy of each shard instead. It prefers its own copy, as for a stale read (see the
+//! module `stale`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

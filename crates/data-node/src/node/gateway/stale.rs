@@ -1,9 +1,9 @@
-//! Routes stale reads. Any in-sync copy serves one without asking another node, so a stale read needs neither a primary nor a
-//! control node.
+//! Routes *stale* reads, for which the client accepts an outdated value. Any in-sync copy serves one without asking another
+//! node, so a stale read needs neither a primary nor a control node.
 //!
-//! The gateway prefers its own node's copy. It tries the other copies in random order, and skips nodes that are down or
-//! suspected. A node of a build before 0.1.3 treats the read as linearizable, and so may refuse or delay the read. The gateway
-//! then tries the next copy.
+//! The node that received the read from the client (the *gateway*) prefers its own copy. It tries the other copies in random
+//! order, and skips nodes that are down or suspected. A node of a build before 0.1.3 treats the read as linearizable, and so
+//! may refuse or delay the read. The gateway then tries the next copy.
 
 use std::time::Duration;
 

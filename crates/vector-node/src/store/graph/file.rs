@@ -1,7 +1,9 @@
-//! Saves a graph to a file, and loads it. The file is a cache: the caller compares each loaded vector with its row.
+//! Saves a shard's HNSW graph to a file, and loads it. The file is only a cache and may be outdated, so the caller compares
+//! each loaded vector with the one in the shard's database.
 //!
-//! Layout: usearch's own format, then a [`Trailer`] as JSON, the trailer's length (u64), and the CRC-32 of all bytes before it
-//! (u32). Numbers are little endian. usearch trusts its input, so the checksum is verified before usearch reads the file.
+//! Layout: the graph in the format of the HNSW library usearch, then a [`Trailer`] as JSON, the trailer's length (u64), and the
+//! CRC-32 of all bytes before it (u32). Numbers are little endian. usearch trusts its input, so the checksum is verified before
+//! usearch reads the file.
 
 use std::collections::HashMap;
 use std::fs::File;
