@@ -7,8 +7,8 @@
 //! while the machine is suspended. So the leader's timer expires last, as long as the clock rates differ by less than 5 %.
 //!
 //! Invariants:
-//! 1. The leader marks a node's lease as expiring before it proposes to declare the node down. From then on the node gets no
-//!    grant until the node's new status is committed.
+//! 1. Before the leader proposes to declare a node down, it marks the node's lease as *expiring*. The node then gets no grant
+//!    until its new status is committed. Otherwise a node could be declared down while it holds a valid lease.
 //! 2. [`Liveness::expired`] returns a node only if `1.05 * lease_ms` has passed since the node's last grant, or if the node has
 //!    released its lease (invariant 4). A new leader assumes that every node got a grant at the moment of the leadership change.
 //! 3. A grant carries the node's `assigned_revision`. Despite its name, that field holds the last revision in which the node lost

@@ -4,7 +4,8 @@
 //!
 //! - The leader starts a queued migration when a *slot* is free, that is, when the limits on concurrent migrations allow another
 //!   one.
-//! - The leader completes a handover once the old primary's lease for the shard has expired.
+//! - The leader completes a handover once the old primary can no longer serve: every lease that was granted to its node before
+//!   the handover has expired.
 //! - The leader rolls back a handover whose target is down or out of sync.
 //! - If the moved copy was the primary, one more step follows the completed handover. The leader waits for the new primary to
 //!   report that it has taken over, and then finishes the migration.
@@ -13,7 +14,7 @@
 //! The number of used slots is never stored. It is counted from the migrations in the replicated state, so a new leader gets the
 //! same number.
 //!
-//! Because no counter is stored, no slot can leak, even across elections.
+//! A slot also can't stay in use after its migration has ended, even across elections.
 //!
 //! Invariant: each decision of the coordinator advances a migration by at most one step.
 

@@ -1,7 +1,8 @@
 //! The admin commands that bring a cluster back into service after a restore from a backup.
 //!
-//! `cluster resume` lets the restored cluster serve again. If the original cluster was restored more than once, data nodes may
-//! still belong to an earlier restore. `cluster adopt` makes the restored cluster accept those nodes.
+//! `cluster resume` lets the restored cluster serve again. Each restore creates a cluster with a new id. So after a second
+//! restore, data nodes may still belong to the cluster that the first restore created. `cluster adopt` makes the newly restored
+//! cluster accept those nodes.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;

@@ -13,8 +13,8 @@
 //!    outdated record of that node.
 //! 3. Every proposal is fenced: the command is appended to the Raft log only if this node still leads in the term in which the
 //!    command was decided.
-//! 4. While the leader has no quorum, no data node can renew its lease. So a renewal missed during that time never causes a node
-//!    to be declared down.
+//! 4. While the leader has no quorum, no data node can renew its lease. A node's silence during that time is no evidence of a
+//!    failure, so the leader never declares a node down because of it.
 
 mod blocking;
 mod checkpoints;

@@ -8,7 +8,8 @@
 //! - If that primary was later replaced, its successor was in sync when promoted, so the successor has those writes too. The
 //!   successor's own writes carry a higher epoch.
 //!
-//! A node's list of copies counts only if the list comes from the incarnation that registered with the restored cluster.
+//! Until a data node has registered with the restored cluster, its copies may still take writes. So the leader uses a node's
+//! reported copies only if they were reported by an incarnation that registered with the restored cluster.
 //!
 //! A copy that is being filled may be inconsistent. Such a copy is chosen only if no other copy is left and the operator accepts
 //! the loss of data.

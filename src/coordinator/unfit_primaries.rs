@@ -5,9 +5,9 @@
 //! ignores three things that delay other migrations: an operator's pause, the waiting time after the shard's last move, and the
 //! limits on concurrent migrations.
 //!
-//! The leader asks the old primary to hand over. If the old primary doesn't respond, the handover completes once the old
-//! primary's lease for the shard expires (`src/migration.rs`). If no other in-sync copy can serve, the unfit primary keeps its
-//! role.
+//! The leader asks the old primary to hand over. If the old primary doesn't respond, the handover completes once every lease that
+//! was granted to its node before the handover has expired (`src/migration.rs`). If no other in-sync copy can serve, the unfit
+//! primary keeps its role.
 //!
 //! Caveat: the shard may already have a move in the phase `handing_over`. That move must end before this module starts a
 //! handover, even if the move's target turns out to be unfit.

@@ -1,15 +1,16 @@
 //! Names the data nodes that an operator must stop before accepting the loss of data.
 //!
-//! Normally a new primary comes from the in-sync set, so the old primary can't acknowledge a write without it. Three operations
-//! can choose a primary from outside that set:
+//! Normally a new primary comes from the in-sync set, and the old primary needs every copy in that set to accept a write. The new
+//! primary refuses, so the old primary can't acknowledge any more writes. Three operations can choose a primary from outside that
+//! set:
 //!
 //! - forcing a copy to become primary;
 //! - registering a data node with a new store and `accept_data_loss`;
 //! - resuming a restored cluster although some data nodes have not returned.
 //!
-//! The previous in-sync copies may still be running, cut off from the control nodes, and then don't learn of the new primary. The
-//! setting `without_quorum=serve` lets them serve after their leases expire. So unless their nodes are stopped, they keep
-//! acknowledging writes, and those writes are lost.
+//! After such an operation, the old primary and its in-sync replicas may still be running, cut off from the control nodes, and
+//! then don't learn of the new primary. The setting `without_quorum=serve` lets them serve after their leases expire. So unless
+//! their nodes are stopped, they keep acknowledging writes, and those writes are lost.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

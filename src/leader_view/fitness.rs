@@ -5,10 +5,9 @@
 //! module. A copy is:
 //! - *unfit* while such a fault is confirmed. If an unfit copy is the primary, the leader at once hands the primary role over to
 //!   a fit in-sync copy, if there is one.
-//! - *doubtful* while a fault is unconfirmed or has just ended. A doubtful copy is not given a new role. A copy is also doubtful
-//!   while the leader suspects that its node has failed, and for a *cooldown* period after that node has recovered
-//!   (`liveness/suspicion.rs`). As an exception, a copy that is doubtful only because of a cooldown may be promoted to repair a
-//!   shard.
+//! - *doubtful* while a fault is unconfirmed or has just ended. A copy is also doubtful while the leader suspects that its node
+//!   has failed, and for a *cooldown* period after that node has recovered (`liveness/suspicion.rs`). A doubtful copy is not
+//!   given a new role. If a cooldown is the only reason for the doubt, the copy may still be promoted to repair a shard.
 //! - *fit* otherwise, as far as the leader knows.
 //!
 //! `src/liveness/` stores the faults that data nodes report, and decides when a fault is confirmed. These faults are not

@@ -4,15 +4,17 @@
 //! other copies stop a replaced primary from serving (docs/reference/protocol.md, "Fencing"). The leader therefore suspects only
 //! nodes that have declared that they use this fencing. A wrong suspicion then costs only a needless change of primary.
 //!
-//! A data node reports a peer that refuses connections, or that is *silent* (doesn't respond). To keep wrong suspicions rare, one
-//! report is not enough. The leader suspects the reported node only if it also sees one of these *second signs* of failure:
+//! A data node reports to the leader when another data node refuses connections or is *silent* (doesn't respond). Such a report
+//! is a first sign of failure. To keep wrong suspicions rare, the leader suspects the reported node only if there is also a
+//! *second sign*, which is one of these:
 //!
-//! - The reported node's heartbeat is late, although the leader has a quorum. This sign confirms either kind of report.
+//! - The reported node's heartbeat is late, although the leader has a quorum. This sign confirms a report of refused connections
+//!   or of silence.
 //! - Two nodes report that the node refuses connections.
 //! - One node reports refused connections, and the reported node's long poll for its assignments was disconnected.
 //!
-//! A later heartbeat from the reported node cancels the last two signs. `reach.rs` handles a node that sends heartbeats although
-//! others can't reach it.
+//! A later heartbeat from the reported node refutes the two signs that rest on refused connections. `reach.rs` handles a node
+//! that sends heartbeats although others can't reach it.
 //!
 //! Two reports of silence are not enough, because an overloaded node is slow for all its peers at once.
 //!

@@ -25,8 +25,9 @@
 //!    - From `preparing` on, the target has a learner copy.
 //!    - `copying` begins only after both the target and the primary have reported that they are ready.
 //!    - In `handing_over`, the target is in sync.
-//!    - In `handing_over`, the target is also alive, and the source is the primary. A handover that must wait for a report from
-//!      the primary is exempt from these two conditions.
+//!    - In `handing_over`, the target is also alive, and the source is the primary. These two conditions don't apply to a move of
+//!      a copy from command version 2 on. Such a move waits for a report from the primary, and declaring a node down does not
+//!      by itself end that wait.
 //! 7. Shards, retiring copies and active migrations refer only to registered nodes.
 //! 8. A retiring copy is not among its shard's copies, and the retiring copy's epoch is not above the shard's epoch.
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.

@@ -2,8 +2,8 @@
 //!
 //! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. So copies may
 //! have to move if a node registers again with a different rack, perhaps because of a typo. A `place_changed` event records the
-//! old and new location. `GET /v1/health` lists the change for up to a day. It stops earlier once the copies have moved and an
-//! operator has confirmed the location with `nodes set`.
+//! old and new location. `GET /v1/health` lists the change until the copies have moved and an operator has confirmed the location
+//! with `nodes set`, but for at most a day.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

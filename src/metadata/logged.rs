@@ -3,7 +3,8 @@
 //! API types evolve with the API, and many ignore unknown fields when they are decoded. Ignoring fields is unsafe in the Raft
 //! log: control nodes of different builds read the same entry, and a node that ignored a field would compute a different state.
 //! So this module lists the encoded fields of each such type, and decoding fails on an unknown field. If a field is added to the
-//! API type, compilation fails until the field has both an encoding here and a version in `since.rs`.
+//! API type, compilation fails until the field has both an encoding here and an entry in `since.rs`, which records the version of
+//! the command set that introduced each field.
 //!
 //! The API's fieldless enums (`Phase`, `MigrationKind`, `Intent`, `Strategy`) are used directly. Their variants are fixed, and
 //! serde already rejects unknown variants.

@@ -4,7 +4,7 @@
 //! happened in the meantime. The data nodes remember these things, and report them. A false report grants no access, because a
 //! report can have only three effects:
 //!
-//! - It can raise a counter, such as the generation.
+//! - It can raise a number that the cluster must not reuse, such as the generation or an epoch.
 //! - It can make the cluster wait for an additional data node before serving again.
 //! - It can revoke a credential.
 

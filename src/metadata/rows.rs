@@ -2,10 +2,11 @@
 //!
 //! A row's key is a prefix and an id. The row's value is a format tag of one byte, followed by JSON.
 //!
-//! In the table, "version" means the command version. That version selects the rules for applying commands, and rises after all
-//! control nodes are upgraded. "Log time" is the time in the timestamps of log entries. From version 5 on, the row `n/` also
-//! records the last incarnation that the data node is known to have persisted in its store. An incarnation is "fenced by copies"
-//! if its primaries may be replaced before its lease expires (`checkpoints.rs`).
+//! In the table below, "version" means the command version. That version selects the rules for applying commands, and rises after
+//! all control nodes are upgraded. The "counters" are values for the whole state, such as its revision and the last migration id.
+//! "Log time" is the time in the timestamps of log entries. From version 5 on, a data node's row also records the last
+//! incarnation that the node is known to have persisted in its store. An incarnation is "fenced by copies" if its primaries may
+//! be replaced before its lease expires (`checkpoints.rs`).
 //!
 //! | key | value |
 //! |---|---|

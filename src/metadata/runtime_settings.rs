@@ -1,8 +1,9 @@
 //! The cluster settings that an operator can change at run time. `settings.rs` has those that are fixed at bootstrap.
 //!
-//! The setting `without_quorum` says whether data nodes keep serving after their leases expire. A new cluster starts with
-//! `serve`. Run-time settings were introduced with version 6 of the command set (`since.rs`). A cluster that assigned shards
-//! before it was upgraded to that version behaves as with `stop`, until an operator sets a value.
+//! The setting `without_quorum` says whether data nodes keep serving (`serve`) or stop (`stop`) when their leases expire, as
+//! happens while the control plane has no quorum. A new cluster starts with `serve`. Run-time settings were introduced with
+//! version 6 of the command set (`since.rs`). A cluster that assigned shards before it was upgraded to that version behaves as
+//! with `stop`, until an operator sets a value.
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::WithoutQuorum;

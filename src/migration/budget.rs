@@ -2,9 +2,9 @@
 //! `max_bytes_per_s`, and covers all transfers together.
 //!
 //! A started transfer occupies the budget for `size / max_bytes_per_s` seconds. The next transfer starts when that time is nearly
-//! over. This spacing limits only the average rate. Each transfer still runs as fast as disks and network allow. A transfer waits
-//! only for the time that earlier transfers occupy, so a large transfer starts as early as a small one would. The budget also
-//! delays the moves that the placement rules require, such as rebuilding a lost copy.
+//! over. This spacing limits only the average rate. Each transfer still runs as fast as disks and network allow. A transfer's
+//! start time depends only on the sizes of earlier transfers, not on its own size. The budget also delays the moves that the
+//! placement rules require, such as rebuilding a lost copy.
 //!
 //! The budget is computed from the migrations in the replicated state, the shard sizes that data nodes report, and the time. This
 //! module has no state of its own, so a new leader computes the same budget once the sizes have been reported again.

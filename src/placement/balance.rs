@@ -18,9 +18,9 @@
 //! 3. The cheapest chain of moves through other nodes ([`super::chain`]), if the rules for zones, racks or free space forbid a
 //!    direct move.
 //!
-//! A failed search for a chain need not be repeated. No chain leads from any node that the search reached to a node that can take
-//! another copy. So no later chain passes through the reached nodes, their copies stay the same, and a second search would fail
-//! too.
+//! If a search finds no chain, none of the nodes that it visited has a path to a node that can take another copy. No later chain
+//! can pass through the visited nodes, so their copies stay the same. A second search from them would therefore fail too, and is
+//! not needed.
 //!
 //! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 

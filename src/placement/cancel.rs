@@ -11,7 +11,7 @@
 //! Flows, section 9.6). Each cancelled cycle saves one transfer, so the pass terminates. Caveat: the pass searches only for
 //! cycles that add no new transfer.
 //!
-//! The search is bounded, so it may leave a few extra transfers if racks and capacities are uneven.
+//! The search for cycles does a limited amount of work, so it may leave a few extra transfers if racks and capacities are uneven.
 
 use super::balance::{Balancer, Targets};
 use super::chain;

@@ -10,8 +10,8 @@
 //!
 //! Among the cheapest chains, the one with the fewest moves wins.
 //!
-//! Some balanced nodes can take or give one copy and stay balanced. A virtual node, the *hub*, connects these nodes. A chain
-//! through the hub gives an extra copy to one of these nodes, and continues by taking a copy from a different one.
+//! Some nodes can gain or lose one copy and still be balanced. A chain may leave an extra copy on one such node, and continue by
+//! taking a copy from another. The search models this jump as a path through a virtual node, the *hub*.
 //!
 //! A search examines each combination of a copy and a target rack at most once. The search stops at the first node that can
 //! receive a copy without passing another copy on.

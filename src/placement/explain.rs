@@ -4,9 +4,9 @@
 //! the planner's own rules ([`super::eligibility`]), and the number of copies that each node should hold. So the explanation
 //! can't contradict what the coordinator does. `coordinator/explain.rs` adds the reasons that keep a planned move from starting.
 //!
-//! An explanation costs one run of the planner and a scan of the nodes. The cluster may still be waiting for a down or
-//! unreachable node to return. If that node holds a copy of the shard, a second run predicts whether the copy can be rebuilt
-//! (`explain/rebuild.rs`).
+//! An explanation costs one run of the planner and a scan of the nodes. The planner leaves the copies on a down or unreachable
+//! node alone for a while, in case the node returns. If the shard has such a copy, a second run predicts whether the copy can be
+//! rebuilt elsewhere after that wait (`explain/rebuild.rs`).
 
 mod copies;
 mod on_load;

@@ -8,8 +8,8 @@
 //!
 //! The planning time is proportional to the number of repairs. A healthy shard is checked once.
 //!
-//! Each new copy goes to the eligible node with the fewest copies for its capacity. Because racks nest inside zones, this greedy
-//! choice never blocks the shard's remaining copies.
+//! Each new copy goes to the eligible node with the fewest copies for its capacity. This greedy choice never leaves the shard's
+//! remaining copies without an allowed zone and rack, because each rack lies within one zone (`caps.rs`).
 //!
 //! Caveat: the planner removes a shard's excess copies before it places new ones. So it may remove an out-of-sync copy from the
 //! very node that would be the best target for a new copy of that shard.

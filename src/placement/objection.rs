@@ -2,8 +2,8 @@
 //! check: the target's free space, the target's ability to serve, and the spread of copies over racks and zones.
 //!
 //! The state machine can't check free space, because the replicated state has no sizes. The state machine doesn't check racks
-//! either, because a move may be decided before a node's rack is known. So a check at apply time could reject a move that was
-//! valid when it was decided.
+//! either. A node's rack may become known after a move was decided but before the move's command is applied. A check at apply
+//! time could then reject a move that was valid when it was decided.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::RebalancePolicy;

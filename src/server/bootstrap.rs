@@ -4,9 +4,9 @@
 //! build knows, the cluster starts at that version. Otherwise it starts at an older version, and `upgrade.rs` raises the version
 //! later.
 //!
-//! The starting version affects the default `without_quorum=serve` (`metadata/runtime_settings.rs`), which needs version 6. A
-//! cluster that starts at the latest version gets that default at bootstrap. A cluster that reaches version 6 later gets the
-//! default only if it has assigned no shard by then.
+//! By default, data nodes keep serving while the control plane has no quorum (`without_quorum=serve`, see
+//! `metadata/runtime_settings.rs`). That setting exists only from version 6 on. A cluster that starts at the latest version gets
+//! that default at bootstrap. A cluster that reaches version 6 later gets the default only if it has assigned no shard by then.
 
 use std::sync::Arc;
 use std::time::Duration;

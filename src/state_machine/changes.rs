@@ -4,10 +4,12 @@
 //! a watcher needs a change that is no longer retained, the watcher must read the whole map again. Such a watcher has missed so
 //! many changes that the map is the smaller download.
 //!
-//! To enforce the byte limit, this module estimates each change's memory use. The estimate includes the change's JSON and the
-//! full size of the changed records. At first the change shares these records with the replicated state. But the change keeps the
-//! records in memory after the state has replaced them, so they count in full. The exception is a node's list of copies. That
-//! list is a copy-on-write tree that later changes keep sharing, so the estimate includes only the tree path to the changed
+//! To enforce the byte limit, this module estimates each change's memory use. A change keeps the changed records in memory even
+//! after the replicated state has replaced them. So the estimate includes the full size of those records, as well as the change's
+//! JSON.
+//!
+//! A change of a data node also holds the list of that node's shard copies. The list is a copy-on-write tree, so its versions
+//! share most of their memory. The estimate therefore counts only the unshared part: the path from the tree's root to the changed
 //! entry.
 
 use std::collections::VecDeque;

@@ -2,17 +2,17 @@
 //! time.
 //!
 //! These timeouts include retry backoffs, maintenance windows, the lifetime of idempotency keys, and the wait before a down
-//! node's copies are rebuilt. So log time must not follow the jumps of a wall clock. Instead, log time advances from the last
-//! applied timestamp at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and
-//! wall-clock time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset. For
-//! display, log time is converted to wall-clock time.
+//! node's copies are rebuilt. If log time followed the jumps of a wall clock, they would expire too early or too late. So log
+//! time advances from the last applied timestamp at the rate of the machine's monotonic clock. The replicated state stores the
+//! offset between log time and wall-clock time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that
+//! offset. For display, log time is converted to wall-clock time.
 //!
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
 //! wall clock may be wrong just after a machine boots, so it is trusted only after it has run without a jump for [`STEADY_MS`].
 //!
-//! The offset was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that has not been upgraded to
-//! that version stores no offset. Such a cluster displays log time as wall-clock time, without correction. In such a cluster, log
-//! time jumps forward to match the wall clock once the wall clock is trusted.
+//! The stored offset to wall-clock time was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that
+//! has not been upgraded to that version stores no offset. Such a cluster displays log time as wall-clock time, without
+//! correction. In such a cluster, log time jumps forward to match the wall clock once the wall clock is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,8 +1,8 @@
 //! Provides the number of vectors for `GET /v1/status`. The leader counts them, and a follower fetches the result.
 //!
-//! Counting visits every copy, which is too slow to repeat for each health check and each metrics scrape. So the count is
-//! separate from the report that the leader builds for those requests (`health/leader_report.rs`). Counting runs on a blocking
-//! thread, and concurrent requests share one result.
+//! Counting visits every copy, which is too slow to repeat for each health check and each metrics scrape. Health checks and
+//! scrapes use a report that the leader builds, so that report omits the count (`health/leader_report.rs`). Counting runs on a
+//! blocking thread, and concurrent requests share one result.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,8 @@
 //!   state.
 //! - Before this node rejects a token or a data node's TLS key as unknown, it catches up with the leader, because the token or
 //!   key may have just been created.
-//! - A read is authorized again when its response is ready. A long poll or a stream is also authorized again while it is open.
+//! - A permission may be revoked while a request waits. So a read is authorized again when its response is ready. A long poll or
+//!   a stream is also authorized again while it is open.
 //! - A write is authorized again once its body has arrived and a leader is known. After that check, the write completes even if
 //!   the caller loses the permission.
 //! - The routes for tokens, keys and security settings are protected even while access control is not yet enforced for the other

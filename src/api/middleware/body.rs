@@ -1,4 +1,4 @@
-//! Reads a request's body. If the request is rejected before that step, discards the body instead.
+//! Reads a request's body. If an earlier middleware step has rejected the request, reads the body and discards it.
 //!
 //! Many clients send the whole request before they read the response. If the server closed the connection while bytes were still
 //! unread, these clients would get a broken pipe instead of the error. So the server reads the rest of the body, no matter which

@@ -1,8 +1,8 @@
 //! The coordinator's methods for checkpoints that are not committed yet.
 //!
-//! The coordinator raises these checkpoints as data nodes report higher positions in their heartbeats. The task in
-//! `server/checkpoints.rs` commits the checkpoints. When a data node registers, the response includes the checkpoints of the
-//! node's shards, so that the node can detect a rolled-back disk.
+//! The coordinator holds each shard's next checkpoint in memory, and raises it as data nodes report higher positions in their
+//! heartbeats. The task in `server/checkpoints.rs` commits the checkpoints. When a data node registers, the response includes the
+//! checkpoints of the node's shards, so that the node can detect a rolled-back disk.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -5,7 +5,7 @@
 //!
 //! A *background decision* scans the whole replicated state. It finds completed drains, finds copies that a node holds without an
 //! assignment, and plans moves. It runs on another thread while the rounds continue. Its input is a clone of the state and of the
-//! leader view, taken under the same lock as a round's input.
+//! leader view, both taken under one lock, as they are for the urgent decisions.
 //!
 //! Each round proposes its urgent commands first, and then one command from the last background decision. So a failover waits for
 //! at most one background proposal, and never for planning.

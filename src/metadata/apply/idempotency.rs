@@ -1,8 +1,8 @@
 //! Caches the outcome of each command under its request's `Idempotency-Key`, so that a retried request takes effect once.
 //!
 //! The cache retains up to 100,000 outcomes for 24 hours, measured by the timestamps of log entries. Rejections are cached too,
-//! so a retry gets the same response as the original request. The exceptions are two temporary rejections, after which a retry
-//! may succeed:
+//! so a retry gets the same response as the original request. Two rejections are not cached, because their cause is temporary and
+//! a retry may succeed:
 //!
 //! - the rejection of any command before the cluster is bootstrapped;
 //! - the rejection of the command that resumes a restored cluster.

@@ -1,8 +1,9 @@
 //! Applies a data node's registration, which begins a new incarnation (docs/internals/design.md, "Ownership of shards").
 //!
 //! This one command handles all consequences of a restart. It raises the epoch of each shard whose primary is on the node. The
-//! new epochs fence the previous incarnation. If the node registers with a new store, the node's copies are gone. In that case
-//! the command removes the node from the in-sync sets, so that an empty store never serves as a shard's primary.
+//! new epochs fence the previous incarnation. If the node registers with a new store (a different data directory), the node's
+//! previous copies are gone. In that case the command removes the node from the in-sync sets, so that an empty store never serves
+//! as a shard's primary.
 
 use std::collections::BTreeMap;
 

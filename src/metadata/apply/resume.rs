@@ -5,7 +5,7 @@
 //! checks only that:
 //!
 //! - the choices refer to the data nodes' current incarnations;
-//! - no data node was omitted without the operator's consent;
+//! - no data node was left out of the choice of primaries without the operator's consent;
 //! - no shard was omitted.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! Lists the reports that data nodes have yet to send for a shard. Examples are the report that ends a migration phase, and the
 //! report that confirms the deletion of a copy.
 //!
-//! When a listed report arrives, the shard or its migration must advance. So this module must agree with `apply/reports.rs`,
-//! which applies the reports.
+//! The list must contain only reports that would advance the shard or its migration. So this module must follow the same rules as
+//! `apply/reports.rs`, which applies the reports.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{AwaitedReport, Phase};
