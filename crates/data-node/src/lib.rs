@@ -20,11 +20,11 @@
 //! 2. [`CopyStore`](copies::CopyStore) executes batches of actions asynchronously. An implementation needs no threads, so a
 //!    simulation can be deterministic. The simulated disk implements this trait, and so does the adapter
 //!    [`Blocking`](copies::Blocking).
-//! 3. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each kind of action, and
-//!    needs no async runtime. The type [`Kept`](node::Kept) implements this trait with a write-ahead journal, and
-//!    [`MemoryStore`](replica::memory::MemoryStore) implements the trait in memory.
-//! 4. [`BlockingStore`](copies::BlockingStore) adds group commit and maintenance to a `ReplicaStore`, so that `Blocking` can
-//!    adapt that store to `CopyStore`. `Kept` implements this trait too.
+//! 3. [`BlockingStore`](copies::BlockingStore) is what that adapter wraps. It adds group commit and maintenance to the next trait.
+//!    The type [`Kept`](node::Kept) implements it.
+//! 4. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each kind of action, and
+//!    needs no async runtime. `Kept` implements this trait with a write-ahead journal, and
+//!    [`MemoryStore`](replica::memory::MemoryStore) implements it in memory.
 //! 5. [`ShardStore`](node::ShardStore) stores values by key, without epochs or logs. A write is acknowledged once it is in the
 //!    journal, and reaches the `ShardStore` later. The author's database implements this trait.
 //!

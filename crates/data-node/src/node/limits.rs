@@ -5,9 +5,9 @@
 //! Replication messages are limited only by their total size. Those messages don't share that limit with client requests, so
 //! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! Each kind of request has its own limit, and a running request holds one *permit* from that limit. Linearizable requests may
-//! use up their permits while they wait for a failed copy. *Stale* requests, which accept outdated data, need not wait, and so
-//! count as a separate kind. That applies only on the node that the client contacted: all forwarded requests share one limit.
+//! The node that a client contacts has separate limits for reads, writes and searches. A running request holds one *permit* from
+//! its limit. Linearizable requests may use up their permits while they wait for a failed copy. So *stale* reads and searches,
+//! which accept outdated data and need not wait, have limits of their own. Forwarded requests of all kinds share one limit.
 //!
 //! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
 //! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits

@@ -119,7 +119,7 @@ fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
     } else if error.is_data() {
         anyhow!("{message}: a point has one `id`, one `vector`, and optionally `metadata`")
     } else if let Some(word) = ["NaN", "Infinity"].into_iter().find(|word| rest.starts_with(word)) {
-        anyhow!("column {column} has {word}, which JSON does not allow: correct or remove this point")
+        anyhow!("JSON does not allow the {word} at column {column}: correct or remove this point")
     } else if message.starts_with("trailing characters") {
         anyhow!(
             "text follows the object at column {column}: end each object with LF or CRLF, without a comma"
@@ -221,7 +221,7 @@ mod tests {
             (br#"{"vector":[1]}"#, "missing field `id`"),
             (br#"{"id":"a","id":"b","vector":[1]}"#, "duplicate field `id`"),
             (br#"{"id":1.0,"vector":[1]}"#, "string or an integer, but is 1.0"),
-            (br#"{"id":"a","vector":[1,NaN]}"#, "column 23 has NaN"),
+            (br#"{"id":"a","vector":[1,NaN]}"#, "the NaN at column 23"),
             (br#"{"id":"a","vector":[-Infinity]}"#, "has Infinity"),
             (br#"{"id":"a","vector":"[1,NaN]"}"#, "vector[1] is NaN"),
             (br#"{"id":"a","vector":[1,1e39]}"#, "vector[1] is infinite, or beyond the range"),
