@@ -222,7 +222,7 @@ mod tests {
             (br#"{"id":"a","id":"b","vector":[1]}"#, "duplicate field `id`"),
             (br#"{"id":1.0,"vector":[1]}"#, "string or an integer, but is 1.0"),
             (br#"{"id":"a","vector":[1,NaN]}"#, "the NaN at column 23"),
-            (br#"{"id":"a","vector":[-Infinity]}"#, "has Infinity"),
+            (br#"{"id":"a","vector":[-Infinity]}"#, "the Infinity at column"),
             (br#"{"id":"a","vector":"[1,NaN]"}"#, "vector[1] is NaN"),
             (br#"{"id":"a","vector":[1,1e39]}"#, "vector[1] is infinite, or beyond the range"),
             (br#"{"id":"a","vector":[1,null]}"#, "vector[1] must be a number, but is null"),

@@ -81,7 +81,9 @@ pub(crate) async fn history(
         )));
     }
     if history.roster.as_ref().is_some_and(|roster| roster.lacked.len() > MAX_LACKED) {
-        return Err(ApiError::invalid(format!("field `roster.lacked` can have at most {MAX_LACKED} hashes")));
+        return Err(ApiError::invalid(format!(
+            "field `roster.lacked` can list at most {MAX_LACKED} tokens and keys"
+        )));
     }
     let state = app.read_linearizable().await?;
     let caller = write.caller.or_node(&node);
