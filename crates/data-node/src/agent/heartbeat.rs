@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{AgentError, Session, SessionEnd, is_unknown};
 
-/// How often a heartbeat lists all copies, in milliseconds (docs/internals/design.md, "Commands and batches").
+/// How often a heartbeat lists all copies, in milliseconds.
 const FULL_EVERY_MS: u64 = 60_000;
 
 /// A heartbeat for new primaries is delayed this long, so that it covers all primaries that start within that time.

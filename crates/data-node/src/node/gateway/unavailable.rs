@@ -1,6 +1,6 @@
 //! Builds the error for a request that no copy has served before its deadline. If this node has no lease, the control plane is
-//! probably unreachable, so no failover can be expected. The error then says that the control plane is unreachable, and names
-//! the probable reason why the shard does not serve.
+//! probably unreachable, so no failover can be expected. The error then states two things: what probably stopped the
+//! shard, and that the control plane is unreachable.
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::WithoutQuorum;
