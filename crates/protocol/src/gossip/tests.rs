@@ -1,5 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ruvector_cluster_local::ports::PortPair;
 use tokio::net::UdpSocket;
 
 use super::datagram::tests::{Writer, member, own_of};
@@ -11,9 +12,11 @@ use crate::map::MapCache;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns a local UDP address that is currently free.
-async fn free_addr() -> SocketAddr {
-    UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+/// Reserves local addresses until the returned ports are dropped. A port from the ephemeral range could be taken before its node
+/// binds it, since every node also opens two sockets in that range.
+fn reserve<const N: usize>() -> ([SocketAddr; N], [PortPair; N]) {
+    let ports = [(); N].map(|()| PortPair::reserve());
+    (ports.each_ref().map(|pair| pair.addr().parse().unwrap()), ports)
 }
 
 fn node(name: &str) -> NodeId {
@@ -43,7 +46,7 @@ fn names(seen: &Sighting) -> Vec<&str> {
 
 #[tokio::test]
 async fn nodes_are_discovered_and_a_stop_is_detected() {
-    let (a, b, c) = (free_addr().await, free_addr().await, free_addr().await);
+    let ([a, b, c], _ports) = reserve();
     let first = Gossip::start(data("a", a, &[]));
     let second = Gossip::start(data("b", b, &[a]));
     let third = Gossip::start(data("c", c, &[b]));
@@ -70,7 +73,7 @@ async fn names_resolve_to_the_sockets_address_family() {
     {
         assert_eq!([v4, v6].map(|to| running::is_reached_from(addr(listen), to)), reached, "{listen}");
     }
-    let (a, b) = (free_addr().await, free_addr().await);
+    let ([a, b], _ports) = reserve();
     let named = |port: u16| format!("localhost:{port}");
     let first = Gossip::start(GossipConfig { advertise: named(a.port()), ..data("a", a, &[]) });
     let seeds = vec!["nobody.invalid:7".to_owned(), named(a.port())];
@@ -83,7 +86,7 @@ async fn names_resolve_to_the_sockets_address_family() {
 
 #[tokio::test]
 async fn node_is_discovered_through_a_third_node() {
-    let (a, b, c) = (free_addr().await, free_addr().await, free_addr().await);
+    let ([a, b, c], _ports) = reserve();
     let first = Gossip::start(data("a", a, &[]));
     let is_mute = Arc::new(AtomicBool::new(false));
     let mute = is_mute.clone();
@@ -99,7 +102,7 @@ async fn node_is_discovered_through_a_third_node() {
 
 #[tokio::test]
 async fn forged_packets_neither_end_gossip_nor_hide_members() {
-    let (a, b) = (free_addr().await, free_addr().await);
+    let ([a, b], _ports) = reserve();
     let first = Gossip::start(data("a", a, &[]));
     let forger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     // The forged member appears to be alive, and has values that make chitchat panic.
@@ -121,7 +124,7 @@ async fn forged_packets_neither_end_gossip_nor_hide_members() {
 /// Other nodes accept a member's forged values until that member starts a new generation, which it does soon.
 #[tokio::test]
 async fn a_member_whose_values_were_forged_starts_a_new_generation() {
-    let (a, b) = (free_addr().await, free_addr().await);
+    let ([a, b], _ports) = reserve();
     let first = Gossip::start(data("a", a, &[]));
     let _second = Gossip::start(data("b", b, &[a]));
     until(&first, "b is there", |seen| names(seen) == ["a", "b"]).await;
@@ -150,8 +153,8 @@ async fn a_member_whose_values_were_forged_starts_a_new_generation() {
 
 #[tokio::test]
 async fn port_in_use_is_retried() {
-    let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let addr = taken.local_addr().unwrap();
+    let ([addr], _ports) = reserve();
+    let taken = UdpSocket::bind(addr).await.unwrap();
     let gossip = Gossip::start(data("a", addr, &[]));
     tokio::task::yield_now().await;
     assert_eq!(**gossip.sightings().borrow(), Sighting::default());
@@ -167,7 +170,7 @@ async fn a_data_nodes_address_is_enough_to_find_the_control_nodes() {
         _ => problem(404, "not_found"),
     })
     .await;
-    let (a, b) = (free_addr().await, free_addr().await);
+    let ([a, b], _ports) = reserve();
     let me = Me::Control { name: node("n1"), client_url: control.url(), peer_url: control.url() };
     let _theirs = Gossip::start(GossipConfig { me, ..data("n1", a, &[]) });
     let ours = Gossip::start(data("d1", b, &[a]));
