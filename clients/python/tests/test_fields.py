@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from ruvector_cluster import AwaitedReport, BadAnswer, BlockedCopy, Client, ConfigError, Drain, FieldChange, HealthReason, Settings
 from support.scripted import Reply
+from test_map import shard
 from test_parts import MIGRATION
 from test_retry import HEALTH, Scripted
 
@@ -46,6 +47,13 @@ class Fields(Scripted):
         self.assertEqual(self.told(waiting).migration(1).waiting_for, (AwaitedReport("d2", "done", "d"),))
         self.assertEqual(self.told(MIGRATION).migration(1).waiting_for, ())
         self.assertEqual(self.told(waiting).migration(1), self.told(MIGRATION).migration(1), "watches lack the field")
+
+    def test_nodes_that_must_stop(self) -> None:
+        self.assertEqual(self.told({**shard(0, "d1", 1), "must_stop": ["d1"]}).shard(0).must_stop, ("d1",))
+        self.assertEqual(self.told(shard(0, "d1", 1)).shard(0).must_stop, ())
+        report = dict(suspended=True, generation=1, revision=1, heard=[], missing=["d1"], led=0, unheld=[], unheld_total=0)
+        control = self.node(lambda _: Reply(200, {**report, "must_stop": ["d1"]}), tells_members=True)
+        self.assertEqual(self.client(control.addr).resume_cluster(dry_run=True).must_stop, ("d1",))
 
     def test_health_reasons(self) -> None:
         old = {"code": "c", "detail": "d"}

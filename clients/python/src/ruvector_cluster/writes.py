@@ -153,7 +153,8 @@ class Writes:
     ) -> Shard:
         """Makes a node the shard's primary and its only in-sync copy. Use it when no in-sync copy will come back.
 
-        Writes that only other copies have are lost, so `accept_data_loss` must be True.
+        Writes that only other copies have are lost, so `accept_data_loss` must be True. First stop the nodes in
+        `Shard.must_stop`: one that is only cut off would keep serving the shard.
         """
         body = {"node": node, "accept_data_loss": accept_data_loss}
         return self._write("POST", f"{shard_path(shard)}/force-primary", body, idempotency_key).read(Shard)
@@ -202,6 +203,8 @@ class Writes:
         idempotency_key: Optional[str] = None,
     ) -> ResumeReport:
         """Resumes a restored cluster once its data nodes have reported. `without` lists the nodes that will not come back.
+
+        First stop the nodes in a dry run's `must_stop`: one that is only cut off would keep serving its shards.
 
         Raises Conflict (`nodes_missing`, `last_copy`) if nodes or copies are missing, unless `accept_data_loss` is set.
         """

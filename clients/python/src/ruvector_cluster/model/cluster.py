@@ -144,6 +144,11 @@ class ResumeReport:
     unheld_total: int
     extra: Extra = extra_field()
 
+    @property
+    def must_stop(self) -> tuple[str, ...]:
+        """The missing data nodes that may still serve their shards. Stop them before you resume without them."""
+        return tuple(self.extra.get("must_stop", ()))
+
 
 @open_dataclass
 class Settings:

@@ -43,6 +43,11 @@ class Shard:
     #: The reports that it waits for, including those of its migration. Empty in watches.
     waiting_for: tuple[AwaitedReport, ...] = field(default=(), compare=False)
 
+    @property
+    def must_stop(self) -> tuple[str, ...]:
+        """The nodes that are down, but may still serve the shard. Stop them before `force_primary`. Empty in watches."""
+        return tuple(self.extra.get("must_stop", ()))
+
 
 @dataclass(frozen=True)
 class NodeAddr:
