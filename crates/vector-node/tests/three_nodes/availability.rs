@@ -104,8 +104,13 @@ async fn stale_reads_prefer_the_local_copy_and_otherwise_spread() {
 async fn stale_reads_continue_without_the_coordinator_and_the_primary() {
     let (mut cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
     cluster.coordinator.fault(|faults| faults.unavailable = true);
+    let outage = tokio::time::Instant::now();
     for node in NODES {
         cluster.until_metric(node, "node_has_lease 0.0").await;
+    }
+    while cluster.metric(primary, "node_without_lease_seconds").await < 2.0 {
+        assert!(outage.elapsed() < Duration::from_secs(60), "the time without a lease does not rise");
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     cluster.write(outsider, vec![point(0)]).await;
     assert_eq!(cluster.served_by(outsider, "linearizable").await, primary);

@@ -35,7 +35,7 @@ impl Cluster {
         assert!(response["results"].as_array().unwrap().iter().all(has_metadata), "{response}");
     }
 
-    async fn metric(&self, node: &str, name: &str) -> f64 {
+    pub(crate) async fn metric(&self, node: &str, name: &str) -> f64 {
         let text = self.http.get(self.url(node, "/metrics")).send().await.unwrap().text().await.unwrap();
         let prefix = format!("ruvector_cluster_{name} ");
         text.lines().find_map(|line| line.strip_prefix(&prefix)).expect(&text).parse().unwrap()
