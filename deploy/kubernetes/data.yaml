@@ -87,7 +87,7 @@ spec:
             httpGet: {path: /livez, port: client}
             timeoutSeconds: 5
             failureThreshold: 6
-          # With without_quorum=serve, a running node stays ready while the control cluster has no quorum.
+          # With without_quorum=serve, a ready node stays ready while the control cluster has no quorum.
           readinessProbe:
             httpGet: {path: /readyz, port: client}
             periodSeconds: 5
