@@ -82,7 +82,8 @@ pub fn run(seed: u64, printed: bool) -> Report {
     let mut report = runtime.block_on(inside(plan, printed));
     drop(runtime);
     let panicked = panics::end().into_iter();
-    report.violations.extend(panicked.map(|detail| Violation { rule: "no-panic", detail }));
+    // A panic goes first, since other violations follow from it.
+    report.violations.splice(..0, panicked.map(|detail| Violation { rule: "no-panic", detail }));
     report
 }
 

@@ -99,7 +99,7 @@ pub fn run(cell: Cell, seed: u64, printed: bool) -> CellReport {
     let mut report = runtime.block_on(inside(cell, plan(cell, seed), printed));
     drop(runtime);
     let panicked = panics::end().into_iter();
-    report.violations.extend(panicked.map(|detail| Violation { rule: "no-panic", detail }));
+    report.violations.splice(..0, panicked.map(|detail| Violation { rule: "no-panic", detail }));
     report
 }
 
