@@ -51,6 +51,8 @@
 //!     - An operator accepted the loss of the shard's data.
 //! 15. Revision, log time, command version and a node's incarnation never decrease. The revision rises only if something changed.
 //!     Changed run-time settings have the revision of the command.
+//!
+//! One command may hold several reports of a data node. For 13 and 14, a copy that an earlier report admits counts as in sync.
 
 mod derived;
 mod shard;

@@ -1,6 +1,6 @@
 //! Checks invariants 11 to 15 of `metadata/check.rs`, which limit how one command may change the replicated state.
 
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::command::{Change, Command};
@@ -71,14 +71,17 @@ pub(super) fn check_shard_step(
     findings.require(versioned, 12, || format!("shard {id}: {was:?} became {now:?}"));
     let forced = now.founding || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));
     let unchecked = mutants::is_on(mutants::Mutant::PromoteUnchecked);
-    let was_in_sync = now.primary.as_ref().is_none_or(|primary| was.in_sync.contains(primary));
+    let was_member = |node: &NodeId| {
+        was.in_sync.contains(node) || command.is_some_and(|command| admits_first(command, was, node))
+    };
+    let was_in_sync = now.primary.as_ref().is_none_or(was_member);
     let kept = !other_primary
         || forced
         || was_in_sync
         || unchecked
         || command.is_some_and(|command| yields(command, id));
     findings.require(kept, 13, || format!("shard {id}: {was:?} became {now:?}"));
-    let stays = forced || was.in_sync.is_empty() || now.in_sync.iter().any(|m| was.in_sync.contains(m));
+    let stays = forced || was.in_sync.is_empty() || now.in_sync.iter().any(was_member);
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
     let spares = before.command_version() < AWAITS_PRIMARY_REPORT
         || !command.is_some_and(is_verdict)
@@ -86,6 +89,18 @@ pub(super) fn check_shard_step(
     findings.require(spares, 14, || {
         format!("a liveness verdict changed the in-sync set of shard {id}: {was:?} became {now:?}")
     });
+}
+
+/// Returns whether the primary of `shard` proposes `member` for the in-sync set before the command's last report on that shard.
+fn admits_first(command: &Command, shard: &ShardRow, member: &NodeId) -> bool {
+    let Command::Reports { node, reports, .. } = command else { return false };
+    let earlier = reports.iter().filter(|report| report.shard == shard.id).rev().skip(1);
+    let mut sets =
+        earlier.filter(|report| report.epoch == shard.epoch).flat_map(|report| &report.in_sync_set);
+    shard.primary.as_ref() == Some(node)
+        && sets.any(|set| {
+            set.if_version >= shard.in_sync_version && set.members.iter().any(|one| one.node == *member)
+        })
 }
 
 /// Returns whether the command has a report in which the primary of `shard` yields to a longer log.
