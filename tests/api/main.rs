@@ -43,8 +43,22 @@ pub struct Served {
 }
 
 impl Served {
-    /// All shards are active, and nothing moves by itself.
+    /// All shards are active where the initial placement put them, and nothing moves by itself.
     pub async fn start() -> Self {
+        // The initial placement waits only two heartbeat intervals for more nodes, so it may leave one out.
+        for _ in 0..3 {
+            let served = Self::start_paused().await;
+            let last: Value = served.api.get_as("/v1/nodes/d4").await.unwrap();
+            let migrations: Value = served.api.get_as("/v1/migrations").await.unwrap();
+            let is_empty = |list: &Value| list.as_array().unwrap().is_empty();
+            if !is_empty(&last["shards"]) && is_empty(&migrations["migrations"]) {
+                return served;
+            }
+        }
+        panic!("d4 missed the initial placement three times");
+    }
+
+    async fn start_paused() -> Self {
         let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }.shards(8)).await;
         let mut nodes = Vec::new();
         for (name, rack) in [("d1", "r1"), ("d2", "r2"), ("d3", "r3"), ("d4", "r4")] {

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::{InSyncMember, InSyncProposal, MapShard, Node, NodeStatus, Report};
+use ruvector_cluster_protocol::wire::{
+    InSyncMember, InSyncProposal, MapShard, Node, NodeStatus, Report, ShardMap,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -143,6 +145,17 @@ fn the_check_sees_an_answer_under_an_epoch_that_is_over() {
     assert_eq!(too_old(&[answer(1, 0, 50), answer(2, 10, 20), answer(1, 21, 60)]).len(), 1);
 }
 
+/// Returns a map in which `node` leads a shard. A node that missed the initial placement gets its primaries by balancing.
+async fn wait_for_primary_on(cluster: &ControlCluster, node: &str) -> ShardMap {
+    wait_for(&format!("{node} to lead a shard"), DEADLINE * 2, async || {
+        let map = cluster.map().await;
+        let leads =
+            map.shards.iter().filter_map(|row| row.primary.as_ref()).any(|primary| primary.as_str() == node);
+        leads.then_some(map).ok_or_else(|| "it leads none".to_owned())
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_paused_past_its_lease_answers_nothing_asked_after_its_successors_first_answer() {
     let cluster = ControlCluster::start_with(Options::default().shards(8)).await;
@@ -154,7 +167,7 @@ async fn a_node_paused_past_its_lease_answers_nothing_asked_after_its_successors
         wait_for("a write", DEADLINE, async || nodes[0].write(key, [f32::from(n), 0.0, 1.0, 2.0]).await)
             .await;
     }
-    let map = cluster.map().await;
+    let map = wait_for_primary_on(&cluster, "d1").await;
     let shard_of = |key: &String| {
         usize::try_from(ruvector_cluster_protocol::hashing::shard_of_key(key, map.num_shards).0).unwrap()
     };

@@ -142,6 +142,8 @@ impl World {
         let mut policy: Value = api.get_as("/v1/rebalance/policy").await.unwrap();
         policy["enabled"] = json!(false);
         api.put_as::<Value>("/v1/rebalance/policy", &policy).await.unwrap();
+        // Migrations to a node that missed the initial placement may have started meanwhile.
+        cluster.wait_for_healthy(4).await;
         Self { nodes, cluster, next_shard: 0 }
     }
 

@@ -35,8 +35,6 @@ def setUpModule() -> None:
     atexit.register(CLUSTER.close)
     CLUSTER.start()
     with Client(CLUSTER.seeds) as client:
-        # A node that registered late gets its share through balancing.
-        wait_for("copies on every node", lambda: all(node.shards for node in client.nodes()))
         # Shards move only when a test requests it, and then many at once.
         many = {"max_migrations": 64, "max_in_per_node": 32, "max_out_per_node": 32}
         client.put_policy(dataclasses.replace(client.policy(), enabled=False, **many))

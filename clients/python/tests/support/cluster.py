@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import signal
 import subprocess
@@ -89,13 +90,30 @@ class Cluster:
         return [str(program("data-node")), name, addr, str(Path(self._folder.name) / name), ",".join(self.seeds)]
 
     def start(self) -> None:
-        """Returns once every shard has all its copies in sync."""
+        """Returns once every shard has all its copies in sync, and every data node has its share of them."""
         for process in [*self.control.values(), *self.data.values()]:
             process.start()
         self.wait_until_healthy()
+        if len(self.data) > 1:
+            self._balance()
+
+    def _balance(self) -> None:
+        """A data node that registered after the initial placement has no copies, although the cluster is healthy."""
+        with Client(self.seeds) as client:
+            policy = client.policy()
+            client.put_policy(dataclasses.replace(policy, max_migrations=64, max_in_per_node=32, max_out_per_node=32))
+            wait_for("a balanced cluster", lambda: self._is_at_rest(client) and not client.rebalance().moves and self._is_at_rest(client))
+            client.put_policy(policy)
+
+    def _is_at_rest(self, client: Client) -> bool:
+        if list(client.migrations(active=True)):
+            return False
+        # A node that still deletes its former copy can't be the target of a move.
+        copies = (copy for shard in range(self.num_shards) for copy in client.explain(shard).copies)
+        return all(copy.in_sync and copy.role != "retiring" for copy in copies)
 
     def wait_until_healthy(self) -> None:
-        """All nodes alive, all shards active, nothing moving."""
+        """All nodes are alive, and all shards have their copies. Migrations may be running."""
         with Client(self.seeds) as client:
             wait_for("a healthy cluster", lambda: self._is_healthy(client))
 
@@ -129,4 +147,5 @@ class VectorCluster(Cluster):
     def _is_healthy(self, client: Client) -> bool:
         health = client.health(wait_for="healthy", wait_ms=1_000)
         is_whole = health.healthy_nodes == len(self.data) and health.shards.active == self.num_shards
-        return is_whole and all(node.shards for node in client.nodes())
+        # `Node.shards` would also count a copy that a migration has only begun to fill.
+        return is_whole and {node for shard in client.shards() for node in shard.in_sync} == set(self.data)
