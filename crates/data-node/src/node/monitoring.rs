@@ -82,7 +82,11 @@ impl<S: ShardStore> DataNode<S> {
         let serves = |shard| statuses.get(&shard).is_some_and(|copy| copy.serving);
         own.all(|shard| {
             let must_serve = is_cut_off && shard.primary().is_some_and(is_own);
-            shard.in_sync().any(is_own) && works(shard.id) && (!must_serve || serves(shard.id))
+            match shard.in_sync().any(is_own) {
+                true => works(shard.id) && (!must_serve || serves(shard.id)),
+                // Only the control cluster can take a replica back into the in-sync set. Its shard serves without it.
+                false => is_cut_off,
+            }
         }) && self.inner.for_agent.trouble().failing.is_empty()
     }
 

@@ -127,6 +127,28 @@ async fn stale_reads_continue_without_the_coordinator_and_the_primary() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_that_cannot_rejoin_during_an_outage_leaves_its_node_ready() {
+    let (cluster, Roles { primary, replica, .. }) = Cluster::with_one_point().await;
+    let until_readyz = async |status: u16| {
+        for _ in 0..1_500 {
+            if cluster.http.get(cluster.url(replica, "/readyz")).send().await.unwrap().status() == status {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("/readyz never returned {status}");
+    };
+    until_readyz(200).await;
+    let frozen = cluster.freeze(replica).await;
+    cluster.write(primary, vec![point(0)]).await;
+    cluster.coordinator.fault(|faults| faults.lose_requests("/reports", u32::MAX));
+    drop(frozen);
+    until_readyz(503).await;
+    cluster.coordinator.fault(|faults| faults.unavailable = true);
+    until_readyz(200).await;
+}
+
 /// A write that was sent to the frozen primary would end with an unknown outcome, and a search would wait for its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_for_a_suspected_primary_go_to_its_successor() {
