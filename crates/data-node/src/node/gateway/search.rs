@@ -261,9 +261,12 @@ impl<S: ShardStore> Gateway<S> {
             partial: options.partial,
             layout: Some(self.peers.layout_hash()),
         };
-        let search = self.peers.search(&at.node, &at.addr, &call, attempts.left_ms().min(HOLD_MS / 2));
-        let abandon =
-            if options.stale || options.partial { AbandonOnce::Suspected } else { AbandonOnce::Superseded };
+        // Giving up early helps only a search that can do without this node. Any other would run there a second time.
+        let (abandon, timeout_ms) = match options.stale || options.partial {
+            true => (AbandonOnce::Suspected, attempts.left_ms().min(HOLD_MS / 2)),
+            false => (AbandonOnce::Superseded, attempts.left_ms()),
+        };
+        let search = self.peers.search(&at.node, &at.addr, &call, timeout_ms);
         match self.forward(at, shards, abandon, search).await {
             Some(Ok(outcomes)) => NodeAnswer::Searched(outcomes),
             Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => NodeAnswer::Overloaded,
