@@ -20,6 +20,7 @@ mod slab;
 mod table;
 #[cfg(test)]
 mod tests;
+mod write_buffer;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -163,6 +164,8 @@ impl ShardStore for Points {
     // A transaction rewrites each page that it touches, so large ones cost less per row.
     const ROWS_PER_WRITE: usize = 4_096;
     const REMOVALS_PER_WRITE: usize = 4_096;
+    // Below this size, a transaction's fixed cost exceeds that of a journal record.
+    const MIN_DIRECT_BYTES: u64 = 256 << 10;
 
     /// Names the metric only if it is not Euclidean, since the directories of older versions name none.
     fn layout(StoreOptions { dimensions, metric, .. }: &StoreOptions) -> String {

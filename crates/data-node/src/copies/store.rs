@@ -113,7 +113,8 @@ fn writes_of(action: &StoreAction) -> &[Write] {
 /// The store of one copy, which need not exist.
 ///
 /// To ensure correctness:
-/// - The shell submits actions one call at a time. Each action is atomic, and durable before its result is returned.
+/// - The shell submits actions one call at a time. Each is durable before its result is returned, and atomic except for
+///   `FillRange`.
 /// - After a failed action, later ones are still executed or fail too. A create resets the store to a working state.
 /// - An action that hits a full disk does not fail. It is returned in `left`, and the shell retries it. The same applies to any
 ///   other temporary fault that the store reports ([`failing`](CopyStore::failing)). The shell may drop remaining actions that

@@ -1,7 +1,8 @@
 //! Maintains an in-memory index for an on-disk copy. The index holds the copy's keys with their stamps, and the values that are
 //! not yet flushed to the copy's database.
 //!
-//! Each change to the copy is first written to a write-ahead journal, and then applied to this index. This module does no I/O.
+//! Each change to the copy is first written to a write-ahead journal, and then applied to this index. Only the rows of a new
+//! copy's first fill may bypass the journal (module `untouched`). This module does no I/O.
 //!
 //! After a restart, the database may already contain the effects of some journal records. Replaying the whole journal over that
 //! database still yields the same content, because the last record that changes a key decides the key's value. Most records
@@ -10,6 +11,7 @@
 //! came from a later record, which the replay also applies.
 
 mod row_bound;
+mod untouched;
 
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +26,7 @@ use crate::replica::{Key, Value};
 use serde::{Deserialize, Serialize};
 
 use super::row::{Row, Stamp, StoreFault};
+use untouched::Untouched;
 
 /// A journal record: one change to a copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,6 +95,16 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Whether the write belongs to the stream of a fill that started after `base`.
+    fn is_forwarded(&self, epoch: Epoch, base: Position) -> bool {
+        self.position.epoch == epoch && self.position > base
+    }
+
+    /// Returns the bytes of key and value.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the database.
     pub(super) fn row(
         &self,
@@ -119,6 +132,7 @@ pub(super) struct Content {
     refused: BTreeSet<Key>,
     /// Deleted keys whose row is still in the database.
     pending_deletes: BTreeSet<Key>,
+    untouched: Untouched,
     bytes: u64,
     vectors: u64,
 }
@@ -184,6 +198,7 @@ impl Content {
 
     /// Applies a record that is on disk.
     pub(super) fn apply(&mut self, record: Record) {
+        self.untouched.note(&record, self.state.full);
         match record {
             // Only the first base has content, and `new` has consumed it.
             Record::Base(_) => {}
@@ -270,10 +285,11 @@ impl Content {
 
     fn fill_range(&mut self, epoch: Epoch, base: Position, chunk: Chunk) {
         // Overwrite a value with an equal stamp too: the source sent it because the two values differ.
-        let forwarded = |entry: &Entry| entry.position.epoch == epoch && entry.position > base;
         let in_range = self.covered_by(&chunk);
-        let leave: Vec<Key> =
-            in_range.filter(|(_, entry)| !forwarded(entry)).map(|(key, _)| key.clone()).collect();
+        let leave: Vec<Key> = in_range
+            .filter(|(_, entry)| !entry.is_forwarded(epoch, base))
+            .map(|(key, _)| key.clone())
+            .collect();
         for key in &leave {
             self.remove(key);
         }

@@ -5,7 +5,7 @@
 //! journal record. Queued actions are written together as one *frame*, and are durable once that frame is fsynced. The actions
 //! are then applied to an index in memory, where readers see the changes. The changes are flushed to the database later, in
 //! batches, concurrently with further actions. When the journal gets long, it is replaced by a new journal, which starts with the
-//! unflushed values.
+//! unflushed values. As an exception, large ranges of a new copy's fill may go directly to the database (`copy/direct.rs`).
 //!
 //! A copy's directory contains the file `journal` and the database. The database has a random name, which is stored in the
 //! journal's first record. When a copy is created, the journal is written last. When a copy is deleted, its directory is renamed
@@ -14,7 +14,7 @@
 //! The rename that deletes a copy is synced. The node removes the copy's files later, when it is idle.
 //!
 //! Invariants:
-//! - Everything that a reader sees is durable.
+//! - Everything that a reader of a full copy sees is durable.
 //! - The database may hold an outdated value for a key. So a value from the database is used only if the index in memory marks
 //!   that value as current.
 //! - The journal records a lower bound for the number of rows in the database. A database with fewer rows counts as corrupt.
@@ -195,7 +195,9 @@ impl<S: ShardStore> Kept<S> {
     /// Flushes the rows of a fill that is about to end. A hand-over may follow at once. Clients wait for its fsyncs, and each of
     /// them would take many times longer while the disk is busy with these rows. A failure is left to maintenance, which retries.
     fn flush_fill(&self) {
-        let Some(copy) = self.copy().ok().filter(|copy| copy.has_flush_backlog()) else { return };
+        let Some(copy) = self.copy().ok().filter(|copy| copy.has_flush_backlog()) else {
+            return;
+        };
         let _maintenance = self.lock_maintenance();
         let flushed = self.recover_database(&copy).and_then(|()| self.rotate_journal(&copy));
         self.note_database(flushed.as_ref().err());
@@ -294,6 +296,14 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
+        let is_direct = |copy: &Arc<Copy<S>>| copy.is_direct(epoch, base, chunk);
+        if is_direct(&self.copy()?) {
+            let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
+            let copy = self.copy()?;
+            if is_direct(&copy) && copy.fill_directly(chunk)? {
+                return Ok(());
+            }
+        }
         self.log(vec![Record::FillRange { epoch, base, chunk: chunk.clone() }])
     }
 
@@ -330,7 +340,9 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         let mut results = Vec::new();
         while results.len() < actions.len() {
             let rest = &actions[results.len()..];
-            let group = &rest[..group_of(rest)];
+            // A range that may bypass the journal is a group of its own.
+            let is_small = |action: &&StoreAction| !matches!(action, StoreAction::FillRange { chunk, .. } if chunk.size_bytes() >= S::MIN_DIRECT_BYTES);
+            let group = &rest[..rest[..group_of(rest)].iter().take_while(is_small).count().max(1)];
             if group.contains(&StoreAction::EndFill) {
                 self.flush_fill();
             }

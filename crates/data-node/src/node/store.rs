@@ -38,6 +38,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The maximum number of keys that one [`write`](ShardStore::write) removes. The default suits a database in which each
     /// removal is a transaction of its own. Until a removal is written, every search has to skip that key.
     const REMOVALS_PER_WRITE: usize = 16;
+    /// When a shard is copied to this node, batches of at least this many bytes bypass the journal, so that they are written only
+    /// once. By default, none do. Replication waits meanwhile, so set this only if [`write`](ShardStore::write) takes far less than
+    /// a second. [`open`](ShardStore::open) must then make the rows that it finds durable, since no journal may have them.
+    const MIN_DIRECT_BYTES: u64 = u64::MAX;
 
     /// Describes the options that must not change once data exists, such as "64 dimensions". The data directory is bound to this
     /// description, and other nodes must have the same one.
@@ -137,6 +141,11 @@ impl<'a, S: ShardStore> View<'a, S> {
                 .filter(|(_, entry)| entry.held == Held::InDatabase)
                 .map(|(_, entry)| entry.position),
         }
+    }
+
+    /// Returns the current size of `key` and its value in bytes, without reading the value. Returns 0 if there is no such key.
+    pub fn size_bytes(&self, key: &str) -> u64 {
+        read(self.content).entry(key).map_or(0, |(_, entry)| entry.bytes())
     }
 
     /// Iterates over the keys whose row in the database may be outdated, in ascending order.

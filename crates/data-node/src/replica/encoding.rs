@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::{fmt, io};
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose;
 use base64::write::EncoderWriter;
 use serde::de::{Error, Visitor};
 use serde::{Deserializer, Serialize, Serializer};
@@ -18,6 +18,19 @@ use super::Value;
 thread_local! {
     /// This thread is in [`to_json`]. serde gives a value no other way to recognize its serializer.
     static IS_DIRECT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns the fastest engine for standard base64 that this processor has.
+#[cfg(any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon")))]
+fn engine() -> &'static impl Engine {
+    use base64::engine::Simd;
+    static ENGINE: std::sync::OnceLock<Simd> = std::sync::OnceLock::new();
+    ENGINE.get_or_init(|| Simd::standard(general_purpose::PAD))
+}
+
+#[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon"))))]
+fn engine() -> &'static impl Engine {
+    &general_purpose::STANDARD
 }
 
 /// Appends the JSON of `message` to `out`, exactly as [`serde_json::to_writer`] does. `message` must have no byte strings other
@@ -39,7 +52,7 @@ struct Base64Bytes;
 impl Formatter for Base64Bytes {
     fn write_byte_array<W: ?Sized + io::Write>(&mut self, writer: &mut W, bytes: &[u8]) -> io::Result<()> {
         writer.write_all(b"\"")?;
-        let mut encoder = EncoderWriter::new(writer, &STANDARD);
+        let mut encoder = EncoderWriter::new(writer, engine());
         io::Write::write_all(&mut encoder, bytes)?;
         encoder.finish()?.write_all(b"\"")
     }
@@ -48,7 +61,7 @@ impl Formatter for Base64Bytes {
 pub(super) fn serialize<S: Serializer>(value: &Option<Value>, serializer: S) -> Result<S::Ok, S::Error> {
     match value {
         Some(bytes) if IS_DIRECT.get() => serializer.serialize_bytes(bytes),
-        value => value.as_ref().map(|bytes| STANDARD.encode(bytes)).serialize(serializer),
+        value => value.as_ref().map(|bytes| engine().encode(bytes)).serialize(serializer),
     }
 }
 
@@ -79,7 +92,7 @@ impl<'de> Visitor<'de> for Base64Text {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-        STANDARD.decode(text).map(|bytes| Some(bytes.into())).map_err(E::custom)
+        engine().decode(text).map(|bytes| Some(bytes.into())).map_err(E::custom)
     }
 }
 

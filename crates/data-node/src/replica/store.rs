@@ -2,9 +2,9 @@
 //! persist.
 //!
 //! The copy's replication state machine decides what to store, and issues a [`StoreAction`] for each operation. The storage
-//! executes the actions one at a time, in the order in which they were issued. Each action is atomic, and durable before its
-//! result is returned. Several queued actions may share an fsync, provided that none of their results is returned before that
-//! fsync. The storage knows nothing about roles, leases or other nodes.
+//! executes the actions one at a time, in the order in which they were issued. Each action but `FillRange` is atomic, and each is
+//! durable before its result is returned. Several queued actions may share an fsync, provided that none of their results is
+//! returned before that fsync. The storage knows nothing about roles, leases or other nodes.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
@@ -100,7 +100,7 @@ pub enum StoreError {
 ///
 /// To ensure correctness:
 /// - Actions arrive one at a time. `get` may run concurrently, and must see each action completely or not at all.
-/// - Each action is atomic, and durable (fsynced) when it returns. After a crash it has happened completely or not at all.
+/// - Each action is durable (fsynced) when it returns. After a crash, any but `fill_range` has happened completely or not at all.
 /// - After a failed action, later ones are still executed or fail too. `create` resets the store to a working state.
 /// - A full copy's content is the result of its log up to its last position. It keeps no tombstones.
 pub trait ReplicaStore: Send + Sync {
@@ -152,7 +152,7 @@ pub trait ReplicaStore: Send + Sync {
     /// don't change.
     ///
     /// A key is left untouched if its stamp (or its tombstone's) is from `epoch`, above `base`, and newer than the chunk's stamp
-    /// for that key, if any.
+    /// for that key, if any. Unlike other actions, this one need not be atomic: a crash may leave some of its keys changed.
     ///
     /// # Errors
     /// [`StoreError`] when it can't be made durable.

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+use redb::backends::FileBackend;
 use redb::{Database, ReadableTable, TableDefinition};
 use ruvector_cluster_data_node::node::{Row, StoreFault};
 use ruvector_cluster_data_node::replica::{Key, Value};
@@ -22,6 +23,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Position};
 use serde::{Deserialize, Serialize};
 
 use super::postings::PointTerms;
+use super::write_buffer::WriteBuffer;
 use super::{DamagedRow, VectorsError};
 use crate::metric::Metric;
 use crate::value;
@@ -238,7 +240,8 @@ impl Rows {
 }
 
 fn open_database(path: &Path) -> Result<Database, StoreFault> {
-    Ok(Database::builder().set_cache_size(CACHE_BYTES).create(path)?)
+    let file = FileBackend::new(File::options().read(true).write(true).open(path)?)?;
+    Ok(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(WriteBuffer::new(file))?)
 }
 
 fn sync_parent(path: &Path) -> std::io::Result<()> {

@@ -1,4 +1,5 @@
 mod compaction;
+mod direct;
 mod full_disk;
 mod lost_rows;
 mod plain;
@@ -110,17 +111,18 @@ fn fill_ends_with_its_rows_in_the_database() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
-    let base = at(1, 1_000);
-    let writes = (1..=1_000).map(|n| write(1, n, &format!("{n:04}"), Some(n))).collect();
+    // Too many rows to bypass the journal.
+    let base = at(1, 1_100);
+    let writes = (1..=1_100).map(|n| write(1, n, &format!("{n:04}"), Some(n))).collect();
     let chunk = Chunk { after: None, upto: None, at: base, writes, total_bytes: None };
     let fill = [StoreAction::BeginFill { base }, StoreAction::FillRange { epoch: Epoch(1), base, chunk }];
     assert_eq!(store.carry_out_all(&fill), [StoreResult::Done, StoreResult::Done]);
-    assert_eq!(store.try_search(&()).unwrap().fresh.len(), 1_000);
+    assert_eq!(store.try_search(&()).unwrap().fresh.len(), 1_100);
 
     assert_eq!(store.carry_out_all(&[StoreAction::EndFill]), [StoreResult::Done]);
     let seen = store.try_search(&()).unwrap();
     assert!(seen.fresh.len() < 256, "{} rows are not flushed", seen.fresh.len());
-    assert_eq!(seen.all.len(), 1_000);
+    assert_eq!(seen.all.len(), 1_100);
     let before = everything(&store);
     assert!(before.0.full);
     drop(store);

@@ -23,7 +23,7 @@ fn remove_two(store: &Kept<Plain>) {
     while store.tend(Idle::Yes).unwrap() {}
 }
 
-fn error_with_empty_database(dir: &Path) -> String {
+pub(super) fn error_with_empty_database(dir: &Path) -> String {
     let mut files = std::fs::read_dir(dir.join("7")).unwrap().map(|file| file.unwrap());
     let database = files.find(|file| file.file_name() != "journal").unwrap();
     std::fs::write(database.path(), "{}").unwrap();

@@ -77,6 +77,8 @@ impl ShardStore for Plain {
     type Query = ();
     type Found = Seen;
 
+    const MIN_DIRECT_BYTES: u64 = 200;
+
     fn open(path: &Path, gate: &Gate) -> Result<Self, StoreFault> {
         let rows =
             if path.try_exists()? { serde_json::from_slice(&fs::read(path)?)? } else { BTreeMap::new() };
