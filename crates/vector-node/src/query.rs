@@ -33,8 +33,9 @@ pub(crate) enum Request {
     Count(Option<Filter>),
     /// Gets a [`Reply::Page`] with those of the ids that the shard has.
     Get { ids: BTreeSet<Key>, payload: Payload },
-    /// Gets a [`Reply::Page`] with the shard's first `limit` matching points whose id is greater than `after`.
-    Scroll { after: Option<Key>, limit: usize, filter: Option<Filter>, payload: Payload },
+    /// Gets a [`Reply::Page`] with the shard's first `limit` matching points whose id is greater than `after`, and not
+    /// greater than `upto`. Older nodes ignore `upto`.
+    Scroll { after: Option<Key>, upto: Option<Key>, limit: usize, filter: Option<Filter>, payload: Payload },
 }
 
 /// A search for the nearest neighbours.
@@ -63,6 +64,9 @@ pub(crate) struct Payload {
     pub(crate) with: With,
     /// The page ends with the first point that makes it reach this size.
     pub(crate) max_bytes: usize,
+    /// Instead, the page stays below that size, and lists further points in [`Page::deferred`]. Older nodes ignore this field.
+    #[serde(default)]
+    pub(crate) defers: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,6 +84,9 @@ pub(crate) struct Page {
     /// Each value has only the requested parts, and is `None` if the row can't be read. The position is the row's
     /// stamp, or the default if the row has just changed.
     pub(crate) points: Vec<Write>,
+    /// The ids and approximate sizes of the points that follow. All but the first may not match the filter.
+    #[serde(default)]
+    pub(crate) deferred: Vec<(Key, usize)>,
     /// The page has reached its limit, so the shard may have more points after the last one.
     pub(crate) is_full: bool,
 }

@@ -1,9 +1,9 @@
 //! Sends queries to the shards, and merges their replies.
 //!
-//! Points are read in *rounds*. Each shard returns its points in id order, up to its share of a size limit. A shard that
-//! reaches its share stops early, and may have more points. So the merged result is complete only up to the lowest id at which
-//! a shard stopped early, and the next round continues after that id. The size of a round is thus bounded, and a client's
-//! paging cursor is just an id, which stays valid whichever copies or shards hold the points.
+//! Points are read in rounds of a bounded size (module `round`). A client's paging cursor is just an id, which stays valid
+//! whichever copies or shards hold the points.
+
+mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,9 @@ use ruvector_cluster_protocol::ids::ShardId;
 use super::ApiError;
 use super::response::Reservation;
 use crate::filter::Filter;
-use crate::query::{Payload, Query, Reply, Request, Search, With};
+use crate::query::{Query, Reply, Request, Search, With};
 use crate::store::{Found, Points, nearest_of};
-
-/// The size of the points that all shards together return in one round, exceeded by at most one point per shard. It is also the
-/// size at which a page of a scroll ends.
-const ROUND_BYTES: usize = 16 << 20;
+use round::{ROUND_BYTES, Round};
 
 /// A store that the API can query.
 pub(crate) trait Store: ShardStore {
@@ -93,19 +90,22 @@ impl<S: Store> Shards<'_, S> {
     }
 
     /// Reads those of `ids` that exist.
-    pub(super) async fn get(&mut self, mut ids: BTreeSet<Key>, with: With) -> Result<Values, ApiError> {
-        let mut values = Values::new();
-        while !ids.is_empty() {
+    pub(super) async fn get(&mut self, ids: BTreeSet<Key>, with: With) -> Result<Values, ApiError> {
+        let (mut values, mut bytes) = (Values::new(), 0);
+        let mut groups = vec![(round::shared(with, self.count_of_shards().min(ids.len())), ids)];
+        while let Some((payload, mut ids)) = groups.pop() {
+            if ids.is_empty() {
+                continue;
+            }
             let mut options = self.options.clone();
             options.keys = Some(ids.iter().cloned().collect());
-            let payload = Payload { with, max_bytes: ROUND_BYTES / self.count_of_shards().min(ids.len()) };
-            let (mut read, complete_until) =
-                self.round(Request::Get { ids: ids.clone(), payload }, &options).await?;
-            ids.retain(|id| {
-                complete_until.as_ref().is_some_and(|until| id > until) && !read.contains_key(id)
-            });
-            values.append(&mut read);
-            self.reservation.grow_to(values.values().map(Write::size_bytes).sum())?;
+            let mut round = self.round(Request::Get { ids: ids.clone(), payload }, &options).await?;
+            ids.retain(|id| round.may_lack(id));
+            groups.push((payload, ids));
+            groups.extend(round.deferred_groups().into_iter().map(|ids| (round::sized(with, 1), ids)));
+            bytes += round.read.values().map(Write::size_bytes).sum::<usize>();
+            self.reservation.grow_to(bytes)?;
+            values.append(&mut round.read);
         }
         Ok(values)
     }
@@ -118,45 +118,50 @@ impl<S: Store> Shards<'_, S> {
         filter: Option<&Filter>,
         with: With,
     ) -> Result<(Values, Option<Key>), ApiError> {
-        let (mut page, mut bytes, shards) = (Values::new(), 0, self.count_of_shards());
+        let (mut page, mut bytes, mut upto, shards) = (Values::new(), 0, None, self.count_of_shards());
         loop {
             // Ids are spread evenly. With four standard deviations more than its share, a shard rarely cuts a round short.
             let (wanted, share) = (limit - page.len(), (limit - page.len()).div_ceil(shards));
-            let per_shard = wanted.min(share + 4 * share.isqrt() + 4);
-            let payload = Payload { with, max_bytes: ROUND_BYTES / shards };
-            let request = Request::Scroll { after, limit: per_shard, filter: filter.cloned(), payload };
-            let (read, complete_until) = self.round(request, &self.options).await?;
-            for (id, value) in
-                read.into_iter().take_while(|(id, _)| complete_until.as_ref().is_none_or(|until| id <= until))
+            let request = Request::Scroll {
+                after: after.clone(),
+                upto: upto.clone(),
+                limit: wanted.min(share + 4 * share.isqrt() + 4),
+                filter: filter.cloned(),
+                payload: if upto.is_some() {
+                    round::sized(with, shards)
+                } else {
+                    round::shared(with, shards)
+                },
+            };
+            let mut round = self.round(request, &self.options).await?;
+            round.end_at(upto);
+            while page.len() < limit
+                && bytes < ROUND_BYTES
+                && let Some(point) = round.pop_first()
             {
-                if page.len() == limit || bytes >= ROUND_BYTES {
-                    let last = page.keys().next_back().cloned();
-                    return Ok((page, last));
-                }
-                bytes += value.size_bytes();
+                bytes += point.size_bytes();
                 self.reservation.grow_to(bytes)?;
-                page.insert(id, value);
+                after = Some(point.key.clone());
+                page.insert(point.key.clone(), point);
             }
-            if complete_until.is_none() || page.len() == limit || bytes >= ROUND_BYTES {
-                return Ok((page, complete_until));
+            upto = round.end_of_first(limit - page.len(), ROUND_BYTES.saturating_sub(bytes));
+            if upto.is_none() {
+                let Some(end) = round.complete_until else { return Ok((page, None)) };
+                after = Some(end);
             }
-            after = complete_until;
+            if page.len() == limit || bytes >= ROUND_BYTES {
+                return Ok((page, after));
+            }
         }
     }
 
-    /// Runs one round. Returns its points, and the id after which some may be missing.
-    async fn round(
-        &self,
-        request: Request,
-        options: &SearchOptions,
-    ) -> Result<(Values, Option<Key>), ApiError> {
-        let (mut values, mut ends) = (Values::new(), Vec::new());
+    async fn round(&self, request: Request, options: &SearchOptions) -> Result<Round, ApiError> {
+        let mut round = Round::default();
         for reply in self.ask(request, options).await?.0 {
             let Reply::Page(page) = reply else { return Err(mismatch()) };
-            ends.extend(page.points.last().filter(|_| page.is_full).map(|last| last.key.clone()));
-            values.extend(page.points.into_iter().map(|point| (point.key.clone(), point)));
+            round.add(page);
         }
-        Ok((values, ends.into_iter().min()))
+        Ok(round)
     }
 }
 

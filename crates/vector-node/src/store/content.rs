@@ -52,8 +52,10 @@ impl<S: ShardStore> Content<'_, S> {
                 drop(table);
                 self.page(ids, usize::MAX, None, *payload).map(Reply::Page)
             }
-            Request::Scroll { after, limit, filter, payload } => {
-                self.scroll(after.as_ref(), *limit, filter.as_ref(), *payload).map(Reply::Page)
+            Request::Scroll { after, upto, limit, filter, payload } => {
+                let ids = self.all_candidates(after.clone(), *limit, filter.as_ref());
+                let ids = ids.take_while(|id| upto.as_ref().is_none_or(|upto| id <= upto));
+                self.page(ids, *limit, filter.as_ref(), *payload).map(Reply::Page)
             }
         }
     }
@@ -100,23 +102,23 @@ impl<S: ShardStore> Content<'_, S> {
         Ok(())
     }
 
-    fn scroll(
+    /// Iterates over the ids after `after` whose points may match, for a page of `limit` points.
+    fn all_candidates(
         &self,
-        after: Option<&Key>,
+        mut after: Option<Key>,
         limit: usize,
         filter: Option<&Filter>,
-        payload: Payload,
-    ) -> Result<Page, StoreFault> {
+    ) -> impl Iterator<Item = Key> {
         // Some candidates may turn out not to match, so each step selects twice as many as the one before.
-        let (mut after, mut count) = (after.cloned(), Some(limit.saturating_add(1)));
-        let steps = std::iter::from_fn(|| {
+        let mut count = Some(limit.saturating_add(1));
+        let steps = std::iter::from_fn(move || {
             let asked = count?;
             let candidates = self.candidates(after.as_ref(), asked, filter);
             count = (candidates.len() == asked).then(|| asked.saturating_mul(2));
             after = candidates.last().cloned();
             Some(candidates)
         });
-        self.page(steps.flatten(), limit, filter, payload)
+        steps.flatten()
     }
 
     /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
@@ -138,11 +140,22 @@ impl<S: ShardStore> Content<'_, S> {
         filter: Option<&Filter>,
         payload: Payload,
     ) -> Result<Page, StoreFault> {
-        let Payload { with: With { vector, metadata }, max_bytes } = payload;
-        let (mut points, mut bytes) = (Vec::new(), 0);
+        let Payload { with: With { vector, metadata }, max_bytes, defers } = payload;
+        let (mut points, mut deferred, mut bytes) = (Vec::new(), Vec::new(), 0);
         for key in ids {
-            if (bytes >= max_bytes || points.len() >= limit) && !points.is_empty() {
-                return Ok(Page { points, is_full: true });
+            let listed = points.len() + deferred.len();
+            if (bytes >= max_bytes || listed >= limit) && listed > 0 {
+                return Ok(Page { points, deferred, is_full: true });
+            }
+            let size = self.size_bytes(&key, payload.with);
+            if defers && (bytes + size >= max_bytes || !deferred.is_empty()) {
+                // The first deferred point is checked, so that no round is spent only on points that don't match.
+                if filter.is_some() && deferred.is_empty() {
+                    self.check(&[key], filter, |id, _| deferred.push((id.clone(), size)))?;
+                } else {
+                    deferred.push((key, size));
+                }
+                continue;
             }
             let position = self.view.stamp(&key).unwrap_or_default();
             let value = match self.point(&key)? {
@@ -164,7 +177,17 @@ impl<S: ShardStore> Content<'_, S> {
             bytes += point.size_bytes();
             points.push(point);
         }
-        Ok(Page { points, is_full: false })
+        Ok(Page { points, deferred, is_full: false })
+    }
+
+    /// Returns the size that a point would have in a page, without reading it.
+    fn size_bytes(&self, id: &str, with: With) -> usize {
+        let dimensions = self.points.dimensions;
+        let whole = match with.metadata {
+            true => self.view.size_bytes(id),
+            false => id.len() as u64 + value::encoded_bytes(dimensions, ""),
+        };
+        (whole as usize).saturating_sub(if with.vector { 0 } else { dimensions * 4 })
     }
 
     /// Reads the current state of a point.

@@ -157,8 +157,8 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
         let filter =
             Filter::parse(serde_json::value::to_raw_value(&serde_json::json!({"x": {"$gt": 0}})).unwrap())
                 .ok();
-        let payload = Payload { with: With::default(), max_bytes: usize::MAX };
-        let scroll = Query(Request::Scroll { after: None, limit: 9, filter, payload });
+        let payload = Payload { with: With::default(), max_bytes: usize::MAX, defers: false };
+        let scroll = Query(Request::Scroll { after: None, upto: None, limit: 9, filter, payload });
         let Reply::Page(page) = store.try_search(&scroll).unwrap().0 else { panic!("not a page") };
         assert_eq!(page.points.iter().map(|point| &*point.key).collect::<Vec<_>>(), ["plain"]);
         for (key, value) in &odd {
@@ -173,4 +173,26 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
     check(&store);
     store.append(&[write(1, 6, "no point", Some(0.5)), write(1, 7, "reserved", None)]).unwrap();
     assert_eq!(ids(&search(&store, 9)), ["no point", "not json", "plain"]);
+}
+
+#[test]
+fn points_beyond_the_size_limit_are_listed_with_their_sizes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    store.append(&[1, 2, 3, 4].map(|n| write(1, n, &format!("p{n}"), Some(n as f32)))).unwrap();
+    for (vector, metadata) in [(true, true), (true, false), (false, true)] {
+        let page = |max_bytes| {
+            let payload = Payload { with: With { vector, metadata }, max_bytes, defers: true };
+            let scroll =
+                Request::Scroll { after: None, upto: Some("p3".into()), limit: 9, filter: None, payload };
+            let Reply::Page(page) = store.try_search(&Query(scroll)).unwrap().0 else { panic!("not a page") };
+            page
+        };
+        let all = page(usize::MAX).points;
+        let sizes: Vec<_> = all.iter().map(|point| (point.key.clone(), point.size_bytes())).collect();
+        assert_eq!(all.len(), 3);
+        let cut = page(sizes[0].1 + 1);
+        assert_eq!((&*cut.points, &*cut.deferred, cut.is_full), (&all[..1], &sizes[1..], false));
+    }
 }

@@ -103,10 +103,12 @@ fn check(store: &Kept<Points>, model: &Model, metric: Metric, search: Search) {
         matches!(ask(Request::Count(filter.clone())), Reply::Count(count) if count == matching.len() as u64)
     );
 
-    let payload = Payload { with: With { vector: true, metadata: true }, max_bytes: 200 };
+    let payload = Payload { with: With { vector: true, metadata: true }, max_bytes: 200, defers: false };
     let (mut scrolled, mut after) = (Vec::new(), None);
     loop {
-        let Reply::Page(page) = ask(Request::Scroll { after, limit, filter: filter.clone(), payload }) else {
+        let Reply::Page(page) =
+            ask(Request::Scroll { after, upto: None, limit, filter: filter.clone(), payload })
+        else {
             panic!()
         };
         after = page.points.last().map(|point| point.key.clone());
