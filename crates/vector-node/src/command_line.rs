@@ -16,7 +16,7 @@ pub struct CommandLine {
     #[command(flatten)]
     pub options: Options,
     /// Lets this data directory replace the node's previous one, even if that held the last copy of some shards. Their vectors
-    /// are lost. Pass this flag for one start only.
+    /// are lost. Stop the previous process first, and pass this flag for one start only.
     #[arg(long)]
     pub accept_data_loss: bool,
     /// How the distance between vectors is measured. Must be the same on all data nodes, and can't change once they have data.
