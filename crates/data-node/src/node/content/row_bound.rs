@@ -29,9 +29,10 @@ impl Content {
         self.vectors - self.fresh.len() as u64
     }
 
-    /// Returns the record that must end `frame`, if the frame may remove keys. Call this before the frame is applied.
+    /// Returns the record that must end `frame`, if the frame may remove keys, or ends a fill, whose rows may have bypassed the
+    /// journal. Call this before the frame is applied.
     pub(in crate::node) fn row_bound_after(&self, frame: &[Record]) -> Option<Record> {
-        if !frame.iter().any(Record::may_remove_keys) {
+        if !frame.iter().any(|record| record.may_remove_keys() || matches!(record, Record::EndFill)) {
             return None;
         }
         let mut removed = Vec::new();
@@ -63,6 +64,6 @@ impl Base {
         if later.iter().rev().take_while(|record| bound(record).is_none()).any(Record::may_remove_keys) {
             return 0;
         }
-        later.iter().filter_map(bound).fold(self.stored_rows, u64::min)
+        later.iter().rev().find_map(bound).unwrap_or(self.stored_rows)
     }
 }

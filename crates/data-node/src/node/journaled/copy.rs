@@ -63,8 +63,6 @@ pub(super) struct Copy<S> {
     database_changes: RwLock<()>,
     /// It is unknown how much of the journal's last frame is on disk. Nothing is appended until the journal is replaced.
     needs_new_journal: AtomicBool,
-    /// Rows may have bypassed the current journal, so its lower bound for the database's rows is too low to be useful.
-    has_direct_rows: AtomicBool,
     /// The database hit a system error. Databases don't recover from that by themselves, so it has to be reopened.
     needs_reopen: AtomicBool,
     /// The copy is lost, because the database rejects writes or was found damaged.
@@ -114,7 +112,6 @@ impl<S: ShardStore> Copy<S> {
             backoff_until_ms: AtomicU64::new(0),
             awaited_by: AtomicUsize::new(0),
             journal: Mutex::new(journal),
-            has_direct_rows: AtomicBool::new(!content.state.full),
             content: RwLock::new(content),
             database_changes: RwLock::default(),
             needs_new_journal: AtomicBool::new(false),
@@ -383,7 +380,6 @@ impl<S: ShardStore> Copy<S> {
         let invalidate = |_: &io::Error| self.needs_new_journal.store(true, Ordering::SeqCst);
         *journal = prepared.install().inspect_err(invalidate)?;
         self.needs_new_journal.store(false, Ordering::SeqCst);
-        self.has_direct_rows.store(false, Ordering::SeqCst);
         Ok(())
     }
 }

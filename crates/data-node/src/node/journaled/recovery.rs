@@ -85,7 +85,7 @@ impl<S: ShardStore> Kept<S> {
                 rotated.map_err(|error| io::Error::other(with_causes(&error)))?;
             }
         }
-        if copy.needs_new_journal() || (*action == StoreAction::EndFill && copy.has_direct_rows()) {
+        if copy.needs_new_journal() {
             let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
             copy.rebase()?;
         }

@@ -24,7 +24,6 @@ impl<S: ShardStore> Copy<S> {
     /// rows. The caller must then journal the range, and maintenance retries the flush and reports its error.
     pub(in crate::node::journaled) fn fill_directly(&self, chunk: &Chunk) -> Result<bool, StoreError> {
         let rest = unpoison(self.content.write()).fill_directly(chunk);
-        self.has_direct_rows.store(true, Ordering::SeqCst);
         let flushed = (0..MAX_FLUSHES).try_for_each(|_| self.flush().map(drop));
         if let Err(error @ StoreError::Damaged(_)) = flushed {
             return Err(error);
@@ -33,9 +32,5 @@ impl<S: ShardStore> Copy<S> {
             return Ok(false);
         }
         rest.map_or(Ok(()), |record| self.log(vec![record])).map(|()| true)
-    }
-
-    pub(in crate::node::journaled) fn has_direct_rows(&self) -> bool {
-        self.has_direct_rows.load(Ordering::SeqCst)
     }
 }
