@@ -219,6 +219,7 @@ struct Inner<S: ShardStore> {
     write_seconds: Histogram,
     /// The node's configuration as text.
     settings: String,
+    store_options: S::Options,
 }
 
 /// A handle to a data node, for its HTTP server. Cloning is cheap.

@@ -244,6 +244,10 @@ impl ShardStore for Points {
         Content { points: view.store(), view }.answer(request).map(Response)
     }
 
+    fn admit_forwarded(options: &StoreOptions, count: usize) -> bool {
+        options.indexer().is_none_or(|indexer| indexer.admit_forwarded(count as u64))
+    }
+
     fn before_shutdown(&self) {
         self.memory.save();
     }

@@ -116,6 +116,7 @@ impl<S: ShardStore> DataNode<S> {
             messenger: Arc::new(peers.clone()),
             spawn: Arc::new(TokioSpawn),
         };
+        let store_options = options.clone();
         let copies =
             Copies::open(parts, Directory::new(dir.clone(), options)).await.map_err(NodeError::Copies)?;
         let stop = CancellationToken::new();
@@ -162,6 +163,7 @@ impl<S: ShardStore> DataNode<S> {
             lease,
             write_seconds: latencies(),
             settings,
+            store_options,
         };
         let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
         Ok((node.clone(), NodeTask { node, agent, server_state, reach_checks, control, gossip, stop }))

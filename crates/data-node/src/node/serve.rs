@@ -13,6 +13,7 @@ use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
 use crate::copies::ConfirmCall;
 use crate::replica::encoding;
+use crate::replica::wire::Write;
 
 /// The response to a request that can't be handled.
 struct BadRequest {
@@ -69,6 +70,7 @@ impl<S: ShardStore> Inner<S> {
                     "writes" => {
                         let WriteCall { layout, epoch, writes } = read(body)?;
                         self.check_layout(layout)?;
+                        self.check_throttle(&writes)?;
                         to_json(&self.gateway.write_here(shard, epoch, writes).await)
                     }
                     "reads" => to_json(&node_store::read(&self.copies, shard, read::<ReadCall>(body)?).await),
@@ -95,6 +97,15 @@ impl<S: ShardStore> Inner<S> {
             self.peers.layout()
         );
         Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
+    }
+
+    fn check_throttle(&self, writes: &[Write]) -> Result<(), BadRequest> {
+        let values = writes.iter().filter(|write| write.value.is_some()).count();
+        if values == 0 || S::admit_forwarded(&self.store_options, values) {
+            return Ok(());
+        }
+        let why = "this node throttles writes until its background work has caught up".to_owned();
+        Err(BadRequest { status: StatusCode::TOO_MANY_REQUESTS, why })
     }
 
     /// Builds the error for a request that is addressed to another node.

@@ -89,6 +89,13 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// If it can't be searched. The shard then counts as unavailable for the search.
     fn search(view: &View<'_, Self>, query: &Self::Query) -> Result<Self::Found, StoreFault>;
 
+    /// Whether this node, as a primary, accepts `count` values that another node forwards from its clients. That node retries
+    /// rejected writes until its request's deadline. Use this to bound background work, such as indexing. Deletes and replication
+    /// are never throttled. This method must not block.
+    fn admit_forwarded(_options: &Self::Options, _count: usize) -> bool {
+        true
+    }
+
     /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
     /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}

@@ -1,9 +1,10 @@
 //! Builds and saves the HNSW indexes of a node's shards, on background threads of low priority. A write never waits for its own
 //! indexing. The *backlog* is the number of vectors that wait for an index; searches scan them meanwhile.
 //!
-//! While the backlog is large, the node throttles clients' writes ([`Indexer::admit`]). It never throttles replication, because a
-//! throttled replica could respond so late that its primary would have it removed from the in-sync set. The copy would then have
-//! to be filled again, which would add even more vectors to the backlog.
+//! While the backlog is large, the node throttles clients' writes ([`Indexer::admit`]), including those that other nodes forward
+//! ([`Indexer::admit_forwarded`]). It never throttles replication, because a throttled replica could respond so late that its
+//! primary would have it removed from the in-sync set. The copy would then have to be filled again, which would add even more
+//! vectors to the backlog.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -36,6 +37,8 @@ pub(crate) struct Indexer {
     pub(super) counts: Arc<Counts>,
     /// The next paced write waits until [`Counts::added`] reaches this value.
     due: tokio::sync::Mutex<u64>,
+    /// The value of [`Counts::added`] at which the indexer has made up for all forwarded writes.
+    forwarded_due: Mutex<u64>,
 }
 
 /// Sums over all shards of a node.
@@ -90,6 +93,18 @@ impl Indexer {
         tokio::time::timeout(MAX_WAIT, turn).await.is_ok()
     }
 
+    /// Whether the node accepts `vectors` that another node forwards. That node paces its clients by its own backlog, which usually
+    /// suffices, but not if it has no index or no shards. So these writes may get ahead of the indexer by [`MAX_BACKLOG`] vectors.
+    pub(super) fn admit_forwarded(&self, vectors: u64) -> bool {
+        let mut due = self.forwarded_due.lock();
+        let added = self.counts.added.load(Ordering::Relaxed);
+        let ahead = if self.backlog() > MAX_BACKLOG { due.saturating_sub(added) } else { 0 };
+        if ahead < MAX_BACKLOG {
+            *due = added + ahead + vectors;
+        }
+        ahead < MAX_BACKLOG
+    }
+
     /// Gives each shard one turn. Returns whether any had work.
     pub(super) fn round(&self) -> bool {
         let (mut had_work, turns) = (false, self.queue.lock().len());
@@ -120,6 +135,19 @@ fn run(indexer: &Weak<Indexer>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn forwarded_writes_cannot_outpace_the_indexer_forever() {
+        let indexer = Indexer::default();
+        let Counts { backlog, added, .. } = &*indexer.counts;
+        let admitted = || (0..1_000).take_while(|_| indexer.admit_forwarded(1_000)).count();
+        backlog.store(MAX_BACKLOG * 10, Ordering::Relaxed);
+        assert_eq!(admitted(), 100);
+        added.store(3_000, Ordering::Relaxed);
+        assert_eq!(admitted(), 3);
+        backlog.store(MAX_BACKLOG, Ordering::Relaxed);
+        assert_eq!(admitted(), 1_000);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn large_backlog_paces_writes_to_the_speed_of_the_indexer() {

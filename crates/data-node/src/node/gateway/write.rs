@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
 use ruvector_cluster_protocol::hashing::shard_of_key;
-use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use tokio::time::{Instant, timeout_at};
 
 use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
@@ -35,6 +35,9 @@ const WRITE_BYTES_AT_A_TIME: usize = 2 << 20;
 const SETTLE_MS: u64 = 2_500;
 /// How many characters of a key an error shows.
 const SHOWN_CHARS: usize = 64;
+
+/// A primary that rejected writes with status 429.
+struct Throttling(NodeId);
 
 impl<S: ShardStore> Gateway<S> {
     /// Writes each point, or deletes it if it has no value. Returns once all writes are durable on every in-sync copy. If all
@@ -95,13 +98,18 @@ impl<S: ShardStore> Gateway<S> {
         epoch: Option<Epoch>,
         mut attempts: Attempts,
     ) -> Result<Epoch, BatchError> {
-        let (mut last, mut unknown) = (Epoch(0), Vec::new());
+        let (mut last, mut unknown, mut throttling) = (Epoch(0), Vec::new(), None);
         let error = loop {
             if pending.is_empty() {
                 return Ok(last);
             }
             if attempts.is_over() {
-                break self.unavailable(shard, Consistency::Linearizable);
+                break match throttling {
+                    Some(Throttling(node)) => GatewayError::Unavailable(format!(
+                        "{node}, the primary of shard {shard}, is overloaded and throttled the writes"
+                    )),
+                    None => self.unavailable(shard, Consistency::Linearizable),
+                };
             }
             let target = match self.target(shard, &mut attempts, epoch) {
                 Ok(target) => target,
@@ -118,6 +126,10 @@ impl<S: ShardStore> Gateway<S> {
             }
             let later = pending.split_off(count_at_a_time(&pending));
             let outcomes = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
+            let outcomes = outcomes.unwrap_or_else(|primary| {
+                throttling = Some(primary);
+                vec![Outcome::Unavailable; pending.len()]
+            });
             let mut refused = None;
             for (write, outcome) in std::mem::take(&mut pending).into_iter().zip(outcomes) {
                 match outcome {
@@ -150,21 +162,24 @@ impl<S: ShardStore> Gateway<S> {
         writes: &[Write],
         attempts: &Attempts,
         target: Option<&Target>,
-    ) -> Vec<Outcome<Position>> {
-        let none_done = || vec![Outcome::Unavailable; writes.len()];
-        let all_unknown = || vec![Outcome::Unknown; writes.len()];
+    ) -> Result<Vec<Outcome<Position>>, Throttling> {
+        let none_done = || Ok(vec![Outcome::Unavailable; writes.len()]);
+        let all_unknown = || Ok(vec![Outcome::Unknown; writes.len()]);
         let Some(target) = target else { return none_done() };
         let timeout_ms = attempts.left_ms() + SETTLE_MS;
         if target.at.node == self.node {
             let written = self.write_locally(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
-            return timeout_at(until, written).await.unwrap_or_else(|_| all_unknown());
+            return timeout_at(until, written).await.map_or_else(|_| all_unknown(), Ok);
         }
         let layout = Some(self.peers.layout_hash());
         let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
         match self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await {
-            Some(Ok(outcomes)) if outcomes.len() == writes.len() => outcomes,
+            Some(Ok(outcomes)) if outcomes.len() == writes.len() => Ok(outcomes),
+            Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
+                Err(Throttling(target.at.node.clone()))
+            }
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),
             None | Some(Ok(_) | Err(PeerError::NoAnswer(_) | PeerError::Status(_))) => all_unknown(),
@@ -199,7 +214,7 @@ fn bytes_of(points: &[Write]) -> Result<usize, RequestError> {
 
 /// Whether the status proves that the request had no effect. A node checks permissions and limits before anything else.
 fn is_refusal(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 401 | 403 | 413 | 429)
+    matches!(status.as_u16(), 401 | 403 | 413)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Condvar, Mutex};
 
+use axum::extract::State;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,7 @@ use crate::node::{DataNode, GatewayError, NodeConfig, NodeError, Row, ShardStore
 use crate::replica::{Key, Value};
 use crate::testing::{Coordinator, CoordinatorOptions};
 
-/// Blocks searches until it is opened, and counts those that have started.
+/// Blocks searches and rejects forwarded writes until it is opened. It counts the searches that have started.
 #[derive(Clone, Default)]
 struct Gate(Arc<(Mutex<Passing>, Condvar)>);
 
@@ -71,6 +72,10 @@ impl ShardStore for Slow {
         Ok(())
     }
 
+    fn admit_forwarded(gate: &Gate, _: usize) -> bool {
+        gate.0.0.lock().unwrap().open
+    }
+
     fn search(view: &View<'_, Self>, (): &()) -> Result<usize, StoreFault> {
         view.store().gate.pass();
         Ok(view.rows().count())
@@ -82,7 +87,16 @@ struct Running {
     gate: Gate,
     coordinator: Coordinator,
     _task: AbortOnDropHandle<Result<(), NodeError>>,
+    _server: AbortOnDropHandle<std::io::Result<()>>,
     _dir: TempDir,
+}
+
+async fn answer_peer(
+    State(node): State<DataNode<Slow>>,
+    head: http::request::Parts,
+    body: bytes::Bytes,
+) -> axum::response::Response {
+    node.answer_peer(&head, &body).await.map(Into::into)
 }
 
 impl Running {
@@ -93,18 +107,27 @@ impl Running {
     async fn with_shards(num_shards: u32) -> Self {
         let options =
             CoordinatorOptions { num_shards, replication_factor: 1, ..CoordinatorOptions::default() };
-        let (coordinator, dir) = (Coordinator::new(options), tempfile::tempdir().unwrap());
-        let (id, gate) = (NodeId::new("d1").unwrap(), Gate::default());
-        let mut config = NodeConfig::new(id.clone(), "127.0.0.1:1", ["coordinator.test:7000"], dir.path());
+        let running = Self::join(Coordinator::new(options), "d1").await;
+        running.coordinator.found();
+        running.coordinator.until_opened().await;
+        running
+    }
+
+    /// Starts a node that has no shards yet.
+    async fn join(coordinator: Coordinator, name: &str) -> Self {
+        let (id, gate, dir) = (NodeId::new(name).unwrap(), Gate::default(), tempfile::tempdir().unwrap());
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let mut config = NodeConfig::new(id.clone(), addr, ["coordinator.test:7000"], dir.path());
         config.gossip = None;
         let (node, task) =
             DataNode::open_under(coordinator.client().unwrap(), config, gate.clone()).await.unwrap();
+        let routes = axum::Router::new().fallback(answer_peer).with_state(node.clone());
+        let server = AbortOnDropHandle::new(tokio::spawn(axum::serve(listener, routes).into_future()));
         let running = task.run(CancellationToken::new(), std::future::pending());
         let task = AbortOnDropHandle::new(tokio::spawn(running));
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
-        coordinator.found();
-        coordinator.until_opened().await;
-        Self { node, gate, coordinator, _task: task, _dir: dir }
+        Self { node, gate, coordinator, _task: task, _server: server, _dir: dir }
     }
 
     /// Returns the node's incarnation and the epochs of its shards.
@@ -204,4 +227,30 @@ async fn requests_without_lease_share_one_deadline() {
         node.try_write_batch(keys.iter().map(|key| (key.clone(), None)).collect(), None).await.unwrap_err();
     assert_eq!(failed.not_written.len() + failed.unknown.len(), keys.len());
     assert!((HOLD_MS / 1_000..=12).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_search_is_forwarded_only_once() {
+    let primary = Running::with_shards(1).await;
+    let gateway = Running::join(primary.coordinator.clone(), "d2").await;
+    let release = async {
+        primary.coordinator.until("the search", |_| primary.gate.begun() > 0).await;
+        // A stale search would have been sent again by now.
+        tokio::time::sleep(std::time::Duration::from_millis(HOLD_MS / 2 + 500)).await;
+        primary.gate.open();
+    };
+    let (found, ()) = tokio::join!(gateway.node.try_search(()), release);
+    assert_eq!((found.unwrap(), primary.gate.begun()), (vec![0], 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn throttled_write_has_no_effect_and_names_the_primary() {
+    let primary = Running::with_shards(1).await;
+    let gateway = Running::join(primary.coordinator.clone(), "d2").await;
+    let refused = gateway.write("a", 1).await.unwrap_err().to_string();
+    assert!(refused.contains("d1, the primary of shard 0, is overloaded"), "{refused}");
+    assert_eq!(gateway.node.try_read(&"a".into(), None).await.unwrap().1, None);
+    gateway.node.try_delete(vec!["a".into()], None).await.unwrap();
+    primary.gate.open();
+    gateway.write("a", 1).await.unwrap();
 }
