@@ -258,6 +258,9 @@ impl<'a> Shortage<'a> {
         let nodes = |obstacle| self.obstacles.get(&obstacle).into_iter().flat_map(BTreeMap::keys).copied();
         let mut remedies = Vec::new();
         let first = |obstacle| nodes(obstacle).next();
+        if let Some(node) = first(Obstacle::Deleting) {
+            remedies.push(format!("retry when {node} has deleted its older copy"));
+        }
         if let Some(node) = first(Obstacle::Draining) {
             remedies.push(format!("`nodes undrain {node}`"));
         }

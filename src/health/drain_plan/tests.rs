@@ -234,3 +234,12 @@ fn shards_without_a_source_are_listed_separately() {
     cluster.apply(Command::Coordinate { changes: vec![down("a")] });
     assert_says(&cluster.refusal("a"), &["Shard 0, 1 has no live in-sync copy to copy from"]);
 }
+
+#[test]
+fn waiting_is_the_first_remedy_for_a_target_that_deletes_its_copy() {
+    let mut cluster = Cluster::of(&[("a", "r1", None), ("b", "r2", None)], &[&["a"]]);
+    let (shard, node) = (ShardId(0), id("b"));
+    let if_epoch = cluster.state.shard(shard).unwrap().epoch;
+    cluster.apply(Command::Coordinate { changes: vec![Change::Retire { shard, node, if_epoch }] });
+    assert_says(&cluster.refusal("a"), &["To fix this: retry when b has deleted its older copy; or"]);
+}
