@@ -29,14 +29,48 @@ use crate::metric::Metric;
 use crate::value;
 
 /// The components, after their count in bincode's variable-length encoding.
-const VECTORS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("vectors");
+const VECTORS: TableDefinition<'_, Id, &[u8]> = TableDefinition::new("vectors");
 /// A [`Fields`] as JSON.
-const METADATA: TableDefinition<'_, &str, &str> = TableDefinition::new("metadata");
+const METADATA: TableDefinition<'_, Id, &str> = TableDefinition::new("metadata");
 /// Has one entry: ruvector-core's `DbOptions` as JSON.
 const CONFIG: TableDefinition<'_, &str, &str> = TableDefinition::new("config");
 const CONFIG_KEY: &str = "__ruvector_db_config__";
 /// The size of redb's cache. It holds the upper levels of the B-trees, and the operating system caches the rest.
 const CACHE_BYTES: usize = 512 << 10;
+
+/// A key with the format and the order of `&str`. redb would validate the UTF-8 of two such keys for each comparison.
+#[derive(Debug)]
+struct Id;
+
+impl redb::Key for Id {
+    fn compare(left: &[u8], right: &[u8]) -> std::cmp::Ordering {
+        left.cmp(right)
+    }
+}
+
+impl redb::Value for Id {
+    type SelfType<'a> = &'a str;
+    type AsBytes<'a> = &'a str;
+
+    fn fixed_width() -> Option<usize> {
+        None
+    }
+
+    fn from_bytes<'a>(data: &'a [u8]) -> &'a str
+    where
+        Self: 'a,
+    {
+        <&str as redb::Value>::from_bytes(data)
+    }
+
+    fn as_bytes<'a, 'b: 'a>(id: &'a &'b str) -> &'a str {
+        id
+    }
+
+    fn type_name() -> redb::TypeName {
+        <&str as redb::Value>::type_name()
+    }
+}
 
 /// A row's entry in the metadata table.
 #[derive(Serialize, Deserialize)]
