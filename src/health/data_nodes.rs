@@ -184,7 +184,7 @@ fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
         .map(|complaint| format!("{} cannot reach {} ({})", complaint.by, complaint.of, complaint.detail));
     let detail =
         format!("some links between data nodes are failing, and either end may be at fault: {}", some(links));
-    let advice = "Check the network between them. To see their addresses";
+    let advice = "Check their options, and the network between them. To see their addresses";
     Some(Finding::new(Degraded, "links_broken", detail).remedy(advice, "nodes list -o wide"))
 }
 

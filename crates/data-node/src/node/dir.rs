@@ -110,7 +110,7 @@ pub enum DataDirError {
     },
     /// Its databases have another layout.
     #[error(
-        "{path} holds {held}, but the node is configured for {asked}: start the node with its original options, or give it another data directory"
+        "{path} was created for {held}, but the node is configured for {asked}: restore the original options or, if those were wrong, give the node another data directory"
     )]
     OtherLayout {
         /// The directory.

@@ -35,6 +35,7 @@ use tokio::time::{Instant, timeout_at};
 use super::limits::{self, Limits, StoreThreads};
 use super::node_store::{self, NodeCopies};
 use super::peers::{Consistency, Peers, ReadCall};
+use super::reachability::Reachability;
 use super::request_error::{GatewayError, RequestError};
 use super::shutdown::ServerState;
 use super::store::ShardStore;
@@ -78,6 +79,7 @@ pub(super) struct Gateway<S: ShardStore> {
     peers: Peers,
     threads: StoreThreads,
     server_state: ServerState,
+    reachability: Reachability,
     shard_locks: local_write::ShardLocks,
     pub(super) limits: Limits,
 }
@@ -174,6 +176,7 @@ impl<S: ShardStore> Gateway<S> {
         lease: LeaseWatch,
         peers: Peers,
         server_state: ServerState,
+        reachability: Reachability,
     ) -> io::Result<Self> {
         let cores = limits::cores();
         let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
@@ -185,6 +188,7 @@ impl<S: ShardStore> Gateway<S> {
             peers,
             threads,
             server_state,
+            reachability,
             shard_locks: local_write::ShardLocks::default(),
             limits,
         })

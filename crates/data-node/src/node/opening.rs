@@ -133,6 +133,7 @@ impl<S: ShardStore> DataNode<S> {
             lease.clone(),
             for_clients,
             server_state.clone(),
+            reachability.clone(),
         );
         let gateway = gateway.map_err(no_threads)?;
         let for_agent = Arc::new(NodeHost {

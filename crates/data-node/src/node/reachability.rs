@@ -68,6 +68,9 @@ impl Reachability {
             let Some(detail) = failed else { continue };
             let earlier = known.get(&node).filter(|finding| finding.addr == addr);
             let failures = earlier.map_or(0, |finding| finding.failures).saturating_add(1);
+            if failures == FAILURES {
+                tracing::warn!(%node, addr, detail, "cannot reach another data node");
+            }
             findings.insert(node, Finding { addr, failures, detail });
         }
         drop(findings);

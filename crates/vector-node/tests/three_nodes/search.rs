@@ -147,7 +147,10 @@ async fn node_with_another_metric_cannot_search_the_cluster_or_open_a_directory(
         let node = cluster.nodes.get_mut("d1").unwrap();
         let error = node.ended.recv_timeout(Duration::from_secs(15)).unwrap().unwrap_err();
         assert!(error.is_misconfiguration(), "{error}");
-        assert!(error.to_string().contains("holds vectors of 8 dimensions with --metric cosine"), "{error}");
+        assert!(
+            error.to_string().contains("was created for vectors of 8 dimensions with --metric cosine"),
+            "{error}"
+        );
         node.kill();
     }
 }

@@ -19,7 +19,16 @@ impl<S: ShardStore> Gateway<S> {
         };
         let text = format!("no {copy} of shard {shard} responded within {HOLD_MS} ms");
         if self.lease.runs() {
-            return GatewayError::Unavailable(text);
+            let copies = self.router.in_sync_copies(shard);
+            let mut unreachable = self.reachability.unreachable().into_iter();
+            return GatewayError::Unavailable(
+                match unreachable.find(|other| copies.iter().any(|copy| copy.id == other.node)) {
+                    Some(other) => {
+                        format!("{text}; this node cannot reach {} ({})", other.node, other.detail)
+                    }
+                    None => text,
+                },
+            );
         }
         let suspects = self.copies.suspects().subscribe().borrow().clone();
         let in_sync = self.router.in_sync_copies(shard).into_iter();

@@ -24,6 +24,7 @@ struct Gate(Arc<(Mutex<Passing>, Condvar)>);
 struct Passing {
     open: bool,
     begun: usize,
+    layout: String,
 }
 
 impl Gate {
@@ -52,6 +53,10 @@ impl ShardStore for Slow {
     type Options = Gate;
     type Query = ();
     type Found = usize;
+
+    fn layout(gate: &Gate) -> String {
+        gate.0.0.lock().unwrap().layout.clone()
+    }
 
     fn open(_: &Path, gate: &Gate) -> Result<Self, StoreFault> {
         Ok(Self { rows: Mutex::default(), gate: gate.clone() })
@@ -105,17 +110,38 @@ impl Running {
     }
 
     async fn with_shards(num_shards: u32) -> Self {
-        let options =
-            CoordinatorOptions { num_shards, replication_factor: 1, ..CoordinatorOptions::default() };
-        let running = Self::join(Coordinator::new(options), "d1").await;
+        Self::with_options(CoordinatorOptions {
+            num_shards,
+            replication_factor: 1,
+            ..CoordinatorOptions::default()
+        })
+        .await
+    }
+
+    /// Starts the primary of the only shard, and a node with `layout` that forwards requests to it. Their leases don't expire.
+    async fn primary_and_gateway(layout: &str) -> (Self, Self) {
+        let options = CoordinatorOptions {
+            num_shards: 1,
+            replication_factor: 1,
+            lease_ms: 60_000,
+            ..CoordinatorOptions::default()
+        };
+        let primary = Self::with_options(options).await;
+        let gateway = Self::join(primary.coordinator.clone(), "d2", layout).await;
+        (primary, gateway)
+    }
+
+    async fn with_options(options: CoordinatorOptions) -> Self {
+        let running = Self::join(Coordinator::new(options), "d1", "cosine").await;
         running.coordinator.found();
         running.coordinator.until_opened().await;
         running
     }
 
     /// Starts a node that has no shards yet.
-    async fn join(coordinator: Coordinator, name: &str) -> Self {
+    async fn join(coordinator: Coordinator, name: &str, layout: &str) -> Self {
         let (id, gate, dir) = (NodeId::new(name).unwrap(), Gate::default(), tempfile::tempdir().unwrap());
+        layout.clone_into(&mut gate.0.0.lock().unwrap().layout);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let mut config = NodeConfig::new(id.clone(), addr, ["coordinator.test:7000"], dir.path());
@@ -231,8 +257,7 @@ async fn requests_without_lease_share_one_deadline() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_search_is_forwarded_only_once() {
-    let primary = Running::with_shards(1).await;
-    let gateway = Running::join(primary.coordinator.clone(), "d2").await;
+    let (primary, gateway) = Running::primary_and_gateway("cosine").await;
     let release = async {
         primary.coordinator.until("the search", |_| primary.gate.begun() > 0).await;
         // A stale search would have been sent again by now.
@@ -245,12 +270,18 @@ async fn slow_search_is_forwarded_only_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn throttled_write_has_no_effect_and_names_the_primary() {
-    let primary = Running::with_shards(1).await;
-    let gateway = Running::join(primary.coordinator.clone(), "d2").await;
+    let (primary, gateway) = Running::primary_and_gateway("cosine").await;
     let refused = gateway.write("a", 1).await.unwrap_err().to_string();
     assert!(refused.contains("d1, the primary of shard 0, is overloaded"), "{refused}");
     assert_eq!(gateway.node.try_read(&"a".into(), None).await.unwrap().1, None);
     gateway.node.try_delete(vec!["a".into()], None).await.unwrap();
     primary.gate.open();
     gateway.write("a", 1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_through_a_node_with_another_layout_names_both_layouts() {
+    let (_primary, gateway) = Running::primary_and_gateway("dot").await;
+    let refused = gateway.node.try_search(()).await.unwrap_err().to_string();
+    assert!(refused.contains("configured for cosine, but other nodes for dot"), "{refused}");
 }
