@@ -94,6 +94,10 @@ class Real(Scripted):
             with self.assertRaisesRegex(Invalid, rf"points\[0\] \(id .bad.\): {why}.*nothing was written"):
                 self.vectors.put_array(["bad"], np.array([row]))
 
+    def test_complex_array_is_rejected(self) -> None:
+        self.assertRaisesRegex(ConfigError, "complex", self.vectors.search, np.ones(3) * 1j, 1)
+        self.assertRaisesRegex(ConfigError, "complex", self.vectors.put_array, ["a"], np.ones((1, 3)) * 1j)
+
     def test_partial_search_lists_a_shard_without_a_live_copy(self) -> None:
         self.addCleanup(self.cluster.wait_until_healthy)
         self.assertEqual(self.vectors.search_partial([0, 0, 0], 1).shards_missing, ())

@@ -58,7 +58,8 @@ pub(crate) fn compact(json: &RawValue) -> Result<String, MetadataError> {
             b'}' | b']' => depth -= 1,
             b':' if depth > 1 && ends_with_reserved_key(&out) => return Err(MetadataError::ReservedKey),
             b'-' | b'0'..=b'9' if !is_in_range(token) => {
-                return Err(MetadataError::OutOfRange(token.chars().take(SHOWN_CHARS).collect()));
+                let more = if token.len() > SHOWN_CHARS { "..." } else { "" };
+                return Err(MetadataError::OutOfRange(format!("{token:.SHOWN_CHARS$}{more}")));
             }
             _ => {}
         }
@@ -133,7 +134,10 @@ mod tests {
             (r#"{"a":"\ud800"}"#, MetadataError::LoneSurrogate),
             (r#"{"\udc00":1}"#, MetadataError::LoneSurrogate),
             (r#"{"a":-1e999}"#, MetadataError::OutOfRange("-1e999".to_owned())),
-            (&format!("{{\"a\":{}}}", "9".repeat(400)), MetadataError::OutOfRange("9".repeat(SHOWN_CHARS))),
+            (
+                &format!("{{\"a\":{}}}", "9".repeat(400)),
+                MetadataError::OutOfRange("9".repeat(SHOWN_CHARS) + "..."),
+            ),
             (r#"{"a":{"t":1,"$serde_json::private::RawValue":"x"}}"#, MetadataError::ReservedKey),
             (r#"{"a":[{"\u0024serde_json::private::RawValue" :1}]}"#, MetadataError::ReservedKey),
         ] {

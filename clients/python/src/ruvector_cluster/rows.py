@@ -99,6 +99,8 @@ def floats(vector: Iterable[SupportsFloat]) -> list[float]:
     try:
         if isinstance(vector, (str, bytes, bytearray, dict, set)):
             raise TypeError(f"it is a {type(vector).__name__}")
+        if getattr(getattr(vector, "dtype", None), "kind", None) == "c":
+            raise TypeError("its components are complex")
         components = list(map(float, vector))
     except (TypeError, ValueError, OverflowError) as error:
         cause = f"it has the shape {shape}, so give one row" if len(shape := getattr(vector, "shape", ())) > 1 else error

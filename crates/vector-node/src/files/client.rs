@@ -102,7 +102,7 @@ impl Client {
     }
 
     async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
-        let (mut first_failure, mut delay) = (None, FIRST_DELAY);
+        let (started, mut first_failure, mut delay) = (Instant::now(), None, FIRST_DELAY);
         loop {
             let why = match timeout(ATTEMPT_TIMEOUT, self.attempt(method.clone(), path, body.clone())).await {
                 Ok(Err(RequestError::Transient(why))) => why,
@@ -113,7 +113,10 @@ impl Client {
             let left = limit.saturating_sub(first_failure.get_or_insert_with(Instant::now).elapsed());
             if left.is_zero() {
                 let remedy = "check --url and the cluster's health, or raise --retry-for";
-                return Err(RequestError::Transient(format!("{why}; gave up after {limit:?}: {remedy}")));
+                let elapsed_s = started.elapsed().as_secs_f64();
+                return Err(RequestError::Transient(format!(
+                    "{why}; gave up after {elapsed_s:.1} s: {remedy}"
+                )));
             }
             if is_first {
                 progress::print_line(&format!("warning: {why}; retrying for up to {limit:?}"));
@@ -197,8 +200,9 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn retries_end_after_the_time_limit() {
-        let error = client_of(responding(&[503]), 20).await.get("/").await.unwrap_err().to_string();
-        assert!(error.contains("503 Service Unavailable; gave up after 20ms"), "{error}");
+        let error = client_of(responding(&[503]), 200).await.get("/").await.unwrap_err().to_string();
+        let (_, rest) = error.split_once("503 Service Unavailable; gave up after ").expect(&error);
+        assert!(rest.split_once(" s").unwrap().0.parse::<f64>().unwrap() >= 0.2, "{error}");
     }
 
     #[test]
