@@ -104,14 +104,16 @@ class Cluster:
         return json.loads(body) if "json" in response.getheader("Content-Type", "") else body
 
     def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = _STEP_TIMEOUT_S) -> None:
-        deadline = time.monotonic() + timeout_s
+        started = time.monotonic()
         while not condition():
             for name, process in self._processes.items():
                 if process.poll() is not None:
                     raise Failure(f"{name} exited with {process.returncode}: see {self._directory / name}.log")
-            if time.monotonic() > deadline:
+            elapsed_s = time.monotonic() - started
+            if elapsed_s > timeout_s:
                 raise Failure(f"timed out after {timeout_s:.0f} s waiting until {what}")
-            time.sleep(_POLL_INTERVAL_S)
+            # Polls take CPU time from the nodes, and a measurement needs only 1 % precision.
+            time.sleep(max(_POLL_INTERVAL_S, elapsed_s / 100))
 
     def is_ready(self) -> bool:
         """Whether all data nodes serve, with all their copies open and in sync."""
