@@ -37,6 +37,7 @@ const SETTLE_MS: u64 = 2_500;
 const SHOWN_CHARS: usize = 64;
 
 /// A primary that rejected writes with status 429.
+#[derive(Clone)]
 struct Throttling(NodeId);
 
 impl<S: ShardStore> Gateway<S> {
@@ -126,10 +127,8 @@ impl<S: ShardStore> Gateway<S> {
             }
             let later = pending.split_off(count_at_a_time(&pending));
             let outcomes = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
-            let outcomes = outcomes.unwrap_or_else(|primary| {
-                throttling = Some(primary);
-                vec![Outcome::Unavailable; pending.len()]
-            });
+            throttling = outcomes.as_ref().err().cloned();
+            let outcomes = outcomes.unwrap_or_else(|_| vec![Outcome::Unavailable; pending.len()]);
             let mut refused = None;
             for (write, outcome) in std::mem::take(&mut pending).into_iter().zip(outcomes) {
                 match outcome {
