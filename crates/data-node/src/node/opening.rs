@@ -102,12 +102,7 @@ impl<S: ShardStore> DataNode<S> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let lease = LeaseWatch::new(clock.clone());
         let (reporter, outbox) = Outbox::new();
-        let peers = Peers::new(&S::layout(&options)).map_err(NodeError::Http)?;
-        let peers = peers.secured(security.as_deref().map(NodeSecurity::credentials));
-        if let Some(cluster_id) = dir.cluster_id() {
-            control.rebind(&cluster_id);
-            peers.set_cluster(&cluster_id);
-        }
+        let peers = bind_clients(&dir, &control, &S::layout(&options), security.as_deref())?;
         let parts = Parts {
             node: config.node_id.clone(),
             clock: clock.clone(),
@@ -169,6 +164,21 @@ impl<S: ShardStore> DataNode<S> {
         let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
         Ok((node.clone(), NodeTask { node, agent, server_state, reach_checks, control, gossip, stop }))
     }
+}
+
+/// Creates the client for other data nodes. Binds it and `control` to the directory's cluster, if the node has joined one.
+fn bind_clients(
+    dir: &DataDir,
+    control: &ControlClient,
+    layout: &str,
+    security: Option<&NodeSecurity>,
+) -> Result<Peers, NodeError> {
+    let peers = Peers::new(layout).map_err(NodeError::Http)?.secured(security.map(NodeSecurity::credentials));
+    if let Some(cluster_id) = dir.cluster_id() {
+        control.rebind(&cluster_id);
+        peers.set_cluster(&cluster_id);
+    }
+    Ok(peers)
 }
 
 /// Creates the client of a node without security.
