@@ -1,15 +1,20 @@
 // Ports for test clusters: pairs (p, p + 1000) below the ephemeral range, each held by a lock file until the process ends.
-// The same folder and ranges as verify/local/src/ports.rs, so that Rust's tests may run beside these.
+// The same folder, ranges and rotation as verify/local/src/ports.rs, so that Rust's tests may run beside these.
 
 import { spawnSync } from "node:child_process";
-import { closeSync, mkdirSync, openSync } from "node:fs";
+import { appendFileSync, closeSync, mkdirSync, openSync, statSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 const FIRST = 10_000;
 const PAIRS = 11_000;
-let next = process.pid * 37;
+
+function nextPair(folder) {
+  const counter = join(folder, "counter");
+  appendFileSync(counter, ".");
+  return statSync(counter).size % PAIRS;
+}
 
 function isFree(port) {
   return new Promise((resolve) => {
@@ -22,7 +27,7 @@ export async function freeAddress() {
   const folder = join(tmpdir(), "ruvector-cluster-ports");
   mkdirSync(folder, { recursive: true });
   for (let tries = 0; tries < PAIRS; tries++) {
-    const place = next++ % PAIRS;
+    const place = nextPair(folder);
     const port = FIRST + Math.floor(place / 1_000) * 2_000 + (place % 1_000);
     const file = openSync(join(folder, String(port)), "w");
     // Node.js has no flock. The lock belongs to the open file, so it outlives the child that takes it.

@@ -104,8 +104,12 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
+        let exited = self.try_wait().ok().flatten();
         self.kill();
         if let Some(log) = self.log.as_deref().filter(|_| std::thread::panicking()) {
+            if let Some(status) = exited {
+                eprintln!("---- the process had ended ({status}) after: {}", log_tail(log, 1));
+            }
             eprintln!("---- the end of {} ----\n{}", log.display(), log_tail(log, LINES_ON_PANIC));
         }
     }

@@ -1,18 +1,17 @@
 """Ports for test clusters: pairs (p, p + 1000) below the ephemeral range, each held by a lock file.
 
-The same folder and ranges as verify/local/src/ports.rs, so that Rust's tests may run beside these.
+The same folder, ranges and rotation as verify/local/src/ports.rs, so that Rust's tests may run beside these.
 """
 
 from __future__ import annotations
 
 import fcntl
-import os
 import socket
 import tempfile
 from pathlib import Path
 
 _FIRST = 10_000
-_BLOCKS = 11
+_PAIRS = 11_000
 
 
 class PortPair:
@@ -21,10 +20,8 @@ class PortPair:
     def __init__(self) -> None:
         folder = Path(tempfile.gettempdir()) / "ruvector-cluster-ports"
         folder.mkdir(exist_ok=True)
-        pairs = _BLOCKS * 1_000
-        start = os.getpid() * 37 % pairs
-        for n in range(pairs):
-            place = (start + n) % pairs
+        for _ in range(_PAIRS):
+            place = _next_pair(folder)
             port = _FIRST + place // 1_000 * 2_000 + place % 1_000
             if self._lock(folder / str(port)):
                 if _is_free(port) and _is_free(port + 1_000):
@@ -48,6 +45,12 @@ class PortPair:
 
     def close(self) -> None:
         self._file.close()
+
+
+def _next_pair(folder: Path) -> int:
+    with open(folder / "counter", "ab", buffering=0) as counter:
+        counter.write(b".")
+        return counter.tell() % _PAIRS
 
 
 def _is_free(port: int) -> bool:
