@@ -24,6 +24,7 @@ struct Gate(Arc<(Mutex<Passing>, Condvar)>);
 struct Passing {
     open: bool,
     begun: usize,
+    forwarded: usize,
     layout: String,
 }
 
@@ -78,7 +79,9 @@ impl ShardStore for Slow {
     }
 
     fn admit_forwarded(gate: &Gate, _: usize) -> bool {
-        gate.0.0.lock().unwrap().open
+        let mut passing = gate.0.0.lock().unwrap();
+        passing.forwarded += 1;
+        passing.open
     }
 
     fn search(view: &View<'_, Self>, (): &()) -> Result<usize, StoreFault> {
@@ -277,6 +280,19 @@ async fn throttled_write_has_no_effect_and_names_the_primary() {
     gateway.node.try_delete(vec!["a".into()], None).await.unwrap();
     primary.gate.open();
     gateway.write("a", 1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_whose_primary_fails_after_throttling_does_not_blame_overload() {
+    let (primary, gateway) = Running::primary_and_gateway("cosine").await;
+    let fail = async {
+        let was_retried = |_: &Coordinator| primary.gate.0.0.lock().unwrap().forwarded > 1;
+        primary.coordinator.until("a retry of the throttled write", was_retried).await;
+        primary.coordinator.wipe(&NodeId::new("d1").unwrap());
+    };
+    let (written, ()) = tokio::join!(gateway.write("a", 1), fail);
+    let refused = written.unwrap_err().to_string();
+    assert!(!refused.contains("overloaded"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
