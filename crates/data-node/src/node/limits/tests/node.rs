@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Condvar, Mutex};
 
-use axum::extract::State;
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -95,16 +97,24 @@ struct Running {
     gate: Gate,
     coordinator: Coordinator,
     _task: AbortOnDropHandle<Result<(), NodeError>>,
-    _server: AbortOnDropHandle<std::io::Result<()>>,
+    server: AbortOnDropHandle<()>,
     _dir: TempDir,
 }
 
-async fn answer_peer(
-    State(node): State<DataNode<Slow>>,
-    head: http::request::Parts,
-    body: bytes::Bytes,
-) -> axum::response::Response {
-    node.answer_peer(&head, &body).await.map(Into::into)
+/// Serves peer requests. Dropping the future closes all connections.
+async fn serve_peers(listener: tokio::net::TcpListener, node: DataNode<Slow>) {
+    let mut connections = tokio::task::JoinSet::new();
+    let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let (node, (head, body)) = (node.clone(), request.into_parts());
+        async move {
+            let body = body.collect().await?.to_bytes();
+            Ok::<_, hyper::Error>(node.answer_peer(&head, &body).await.map(Full::new))
+        }
+    });
+    while let Ok((stream, _)) = listener.accept().await {
+        let server = auto::Builder::new(TokioExecutor::new());
+        connections.spawn(server.serve_connection(TokioIo::new(stream), service.clone()).into_owned());
+    }
 }
 
 impl Running {
@@ -151,12 +161,11 @@ impl Running {
         config.gossip = None;
         let (node, task) =
             DataNode::open_under(coordinator.client().unwrap(), config, gate.clone()).await.unwrap();
-        let routes = axum::Router::new().fallback(answer_peer).with_state(node.clone());
-        let server = AbortOnDropHandle::new(tokio::spawn(axum::serve(listener, routes).into_future()));
+        let server = AbortOnDropHandle::new(tokio::spawn(serve_peers(listener, node.clone())));
         let running = task.run(CancellationToken::new(), std::future::pending());
         let task = AbortOnDropHandle::new(tokio::spawn(running));
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
-        Self { node, gate, coordinator, _task: task, _server: server, _dir: dir }
+        Self { node, gate, coordinator, _task: task, server, _dir: dir }
     }
 
     /// Returns the node's incarnation and the epochs of its shards.
@@ -288,7 +297,7 @@ async fn write_whose_primary_fails_after_throttling_does_not_blame_overload() {
     let fail = async {
         let was_retried = |_: &Coordinator| primary.gate.0.0.lock().unwrap().forwarded > 1;
         primary.coordinator.until("a retry of the throttled write", was_retried).await;
-        primary.coordinator.wipe(&NodeId::new("d1").unwrap());
+        primary.server.abort();
     };
     let (written, ()) = tokio::join!(gateway.write("a", 1), fail);
     let refused = written.unwrap_err().to_string();
