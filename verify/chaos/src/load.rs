@@ -85,7 +85,8 @@ impl Load {
         };
         let mut watches = Vec::new();
         for stream in 1..=WATCHERS {
-            let watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
+            let mut watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
+            watcher.ignores_wording = cluster.task.has_mixed_control_nodes();
             watches.push(watcher.record.clone());
             tasks.spawn(watcher.run());
         }
