@@ -144,6 +144,8 @@ impl Load {
         }
         cluster.recorder.clients_paused();
         self.read_everything_back(cluster).await?;
+        // Reading back writes too, and the checks below can take long.
+        cluster.recorder.clients_paused();
         if let Some(points) = &self.points {
             points.read_everything_back().await;
             let ask = Ask::get("/v1/health");
