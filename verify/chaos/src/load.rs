@@ -85,8 +85,7 @@ impl Load {
         };
         let mut watches = Vec::new();
         for stream in 1..=WATCHERS {
-            let mut watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
-            watcher.ignores_wording = cluster.task.has_mixed_control_nodes();
+            let watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
             watches.push(watcher.record.clone());
             tasks.spawn(watcher.run());
         }

@@ -25,8 +25,6 @@ pub struct Watcher<W> {
     /// The events so far. They can be read while the watcher runs.
     pub record: Arc<Mutex<WatchRecord>>,
     revision: Option<u64>,
-    /// Set this if the control nodes run different builds. Each build displays a migration's reason and error in its own words.
-    pub ignores_wording: bool,
 }
 
 impl<W: Way> Watcher<W> {
@@ -34,14 +32,7 @@ impl<W: Way> Watcher<W> {
     #[must_use]
     pub fn new(addrs: Arc<Mutex<Vec<String>>>, transport: W, rng: Chance, stream: u32) -> Self {
         let record = WatchRecord { stream, generation: 0, items: Vec::new() };
-        Self {
-            addrs,
-            transport,
-            rng,
-            record: Arc::new(Mutex::new(record)),
-            revision: None,
-            ignores_wording: false,
-        }
+        Self { addrs, transport, rng, record: Arc::new(Mutex::new(record)), revision: None }
     }
 
     /// Watches forever.
@@ -93,7 +84,7 @@ impl<W: Way> Watcher<W> {
     }
 
     fn take(&mut self, event: &Event) -> Option<()> {
-        let mut body: Value = serde_json::from_str(&event.data).ok()?;
+        let body: Value = serde_json::from_str(&event.data).ok()?;
         let revision = body["revision"].as_u64()?;
         match event.name.as_str() {
             "snapshot" => {
@@ -102,12 +93,8 @@ impl<W: Way> Watcher<W> {
                 self.note(WatchItem::Snapshot(Revision(revision)));
             }
             "change" => {
-                let changes = body["changes"].as_array_mut()?;
-                if self.ignores_wording {
-                    changes.iter_mut().for_each(clear_wording);
-                }
-                let digests =
-                    changes.iter().map(|change| hash_of(&[change.to_string().as_bytes()])).collect();
+                let digests = body["changes"].as_array()?.iter();
+                let digests = digests.map(|change| hash_of(&[change.to_string().as_bytes()])).collect();
                 self.note(WatchItem::Change(Change { revision: Revision(revision), digests }));
             }
             "bookmark" => self.note(WatchItem::Bookmark(Revision(revision))),
@@ -116,27 +103,4 @@ impl<W: Way> Watcher<W> {
         self.revision = Some(revision);
         Some(())
     }
-}
-
-fn clear_wording(change: &mut Value) {
-    for field in ["reason", "error"] {
-        if change["type"] == "migration"
-            && let Some(Value::String(text)) = change.get_mut(field)
-        {
-            text.clear();
-        }
-    }
-}
-
-#[test]
-fn only_the_words_of_a_migration_are_ignored() {
-    let cleared = |phase: &str, reason: &str, error: Option<&str>| {
-        let mut change =
-            serde_json::json!({"type": "migration", "phase": phase, "reason": reason, "error": error});
-        clear_wording(&mut change);
-        change
-    };
-    assert_eq!(cleared("done", "copies lie unevenly", None), cleared("done", "copies are unbalanced", None));
-    assert_ne!(cleared("done", "", None), cleared("queued", "", None));
-    assert_ne!(cleared("done", "", None), cleared("done", "", Some("cancelled")));
 }
