@@ -85,7 +85,10 @@ impl Load {
         };
         let mut watches = Vec::new();
         for stream in 1..=WATCHERS {
-            let watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
+            let mut watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
+            if cluster.task.has_mixed_control_nodes() {
+                watcher.reword = crate::text::stored::reword_stored;
+            }
             watches.push(watcher.record.clone());
             tasks.spawn(watcher.run());
         }

@@ -34,6 +34,11 @@ mod run;
 mod secure;
 mod settings;
 mod summary;
+/// How this build displays stored texts. It is included by path, because the runner does not link the product.
+#[path = "../../../src/text"]
+mod text {
+    pub(crate) mod stored;
+}
 mod vectors;
 
 use std::path::PathBuf;

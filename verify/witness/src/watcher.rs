@@ -1,5 +1,6 @@
 //! Follows `GET /v1/watch`, switching between control nodes, and records the events.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ use crate::hash_of;
 /// The watcher drops a connection that has been idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Translates an older build's wording of a text into this build's, and returns any other text unchanged.
+pub type Reword = fn(&str) -> Cow<'_, str>;
+
 /// One watcher.
 pub struct Watcher<W> {
     addrs: Arc<Mutex<Vec<String>>>,
@@ -25,6 +29,8 @@ pub struct Watcher<W> {
     /// The events so far. They can be read while the watcher runs.
     pub record: Arc<Mutex<WatchRecord>>,
     revision: Option<u64>,
+    /// Set this if the control nodes run different builds. Each build displays a migration's reason and error in its own words.
+    pub reword: Reword,
 }
 
 impl<W: Way> Watcher<W> {
@@ -32,7 +38,14 @@ impl<W: Way> Watcher<W> {
     #[must_use]
     pub fn new(addrs: Arc<Mutex<Vec<String>>>, transport: W, rng: Chance, stream: u32) -> Self {
         let record = WatchRecord { stream, generation: 0, items: Vec::new() };
-        Self { addrs, transport, rng, record: Arc::new(Mutex::new(record)), revision: None }
+        Self {
+            addrs,
+            transport,
+            rng,
+            record: Arc::new(Mutex::new(record)),
+            revision: None,
+            reword: |text| text.into(),
+        }
     }
 
     /// Watches forever.
@@ -94,7 +107,7 @@ impl<W: Way> Watcher<W> {
             }
             "change" => {
                 let digests = body["changes"].as_array()?.iter();
-                let digests = digests.map(|change| hash_of(&[change.to_string().as_bytes()])).collect();
+                let digests = digests.map(|change| digest(change.clone(), self.reword)).collect();
                 self.note(WatchItem::Change(Change { revision: Revision(revision), digests }));
             }
             "bookmark" => self.note(WatchItem::Bookmark(Revision(revision))),
@@ -103,4 +116,25 @@ impl<W: Way> Watcher<W> {
         self.revision = Some(revision);
         Some(())
     }
+}
+
+fn digest(mut change: Value, reword: Reword) -> u64 {
+    for field in ["reason", "error"] {
+        if change["type"] == "migration"
+            && let Some(Value::String(text)) = change.get_mut(field)
+        {
+            *text = reword(text).into_owned();
+        }
+    }
+    hash_of(&[change.to_string().as_bytes()])
+}
+
+#[test]
+fn digests_agree_only_for_two_wordings_of_the_same_text() {
+    let digest_of = |reason: &str| {
+        let change = serde_json::json!({"type": "migration", "reason": reason, "error": null});
+        digest(change, |text| text.replace("is being emptied", "is draining").into())
+    };
+    assert_eq!(digest_of("d1 is being emptied"), digest_of("d1 is draining"));
+    assert_ne!(digest_of("d1 is being emptied"), digest_of("d2 is draining"));
 }
