@@ -19,6 +19,7 @@
 //! Invariant: each decision of the coordinator advances a migration by at most one step.
 
 mod budget;
+pub(crate) mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +27,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use budget::Budget;
+use removal::Hold;
 
 use crate::leader_view::{Fault, Fitness, LeaderView, Now};
 use crate::metadata::view::awaited;
@@ -308,6 +310,11 @@ fn start(
     let leader_view = slots.leader_view;
     if let Some(why) = unfit_target(leader_view, row) {
         return abort(why);
+    }
+    match removal::hold(answering.metadata, leader_view, row, shard, now) {
+        Some(Hold::Needed) => return abort("too few other copies are in sync on live nodes"),
+        Some(Hold::Unconfirmed) => return give_up(answering, row, leader_view, now),
+        None => {}
     }
     let is_unfit = |primary: &NodeId| leader_view.fitness(primary, shard.id) == Fitness::Unfit;
     if row.kind == MigrationKind::Promote && shard.primary.as_ref().is_some_and(is_unfit) {

@@ -76,7 +76,7 @@ spec:
             - --seeds=ruvector-cluster-0.$(CONTROL),ruvector-cluster-1.$(CONTROL),ruvector-cluster-2.$(CONTROL)
             - --data-dir=/var/lib/ruvector-cluster/data
             - --security-dir=/run/secrets/ruvector-cluster
-            # Fixed at bootstrap.
+            # Read only at bootstrap.
             - --bootstrap-expect=3
             - --num-shards=64
             - --replication-factor=3

@@ -11,6 +11,7 @@ use super::target::Target;
 
 const PATH: &str = "/v1/settings";
 const WITHOUT_QUORUM: &str = "without_quorum";
+const REPLICATION_FACTOR: &str = "replication_factor";
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
@@ -18,6 +19,7 @@ pub(super) enum Verb {
     Show,
     /// Change a setting
     Set {
+        /// replication_factor=N adds or removes copies until each shard has N (1 to 7);
         /// without_quorum=serve lets data nodes keep serving while the control cluster has no quorum; without_quorum=stop makes them stop
         #[arg(value_name = "KEY=VALUE", value_parser = patch)]
         setting: PatchSettingsRequest,
@@ -27,11 +29,17 @@ pub(super) enum Verb {
 /// Parses `KEY=VALUE`. Like `rebalance policy set`, it ignores case and accepts `-` for `_`.
 fn patch(text: &str) -> Result<PatchSettingsRequest, String> {
     let (key, value) = pair(&text.to_lowercase())?;
-    if key.trim().replace('-', "_") != WITHOUT_QUORUM {
-        return Err(format!("unknown key; the only key is {WITHOUT_QUORUM}"));
+    match key.trim().replace('-', "_").as_str() {
+        WITHOUT_QUORUM => {
+            let parsed = serde_json::from_value::<WithoutQuorum>(value.trim().into());
+            parsed.map(Into::into).map_err(|_| format!("{value:?} is neither serve nor stop"))
+        }
+        REPLICATION_FACTOR => {
+            let factor = value.trim().parse().map_err(|_| format!("{value:?} is not a number of copies"))?;
+            Ok(PatchSettingsRequest::default().with_replication_factor(factor))
+        }
+        _ => Err(format!("unknown key; the keys are {WITHOUT_QUORUM} and {REPLICATION_FACTOR}")),
     }
-    let parsed = serde_json::from_value::<WithoutQuorum>(value.trim().into());
-    parsed.map(Into::into).map_err(|_| format!("{value:?} is neither serve nor stop"))
 }
 
 impl Verb {
@@ -41,8 +49,12 @@ impl Verb {
             Self::Show => cluster.get::<RuntimeSettings>(PATH).await?.0,
             Self::Set { setting } => cluster.write(Method::PATCH, PATH, &setting).await?,
         };
-        let value = typed::<RuntimeSettings>(&json)?.without_quorum;
-        let rows = vec![vec![WITHOUT_QUORUM.to_owned(), value.to_string(), meaning(value).to_owned()]];
+        let RuntimeSettings { without_quorum, replication_factor, .. } = typed(&json)?;
+        let row = |key: &str, value: String, meaning: &str| vec![key.to_owned(), value, meaning.to_owned()];
+        let mut rows = vec![row(WITHOUT_QUORUM, without_quorum.to_string(), meaning(without_quorum))];
+        let copies =
+            "copies of each shard; after a change, `status` shows the migrations that add or remove them";
+        rows.extend(replication_factor.map(|factor| row(REPLICATION_FACTOR, factor.to_string(), copies)));
         target.output.print(&json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })
     }
 }

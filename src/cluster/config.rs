@@ -49,7 +49,7 @@ pub struct ClusterConfig {
     /// The `listen_addr` of the cluster's processes, optionally including this one. If this and `seed_names` are empty (the
     /// default), the process forms a cluster of one.
     pub seeds: Vec<SocketAddr>,
-    /// The number of copies of each shard, 1 to 7. Fixed at bootstrap. Default: 3.
+    /// The number of copies of each shard at bootstrap, 1 to 7. `PATCH /v1/settings` changes it later. Default: 3.
     pub replication_factor: usize,
     /// The number of shards, 1 to 1,048,576. Fixed at bootstrap, so choose about ten per expected node. Default: 64.
     pub num_shards: usize,

@@ -98,8 +98,8 @@ async fn missing(live: &Live) -> Vec<String> {
 /// Warns if the bootstrap settings differ from this process's configuration. The bootstrap settings win.
 fn warn_of_other_settings(live: &Live) {
     let state = live.state.borrow();
-    let Some(founded) = state.founded().map(|founded| &founded.settings) else { return };
-    if *founded != live.configured {
+    let Some(founded) = state.settings_in_force() else { return };
+    if founded != live.configured {
         tracing::warn!(node = %live.name, ?founded, asked = ?live.configured, "ignoring the configured settings: the cluster was bootstrapped with different ones");
     }
 }

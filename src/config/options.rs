@@ -60,7 +60,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         "replication-factor",
         "N",
         Some("3"),
-        "Number of copies of each shard, 1 to 7; fixed at bootstrap",
+        "Number of copies of each shard at bootstrap, 1 to 7; `settings set` changes it later",
     ),
     option(
         "failure-timeout",

@@ -351,10 +351,13 @@ fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<
 }
 
 /// Removes the stale changes from a command that was decided at revision `base`. A change is stale if its shard has changed
-/// since. A move is also stale if an operator has paused migrations or changed the policy. Returns `None` if nothing remains.
+/// since. A move is also stale if an operator has paused migrations, or changed the policy or the replication factor. Returns
+/// `None` if nothing remains.
 pub(super) fn drop_stale_changes(command: Command, base: Revision, metadata: &Metadata) -> Option<Command> {
     let Command::Coordinate { mut changes } = command else { return Some(command) };
-    let may_migrate = !metadata.paused() && metadata.policy_revision() <= base;
+    let may_migrate = !metadata.paused()
+        && metadata.policy_revision() <= base
+        && metadata.replication_changed_at() <= Some(base);
     let is_unchanged = |shard: &ShardId| metadata.shard(*shard).is_some_and(|row| row.revision <= base);
     changes.retain(|change| match change {
         Change::Migrate(NewMigration { shard, .. }) => may_migrate && is_unchanged(shard),

@@ -93,6 +93,12 @@ impl Case<'_> {
         let reports = awaited::in_sync_set(self.metadata, self.row).into_iter().chain(reports);
         waits.extend(reports.map(|report| reason("report_awaited", report.detail)));
         if let Some(row) = self.pending.filter(|row| row.phase == Phase::Queued) {
+            if migration::removal::hold(self.metadata, self.view, row, self.row, self.now).is_some() {
+                waits.push(reason(
+                    "unconfirmed",
+                    "a copy is removed only after heartbeats confirm the copies that stay",
+                ));
+            }
             let slots = Slots::taken(self.metadata, self.view, self.now);
             let turn = Turn::to_start(row, self.view, self.now);
             waits.extend(

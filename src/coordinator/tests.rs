@@ -5,6 +5,7 @@ mod cool_down;
 mod day;
 mod load;
 mod only_copy;
+mod replication_factor;
 mod resume;
 mod stale_plans;
 mod suspicion;

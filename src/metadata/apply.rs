@@ -57,7 +57,8 @@ pub const MAX_BATCH: usize = 1_000;
 ///   yield. A lost shard retires no copy. Elections and membership changes of control nodes are events.
 /// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
 ///   `without_quorum`.
-pub const COMMAND_VERSION: u32 = 6;
+/// - Version 7: the replication factor can change.
+pub const COMMAND_VERSION: u32 = 7;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {

@@ -32,7 +32,7 @@
 //! 8. A retiring copy is not among its shard's copies, and the retiring copy's epoch is not above the shard's epoch.
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.
 //! 10. No record has a later revision or log time than the state as a whole, and all retention limits hold. Run-time
-//!     settings exist only from command version 6 on.
+//!     settings exist only from command version 6 on, and a changed replication factor from version 7 on.
 //!
 //! Invariants of the transition that one command causes ([`check_step`]):
 //!

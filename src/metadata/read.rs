@@ -185,7 +185,7 @@ impl Metadata {
 
     /// Returns the wanted number of copies per shard, or 0 before bootstrap.
     pub fn replication_factor(&self) -> usize {
-        self.founded().map_or(0, |founded| founded.settings.replication_factor as usize)
+        self.replication_setting() as usize
     }
 
     /// Iterates in order over the shards for which the node is primary, replica or learner copy.

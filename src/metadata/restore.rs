@@ -28,7 +28,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
-use super::runtime_settings::SettingsRow;
+use super::runtime_settings::{ReplicationRow, SettingsRow};
 use super::shard::ShardRow;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
 
@@ -112,6 +112,10 @@ impl Metadata {
                 .policy
                 .settings
                 .map(|row| SettingsRow { revision: raise.revision(row.revision), ..row }),
+            replication: self
+                .policy
+                .replication
+                .map(|row| ReplicationRow { revision: raise.revision(row.revision), ..row }),
             ..self.policy.as_ref().clone()
         });
         for row in self.nodes() {

@@ -4,16 +4,22 @@
 //! happens while the control plane has no quorum. A new cluster starts with `serve`. Run-time settings were introduced with
 //! version 6 of the command set (`since.rs`). A cluster that assigned shards before it was upgraded to that version behaves as
 //! with `stop`, until an operator sets a value.
+//!
+//! The replication factor starts with its bootstrap value, and can change from version 7 on. The planner then adds or removes
+//! copies.
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use serde::{Deserialize, Serialize};
 
 use super::node::{NodeRow, Verdict};
+use super::settings::Settings;
 use super::state::Metadata;
 
 /// The first command version with run-time settings.
 pub(super) const KNOWS_SETTINGS: u32 = 6;
+/// The first command version in which the replication factor can change.
+pub(super) const CHANGES_REPLICATION: u32 = 7;
 
 /// The commands that change the run-time settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,9 +33,27 @@ pub enum SettingsCommand {
         /// The revision that the settings must still have.
         if_match: Option<Revision>,
     },
+    /// Changes all of the given settings, or none. The answer is the same as for `SetWithoutQuorum`.
+    #[non_exhaustive]
+    Set {
+        /// The new value, if any.
+        without_quorum: Option<WithoutQuorum>,
+        /// The new number of copies per shard, if any.
+        replication_factor: Option<u32>,
+        /// The revision that the settings must still have.
+        if_match: Option<Revision>,
+    },
 }
 
-/// The stored settings.
+/// A replication factor that replaces the one from bootstrap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReplicationRow {
+    pub(super) factor: u32,
+    pub(super) revision: Revision,
+}
+
+/// The stored value of `without_quorum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SettingsRow {
@@ -49,7 +73,23 @@ impl Metadata {
     /// Returns the revision at which the run-time settings last changed.
     pub fn settings_revision(&self) -> Revision {
         let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
-        self.policy.settings.map_or(bootstrap, |row| row.revision)
+        self.policy.settings.map(|row| row.revision).max(self.replication_changed_at()).unwrap_or(bootstrap)
+    }
+
+    /// Returns the replication factor as the API reports it, or 0 before bootstrap.
+    pub(crate) fn replication_setting(&self) -> u32 {
+        let at_bootstrap = || self.founded().map_or(0, |founded| founded.settings.replication_factor);
+        self.policy.replication.map_or_else(at_bootstrap, |row| row.factor)
+    }
+
+    /// Returns the bootstrap settings, with the current replication factor.
+    pub(crate) fn settings_in_force(&self) -> Option<Settings> {
+        Some(Settings { replication_factor: self.replication_setting(), ..self.founded()?.settings.clone() })
+    }
+
+    /// Returns the revision at which the replication factor last changed, if it ever did.
+    pub(crate) fn replication_changed_at(&self) -> Option<Revision> {
+        self.policy.replication.map(|row| row.revision)
     }
 
     /// Returns whether `without_quorum` was set, by an operator or as the default of a new cluster.

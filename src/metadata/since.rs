@@ -14,7 +14,7 @@ use super::command::{
 use super::entry::{Extension, Operation};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
-use super::runtime_settings::{KNOWS_SETTINGS, SettingsCommand};
+use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
@@ -45,6 +45,11 @@ impl Extension {
                 if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
             }
             Self::Settings(SettingsCommand::SetWithoutQuorum { value: _, if_match: _ }) => KNOWS_SETTINGS,
+            Self::Settings(SettingsCommand::Set {
+                without_quorum: _,
+                replication_factor: _,
+                if_match: _,
+            }) => CHANGES_REPLICATION,
         }
     }
 }

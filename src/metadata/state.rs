@@ -15,7 +15,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
 use super::recovery::Recovery;
-use super::runtime_settings::SettingsRow;
+use super::runtime_settings::{ReplicationRow, SettingsRow};
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
@@ -110,6 +110,9 @@ pub(super) struct PolicyRow {
     /// From command version 6 on. Shares the row for the same reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<SettingsRow>,
+    /// From command version 7 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replication: Option<ReplicationRow>,
     pub(super) revision: Revision,
 }
 

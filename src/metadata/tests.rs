@@ -6,6 +6,7 @@ mod frozen;
 mod golden;
 mod properties;
 mod recovery;
+mod replication_factor;
 mod restored;
 mod runtime_settings;
 mod script;

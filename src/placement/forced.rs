@@ -172,6 +172,7 @@ impl Force<'_, '_> {
     }
 
     /// Removes copies down to the replication factor. Keeps a surplus copy while it is needed to spread over racks or zones.
+    /// Removes a working copy only if enough working ones stay.
     fn remove_surplus(&mut self) {
         while self.has_surplus() {
             let worth = |copy: &Copy| {
@@ -200,7 +201,13 @@ impl Force<'_, '_> {
                 )
             };
             let successor = self.successor();
-            let may_go = |copy: &&Copy| !self.layout.leads(self.shard, copy.node) || successor.is_some();
+            let works = |copy: &&Copy| copy.in_sync && self.usage(copy.node).is_up();
+            let has_spare = self.layout.copies[self.shard].iter().filter(works).count()
+                > self.layout.problem.replication_factor;
+            let may_go = |copy: &&Copy| {
+                (has_spare || !works(copy))
+                    && (!self.layout.leads(self.shard, copy.node) || successor.is_some())
+            };
             let copies = self.layout.copies[self.shard].iter().filter(may_go);
             let Some(worst) = copies.min_by_key(|copy| worth(copy)).map(|copy| copy.node) else { return };
             if self.layout.narrows(self.shard, worst, None) {

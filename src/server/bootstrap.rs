@@ -38,11 +38,12 @@ pub(super) async fn run(
 ) {
     let (mut leadership, mut first_attempt) = (node.leadership(), None);
     loop {
-        if let Some(founded) = state.borrow_and_update().founded() {
-            let ignored = ignored_flags(&settings, &founded.settings);
+        let in_force = state.borrow_and_update().settings_in_force();
+        if let Some(in_force) = in_force {
+            let ignored = ignored_flags(&settings, &in_force);
             if !ignored.is_empty() {
                 tracing::info!(
-                    "ignoring flags that differ from the bootstrap settings; the cluster keeps: {}",
+                    "ignoring flags that apply only at bootstrap; the cluster keeps: {}",
                     ignored.join(", ")
                 );
             }

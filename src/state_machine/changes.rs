@@ -148,7 +148,8 @@ impl ChangeLog {
 
     /// Records an entry's changes. `state` is the state after that entry.
     pub(super) fn note(&self, state: &Metadata, changed: &[Changed]) {
-        if changed.contains(&Changed::Founded) {
+        // No type of change carries the replication factor, or the shard statuses that follow from it. So watchers read the map again.
+        if changed.contains(&Changed::Founded) || state.replication_changed_at() == Some(state.revision()) {
             self.forget_before(state);
             return;
         }

@@ -22,6 +22,7 @@ mod operator;
 mod phase_faults;
 mod power_failure;
 mod racks;
+mod replication_factor;
 mod restart;
 mod restored;
 mod rolling_data_nodes;

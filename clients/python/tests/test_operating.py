@@ -62,6 +62,10 @@ class Operating(unittest.TestCase):
         self.assertEqual((before.without_quorum, changed.without_quorum), ("serve", "stop"))
         self.assertEqual(self.client.settings(), changed)
 
+    def test_the_replication_factor_is_a_setting(self) -> None:
+        factor = self.client.cluster().replication_factor
+        self.assertEqual(self.client.set_settings(replication_factor=factor).replication_factor, factor)
+
     def test_maintenance_has_an_end(self) -> None:
         until = self.client.maintenance("d2", 600_000).maintenance_until
         self.assertIsNone(self.client.end_maintenance("d2").maintenance_until)

@@ -42,7 +42,7 @@ pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Hand
         revision: state.revision(),
         members,
         num_shards: founded.settings.num_shards,
-        replication_factor: founded.settings.replication_factor,
+        replication_factor: state.replication_setting(),
         lease_ms: founded.settings.lease_ms,
         suspended: state.is_suspended(),
         state_hash,

@@ -10,25 +10,43 @@ use crate::api::error::ApiError;
 use crate::api::extract::Write;
 use crate::api::extract::parameters::Params;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Extension, SettingsCommand};
+use crate::metadata::{Answer, Extension, Metadata, SettingsCommand};
 
 /// `GET /v1/settings`.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
     let state = app.read(&params).await?;
-    let settings = RuntimeSettings::new(state.without_quorum(), state.settings_revision());
+    let settings = settings_of(&state);
     response::tagged(settings.revision, response::ok(state.revision(), &settings))
 }
 
-/// `PATCH /v1/settings`. Returns the settings as they were right after the change, even to a later retry.
+/// `PATCH /v1/settings`. A later retry gets the revision and the values of its own change, and the current value of any other setting.
 pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSettingsRequest>) -> HandlerResult {
-    let value = write.body.without_quorum.ok_or_else(|| {
-        ApiError::invalid("the request has no setting: set the field `without_quorum` to `serve` or `stop`")
-    })?;
-    let command = Extension::Settings(SettingsCommand::SetWithoutQuorum { value, if_match: write.if_match });
+    let (PatchSettingsRequest { without_quorum, replication_factor, .. }, if_match) =
+        (write.body, write.if_match);
+    let command = match (without_quorum, replication_factor) {
+        (None, None) => {
+            return Err(ApiError::invalid(
+                "the request has no setting: set `replication_factor`, or set `without_quorum` to `serve` or `stop`",
+            ));
+        }
+        // The older command also works during an upgrade.
+        (Some(value), None) => SettingsCommand::SetWithoutQuorum { value, if_match },
+        (_, Some(_)) => SettingsCommand::Set { without_quorum, replication_factor, if_match },
+    };
     let (revision, Answer::Policy { revision: of_settings }) =
-        app.propose_for(&write.caller, write.key, command).await?
+        app.propose_for(&write.caller, write.key, Extension::Settings(command)).await?
     else {
         return Err(ApiError::unexpected("a change of settings"));
     };
-    response::tagged(of_settings, response::ok(revision, &RuntimeSettings::new(value, of_settings)))
+    let mut settings = settings_of(&app.published());
+    settings.without_quorum = without_quorum.unwrap_or(settings.without_quorum);
+    settings.replication_factor = replication_factor.or(settings.replication_factor);
+    settings.revision = of_settings;
+    response::tagged(of_settings, response::ok(revision, &settings))
+}
+
+fn settings_of(state: &Metadata) -> RuntimeSettings {
+    let mut settings = RuntimeSettings::new(state.without_quorum(), state.settings_revision());
+    settings.replication_factor = Some(state.replication_setting());
+    settings
 }

@@ -27,7 +27,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
     status.now = view::time(state.day_ms(app.clock.wall_ms()));
     status.changed_at = state.founded().map(|_| view::time(state.day_ms(state.log_time_ms())));
     status.num_shards = state.num_shards();
-    status.replication_factor = state.founded().map_or(0, |founded| founded.settings.replication_factor);
+    status.replication_factor = state.replication_setting();
     status.paused = state.paused();
     status.without_quorum = state.founded().map(|_| state.without_quorum());
     status.last_backup_at =

@@ -13,7 +13,8 @@ use super::super::{LeaderView, Now, Scope, decide};
 use crate::liveness::Grant;
 use crate::metadata::{
     Answer, COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, MigrationRow,
-    RaiseCheckpoints, Register, Rejection, Settings, ShardRow, Wish, apply, apply_entry, view,
+    RaiseCheckpoints, Register, Rejection, Settings, SettingsCommand, ShardRow, Wish, apply, apply_entry,
+    view,
 };
 
 pub(super) const TICK_MS: u64 = 250;
@@ -107,6 +108,14 @@ impl World {
         let raise = Extension::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
         self.index += 1;
         apply_entry(&mut self.metadata, self.index, self.now_ms, &Entry::new("test", None, raise));
+    }
+
+    pub(super) fn set_replication_factor(&mut self, factor: u32) {
+        let set =
+            SettingsCommand::Set { without_quorum: None, replication_factor: Some(factor), if_match: None };
+        let entry = Entry::new("test", None, Extension::Settings(set));
+        self.index += 1;
+        apply_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result.unwrap();
     }
 
     pub(super) fn join(&mut self, name: &str, rack: &str) {
@@ -357,7 +366,16 @@ impl World {
                 let used: Vec<_> =
                     shard.full_copies().filter(|node| self.metadata.is_alive(node)).map(rack).collect();
                 let different: BTreeSet<_> = used.iter().collect();
-                assert_eq!(used.len(), different.len(), "shard {} shares a rack: {used:?}", shard.id);
+                // After the factor was lowered, surplus copies may share a rack.
+                let wanted = self
+                    .metadata
+                    .replication_changed_at()
+                    .map_or(used.len(), |_| self.metadata.replication_factor());
+                assert!(
+                    different.len() >= used.len().min(wanted),
+                    "shard {} shares a rack: {used:?}",
+                    shard.id
+                );
             }
         }
         let policy = self.metadata.policy();

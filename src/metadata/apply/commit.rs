@@ -9,7 +9,8 @@
 //! - the address, incarnation and status of each node that has a copy of the shard.
 //!
 //! The cost of this step is proportional to the number of changes, not to the size of the state. If a node's status or
-//! incarnation changes, the cost is proportional to the number of copies on that node.
+//! incarnation changes, the cost is proportional to the number of copies on that node. Only a new replication factor visits
+//! every shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -103,7 +104,7 @@ impl Tx<'_> {
             return (self.checkpointed.into_iter().collect(), Vec::new());
         }
         self.state.head.revision = self.revision;
-        if !self.only_labels() {
+        if !self.only_labels() || self.changes_replication() {
             self.state.decisive_revision = self.revision;
         }
         let mut changes = Vec::new();
@@ -261,7 +262,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Updates the status and the status counts for changed shards, and for the shards of nodes whose verdict changed.
+    /// Updates the status and the status counts for the shards whose row, nodes or replication factor changed.
     fn count_statuses(&mut self) {
         let mut shards: BTreeSet<ShardId> = self.before.shards.keys().copied().collect();
         for (id, before) in &self.before.nodes {
@@ -269,6 +270,9 @@ impl Tx<'_> {
             if self.state.node(id).map(down) != before.as_deref().map(down) {
                 shards.extend(self.state.shards_of(id));
             }
+        }
+        if self.changes_replication() {
+            shards.extend(self.state.shards().map(|row| row.id));
         }
         for id in shards {
             let Some(row) = self.state.shard(id) else { continue };

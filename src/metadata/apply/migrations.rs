@@ -190,6 +190,10 @@ impl Tx<'_> {
         };
         let route = Route { kind: migration.kind, from: migration.from.clone(), to: migration.to.clone() };
         self.check_route(shard, &primary, &route)?;
+        if self.is_outdated_removal(shard, &migration) {
+            self.abort(shard, migration, "the replication factor needs this copy");
+            return Ok(());
+        }
         match (migration.kind, route.to) {
             (MigrationKind::Promote, _) => self.begin_hand_over(shard, migration),
             (MigrationKind::Remove, _) | (MigrationKind::Move | MigrationKind::Add, None) => {

@@ -45,7 +45,7 @@ pub(super) struct Tx<'a> {
     pub(super) upgraded: bool,
     /// The suspension ended, which changes all assignments.
     pub(super) resumed: bool,
-    /// The changed rows on which no decision depends, such as those of security, restore state and run-time settings.
+    /// Other changed rows, such as those of security, restore state and run-time settings. They alone don't wake the planner.
     pub(super) secured: BTreeSet<RowKey>,
     /// Rows whose checkpoint has changed. They are stored, but that alone changes no revision.
     pub(super) checkpointed: BTreeSet<RowKey>,

@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
 use super::super::bounds::{MAX_CACHED_OUTCOMES, MAX_HISTORY};
-use super::super::runtime_settings::KNOWS_SETTINGS;
+use super::super::runtime_settings::{CHANGES_REPLICATION, KNOWS_SETTINGS};
 use super::super::state::{Metadata, counts_of};
 use super::Findings;
 
@@ -83,7 +83,8 @@ fn check_bounds(state: &Metadata, findings: &mut Findings) {
     findings.require(newest <= state.revision(), 10, || {
         format!("a row has revision {newest}, above the state's")
     });
-    let is_known = !state.is_without_quorum_set() || state.command_version() >= KNOWS_SETTINGS;
+    let is_known = (!state.is_without_quorum_set() || state.command_version() >= KNOWS_SETTINGS)
+        && (state.replication_changed_at().is_none() || state.command_version() >= CHANGES_REPLICATION);
     findings.require(is_known, 10, || "the state has settings that its command version lacks".to_owned());
     let times = state.migrations().map(|row| row.updated_ms).max();
     findings.require(times <= Some(state.log_time_ms()), 10, || {

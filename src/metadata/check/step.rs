@@ -40,6 +40,9 @@ pub(super) fn check_heads(before: &Metadata, after: &Metadata, unchanged: bool, 
     let (old, new) = (before.policy.settings, after.policy.settings);
     let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
     findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
+    let (old, new) = (before.policy.replication, after.policy.replication);
+    let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
+    findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
     let stays = !unchanged || was.revision == now.revision;
     findings.require(stays, 15, || format!("the revision rose to {} although nothing changed", now.revision));
 }

@@ -22,7 +22,7 @@ pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
         key_hash: KEY_HASH,
         shard_hash: SHARD_HASH,
         num_shards: founded.settings.num_shards,
-        replication_factor: founded.settings.replication_factor,
+        replication_factor: state.replication_setting(),
         nodes: Nodes(state),
         shards: Shards(state),
     })

@@ -72,14 +72,16 @@ class Writes:
         self,
         *,
         without_quorum: Union[WithoutQuorum, str, None] = None,
+        replication_factor: Optional[int] = None,
         if_revision: Optional[int] = None,
         idempotency_key: Optional[str] = None,
     ) -> Settings:
         """Changes the given cluster settings, and returns all of them.
 
         `without_quorum` says what a data node does once its lease has expired: "serve" keeps serving, and "stop" refuses requests.
+        `replication_factor` is the number of copies per shard. Migrations add or remove them after this returns.
         """
-        body = {"without_quorum": without_quorum}
+        body = {"without_quorum": without_quorum, "replication_factor": replication_factor}
         return self._write("PATCH", "/v1/settings", body, idempotency_key, if_revision).read(Settings)
 
     def pause(self, *, idempotency_key: Optional[str] = None) -> int:

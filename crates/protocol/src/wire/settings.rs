@@ -35,14 +35,17 @@ impl fmt::Display for WithoutQuorum {
 pub struct RuntimeSettings {
     /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
     pub without_quorum: WithoutQuorum,
+    /// The wanted number of copies per shard. Control nodes before 0.1.7 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
     /// The revision at which the settings last changed. It is also their ETag.
     pub revision: Revision,
 }
 
 impl RuntimeSettings {
-    /// Creates a response from its fields.
+    /// Creates a response from its required fields.
     pub fn new(without_quorum: WithoutQuorum, revision: Revision) -> Self {
-        Self { without_quorum, revision }
+        Self { without_quorum, replication_factor: None, revision }
     }
 }
 
@@ -55,10 +58,21 @@ pub struct PatchSettingsRequest {
     /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_quorum: Option<WithoutQuorum>,
+    /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
+}
+
+impl PatchSettingsRequest {
+    /// Adds a new replication factor to the request.
+    #[must_use]
+    pub fn with_replication_factor(self, factor: u32) -> Self {
+        Self { replication_factor: Some(factor), ..self }
+    }
 }
 
 impl From<WithoutQuorum> for PatchSettingsRequest {
     fn from(without_quorum: WithoutQuorum) -> Self {
-        Self { without_quorum: Some(without_quorum) }
+        Self { without_quorum: Some(without_quorum), ..Self::default() }
     }
 }

@@ -159,3 +159,5 @@ class Settings:
     #: The revision of the settings, for `if_revision`.
     revision: int
     extra: Extra = extra_field()
+    #: The wanted number of copies per shard. None from control nodes before 0.1.7.
+    replication_factor: Optional[int] = None

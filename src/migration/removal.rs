@@ -1,0 +1,45 @@
+//! Decides when the coordinator may remove an in-sync copy. A removal can't be undone, and a node that has just died is still
+//! alive in the replicated state. So the copies that stay must first show that they work.
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::MigrationKind;
+
+use crate::leader_view::{Fitness, LeaderView, Now};
+use crate::metadata::{Metadata, MigrationRow, ShardRow};
+
+/// Why a queued removal must not start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// Fewer working copies than the replication factor would stay.
+    Needed,
+    /// Too few of the copies that stay have sent a heartbeat since the removal was queued, or the primary has not reported its copy.
+    Unconfirmed,
+}
+
+/// Returns what holds back the queued migration `row`, if it is the coordinator's removal of a working copy.
+pub(crate) fn hold(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    row: &MigrationRow,
+    shard: &ShardRow,
+    now: Now,
+) -> Option<Hold> {
+    let works = |node: &&NodeId| {
+        shard.in_sync.contains(node)
+            && metadata.is_alive(node)
+            && leader_view.fitness(node, shard.id) == Fitness::Fit
+    };
+    let from =
+        row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove && !row.by_operator).filter(works)?;
+    let staying = || shard.full_copies().filter(|node| *node != from).filter(works);
+    if staying().count() < metadata.replication_factor() {
+        return Some(Hold::Needed);
+    }
+    let has_reported = |node: &&NodeId| {
+        leader_view.nodes.get(*node).is_some_and(|last| last.last_heartbeat_wall_ms > row.created_ms)
+    };
+    let idle_ms = leader_view.progress.get(&row.id).map_or(0, |progress| progress.idle_ms(now.boot_ms));
+    let is_confirmed = staying().filter(has_reported).count() >= metadata.replication_factor()
+        && leader_view.has_heard_primary(metadata, shard, idle_ms);
+    (!is_confirmed).then_some(Hold::Unconfirmed)
+}
