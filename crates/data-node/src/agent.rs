@@ -43,6 +43,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_protocol::wire::{AssignedSplits, SplitReport};
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, RegisterRequest, Report, ReportResult, Trouble,
 };
@@ -78,6 +79,9 @@ pub struct AssignmentUpdate {
     /// Shards that were assigned before and no longer are.
     pub removed: Vec<ShardId>,
 }
+
+/// The assigned shards that have cuts or are being divided.
+pub type SplitsByShard = Arc<BTreeMap<ShardId, AssignedSplits>>;
 
 /// An error of a host. Depending on the call, the agent retries or exits.
 #[derive(thiserror::Error)]
@@ -147,6 +151,24 @@ pub trait ShardHost: Send + Sync + 'static {
     /// # Errors
     /// If they are not in effect. The agent retries.
     async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError>;
+
+    /// Replaces [`install`](ShardHost::install) for a host that can split its copies. `splits` covers all assignments. The
+    /// assignment of a shard whose copy lacks a cut takes effect later.
+    ///
+    /// # Errors
+    /// As for `install`.
+    async fn install_with_splits(
+        &self,
+        update: &AssignmentUpdate,
+        _splits: &SplitsByShard,
+    ) -> Result<(), HostError> {
+        self.install(update).await
+    }
+
+    /// Returns the cuts of the copies and the progress of a split, or `None` if the host can't split its copies.
+    fn split_report(&self) -> Option<SplitReport> {
+        None
+    }
 
     /// Returns all copies, assigned or not, ordered by shard.
     fn held(&self) -> Vec<HeldShard>;
@@ -376,7 +398,11 @@ impl Agent {
     /// Registers, and retries until it succeeds: a node that has not registered can't be a primary.
     async fn register(&self) -> Result<Registered, AgentError> {
         let registration = || {
-            let call = ControlClient::registration(&self.config.node, &self.config.registration)?;
+            let build = match self.host.split_report() {
+                Some(_) => ControlClient::registration_with_splits,
+                None => ControlClient::registration,
+            };
+            let call = build(&self.config.node, &self.config.registration)?;
             Ok(call.within(ATTEMPT_MS, REGISTERING_MS))
         };
         let mut backoff = Backoff::new(100, 2_000);

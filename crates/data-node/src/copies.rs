@@ -39,6 +39,7 @@ mod links;
 mod outcome;
 mod outside;
 mod published;
+mod splits;
 mod store;
 mod suspects;
 mod task;
@@ -67,7 +68,7 @@ use handle::{CopyHandle, PendingReply};
 use links::Links;
 pub use outcome::Outcome;
 pub use outside::{Addressee, ConfirmCall, ConfirmError, Messenger, Spawn, TokioSpawn};
-pub use store::{Carried, CopySize, CopyStore, DiskAge, Idle, NodeStore, PutOff, group_of};
+pub use store::{Carried, CopySize, CopyStore, DiskAge, Halves, Idle, NodeStore, PutOff, group_of};
 pub(crate) use suspects::Suspects;
 use task::Input;
 
@@ -100,6 +101,7 @@ pub struct Copies<N: NodeStore> {
     /// One handle for each shard that is or was assigned, or has a copy.
     all: Mutex<BTreeMap<ShardId, Arc<CopyHandle<N::Copy>>>>,
     assigned: Mutex<BTreeSet<ShardId>>,
+    splits: splits::Splits,
     /// The counts of served requests as of the last heartbeat.
     counted: Mutex<host::Counted>,
     /// The incarnation that the control cluster knew to be on this disk at the last registration.
@@ -124,12 +126,14 @@ impl<N: NodeStore> Copies<N> {
             store,
             all: Mutex::default(),
             assigned: Mutex::default(),
+            splits: splits::Splits::default(),
             counted: Mutex::default(),
             incarnation_to_reach: AtomicU64::new(0),
         });
         for shard in found {
             copies.start(shard).await?;
         }
+        copies.start_splitter();
         Ok(copies)
     }
 
@@ -164,18 +168,18 @@ impl<N: NodeStore> Copies<N> {
         request: Request,
     ) -> Answer {
         self.links.suspects.on_message(&from);
-        let Some(handle) = self.get(shard).filter(|_| to.is_none_or(|to| self.is_current(to))) else {
+        let Some(handle) = self.get(shard) else {
             return Answer::NoCopy;
         };
         let (answer, answered) = oneshot::channel();
-        handle.send(Input::Message { from, named: to.map(|to| to.incarnation), request, answer }).await;
+        handle.send(Input::Message(task::Message { from, to, request, answer })).await;
         answered.await.unwrap_or(Answer::NoCopy)
     }
 
     /// Handles another node's request to confirm the epochs of its primaries. Returns one response per shard, in order.
     pub async fn confirm(&self, call: ConfirmCall) -> Vec<Confirmation> {
         self.links.suspects.on_message(&call.from);
-        let is_current = self.is_current(call.to);
+        let is_current = self.links.is_current(call.to);
         let ask = |&(shard, epoch): &(ShardId, Epoch)| {
             let handle = self.get(shard).filter(|_| is_current)?;
             Some(handle.confirm((call.from.clone(), call.incarnation), call.to.incarnation, epoch))
@@ -187,12 +191,6 @@ impl<N: NodeStore> Copies<N> {
             confirmations.push(confirmation.unwrap_or(Confirmation::Refused));
         }
         confirmations
-    }
-
-    /// Whether the sender of a call has seen the latest restore that this node knows of. A primary from before a restore must not
-    /// change a copy whose position the restored cluster relies on.
-    fn is_current(&self, to: Addressee) -> bool {
-        to.generation >= self.links.generation.load(Ordering::Acquire)
     }
 
     /// Returns the node's failure detector.
@@ -300,7 +298,7 @@ impl<N: NodeStore> Copies<N> {
         unpoison(&self.all).iter().map(|(shard, handle)| (*shard, handle.clone())).collect()
     }
 
-    /// Starts the task of a shard, unless it is running. Only `open` and later the agent call this, never concurrently.
+    /// Starts the task of a shard, unless it is running. After `open`, the caller must hold the lock of the assignments.
     async fn start(&self, shard: ShardId) -> Result<Arc<CopyHandle<N::Copy>>, HostError> {
         if let Some(handle) = self.get(shard) {
             return Ok(handle);

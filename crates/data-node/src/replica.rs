@@ -38,6 +38,7 @@ mod assignment;
 mod clients;
 mod compare;
 mod copy;
+pub mod cutting;
 pub mod digest;
 mod digest_list;
 pub(crate) mod encoding;
@@ -220,6 +221,7 @@ pub struct Replica {
     assignment: Option<CurrentAssignment>,
     copy: Option<CopyState>,
     age: rollback::Age,
+    cutting: cutting::Cutting,
     health: failing::Health,
     granted_until_ms: u64,
     /// The lease expiry for this shard, frozen while the primary role is handed over.
@@ -252,6 +254,7 @@ impl Replica {
             assignment: None,
             copy: None,
             age: rollback::Age::default(),
+            cutting: cutting::Cutting::default(),
             health: failing::Health::default(),
             granted_until_ms: 0,
             frozen_until_ms: None,
@@ -351,6 +354,7 @@ impl Replica {
         self.send_delayed_answers();
         self.hand_over();
         self.answer_writes();
+        self.close_if_due();
         let now_ms = self.out.now_ms;
         // Without the control cluster, a proposal would stay undecided. Its members would stay required, and it would be outdated when
         // it is committed.

@@ -115,6 +115,14 @@ mutants! {
     RestartForgetsPromises = "restart-forgets-promises",
     /// A copy without an assignment responds to a primary, even from a disk that is not the in-sync member's.
     AnyDiskResponds = "any-disk-responds",
+    /// A copy that lacks a cut accepts requests from a primary that has made it.
+    AdoptBeforeCut = "adopt-before-cut",
+    /// A copy serves keys that a cut has given to another shard.
+    KeysUnchecked = "keys-unchecked",
+    /// A restored cluster ignores the cuts that its backup lacks.
+    RestoreForgetsCuts = "restore-forgets-cuts",
+    /// A promise that a copy made before a cut does not bind the split-off half.
+    PromiseBindsOneHalf = "promise-binds-one-half",
 }
 
 impl Mutant {

@@ -44,8 +44,10 @@
 //! `acc` becomes `0x065827f6ef1de4a5` after that word, `0x06051810fce6b370` after the byte `0x32`, and `0xd0c6e86b7d634e8d` after
 //! `0x33`. The hash is `0xcd304dedcf105e7f`.
 
+mod cuts;
 mod ring;
 
+pub use cuts::{Cut, Cuts, MAX_CUTS, follow_cuts};
 pub use ring::Ring;
 
 use twox_hash::XxHash64;
@@ -62,7 +64,7 @@ pub fn hash_of_key(key: &str) -> u64 {
     XxHash64::oneshot(0, key.as_bytes())
 }
 
-/// Returns the shard of `key`. A `num_shards` of 0 is treated as 1.
+/// Returns the shard of `key` before any split ([`follow_cuts`]). A `num_shards` of 0 is treated as 1.
 pub fn shard_of_key(key: &str, num_shards: u32) -> ShardId {
     ShardId(jump_hash(hash_of_key(key), num_shards))
 }

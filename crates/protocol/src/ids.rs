@@ -175,7 +175,7 @@ fn kind_without_machine(ip: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// A shard id: an integer from 0 to `num_shards - 1`.
+/// A shard id: an integer from 0 to `num_shards - 1`, or a higher one for a shard that was split off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]

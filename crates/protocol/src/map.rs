@@ -16,6 +16,7 @@ mod freshness;
 mod node_table;
 mod routed;
 mod row;
+mod splits;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -26,6 +27,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::ids::{Revision, ShardId};
+use crate::wire::FullShardMap;
 use crate::wire::{ShardMap, WatchEvent};
 
 pub use compact::{CompactMap, MapVersion};
@@ -93,11 +95,17 @@ impl MapCache {
 
     /// Installs `map` if it is newer than the cached one. Returns whether it did.
     pub fn install(&self, map: ShardMap) -> bool {
+        self.install_full(map.into())
+    }
+
+    /// Like [`MapCache::install`], including the split-off shards.
+    pub fn install_full(&self, full: FullShardMap) -> bool {
+        let map = &full.map;
         let version = MapVersion { generation: map.generation, revision: map.revision };
         if self.version().is_some_and(|cached| cached >= version) {
             return false;
         }
-        self.install_compact(CompactMap::from_wire(map))
+        self.install_compact(CompactMap::from_full(full))
     }
 
     /// Like [`MapCache::install`], for a map that is already in compact form.
@@ -118,10 +126,21 @@ impl MapCache {
     /// Applies `events` in order and advances the map to `revision`. They must be all changes up to that revision. Readers see
     /// only the final result. Returns false if there is no cached map, or if it already has that revision.
     pub fn apply_all(&self, events: &[WatchEvent], revision: Revision) -> bool {
+        self.apply_with_cuts(events, revision, &[])
+    }
+
+    /// Like [`MapCache::apply_all`], for events that add shards. `cuts` has the parent and the id of each, oldest first.
+    pub(crate) fn apply_with_cuts(
+        &self,
+        events: &[WatchEvent],
+        revision: Revision,
+        cuts: &[(ShardId, ShardId)],
+    ) -> bool {
         let _guard = self.update_lock();
         let Some(cached) = self.get().filter(|cached| cached.revision < revision) else { return false };
         let mut map = CompactMap::clone(&cached);
         drop(cached);
+        cuts.iter().for_each(|(from, into)| map.add_cut(*from, *into));
         for event in events {
             if event.revision > map.revision {
                 map.apply(event);

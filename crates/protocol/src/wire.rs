@@ -21,6 +21,7 @@ mod problem;
 pub mod security;
 mod settings;
 mod shard;
+mod split;
 mod trouble;
 mod watch;
 
@@ -34,6 +35,7 @@ pub use node::*;
 pub use problem::*;
 pub use settings::*;
 pub use shard::*;
+pub use split::*;
 pub use trouble::*;
 pub use watch::*;
 

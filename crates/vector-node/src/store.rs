@@ -248,6 +248,10 @@ impl ShardStore for Points {
         options.indexer().is_none_or(|indexer| indexer.admit_forwarded(count as u64))
     }
 
+    fn backlog(&self) -> u64 {
+        self.memory.backlog()
+    }
+
     fn before_shutdown(&self) {
         self.memory.save();
     }

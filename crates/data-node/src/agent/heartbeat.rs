@@ -139,13 +139,9 @@ impl Session<'_> {
         // Until a response arrives, the listed state counts as unknown. So it is listed again, even if it reverts to the last
         // acknowledged state.
         shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
-        let mut request = FullHeartbeat::new(self.incarnation, installed, shards);
+        let mut request = self.describe_node(FullHeartbeat::new(self.incarnation, installed, shards));
         request.partial = !full;
-        request.trouble = self.agent.host.trouble();
-        request.disk_free_bytes = self.agent.host.disk_free_bytes();
-        request.disk_total_bytes = self.agent.host.disk_total_bytes();
-        request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
-        request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
+        request.splits.iter_mut().filter(|_| !full).for_each(|splits| splits.cuts.clear());
         // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();
         let (attempt_ms, call_ms) = self.timeouts_ms();
@@ -175,6 +171,17 @@ impl Session<'_> {
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         acknowledged.set(now, full, answer.want_all);
         self.catch_up_after(installed, answer.assigned_revision, answered.by).await
+    }
+
+    /// Fills in the fields that don't depend on earlier heartbeats.
+    fn describe_node(&self, mut request: FullHeartbeat) -> FullHeartbeat {
+        request.trouble = self.agent.host.trouble();
+        request.disk_free_bytes = self.agent.host.disk_free_bytes();
+        request.disk_total_bytes = self.agent.host.disk_total_bytes();
+        request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
+        request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
+        request.splits = self.agent.host.split_report();
+        request
     }
 
     /// Returns the timeouts of one attempt and of a whole heartbeat. After half an interval without a response, the next control

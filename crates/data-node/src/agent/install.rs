@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Backoff, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{AssignedSplits, FullAssignments};
 use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};
 use tokio::sync::{Mutex, watch};
 
+use super::SplitsByShard;
 use super::{AgentError, AssignmentUpdate, Session, SessionEnd, is_unknown};
 
 /// The agent exits after this many consecutive failures to install assignments.
@@ -26,6 +28,7 @@ pub(super) struct Installer {
 struct Applied {
     revision: Revision,
     assignments: Arc<BTreeMap<ShardId, Assignment>>,
+    splits: SplitsByShard,
     failures: u32,
 }
 
@@ -75,7 +78,7 @@ impl Session<'_> {
             let wait_ms = self.agent.config.poll_wait_ms;
             let at = *answering.borrow_and_update();
             let answered = tokio::select! {
-                answered = self.agent.control.assignments(node, since, wait_ms, at) => answered,
+                answered = self.agent.control.full_assignments(node, since, wait_ms, at) => answered,
                 // The sender lives as long as the session, so this is never an error.
                 _ = answering.changed() => {
                     since = self.installer.revision();
@@ -113,7 +116,7 @@ impl Session<'_> {
         let mut since = self.installer.revision();
         let mut backoff = Backoff::new(10, 200);
         while self.installer.revision() < assigned {
-            match self.agent.control.assignments(&self.agent.config.node, since, 0, Some(by)).await {
+            match self.agent.control.full_assignments(&self.agent.config.node, since, 0, Some(by)).await {
                 Ok(answered) => match self.install(answered.body).await? {
                     Installed::Unknown => return Ok(Some(SessionEnd::Unknown)),
                     Installed::Yes | Installed::Older | Installed::Failed => {
@@ -132,7 +135,8 @@ impl Session<'_> {
         Ok(None)
     }
 
-    async fn install(&self, answer: AssignmentsResponse) -> Result<Installed, AgentError> {
+    async fn install(&self, response: FullAssignments) -> Result<Installed, AgentError> {
+        let FullAssignments { assigned: answer, splits, .. } = response;
         let mut applied = self.installer.applied.lock().await;
         if answer.incarnation > self.installer.incarnation {
             return Ok(Installed::Unknown);
@@ -142,13 +146,16 @@ impl Session<'_> {
         if !current || answer.revision < applied.revision {
             return Ok(Installed::Older);
         }
+        let splits = applied.merge_splits(&answer, splits);
         let update = applied.merge(answer);
-        let is_news =
-            !update.changed.is_empty() || !update.removed.is_empty() || applied.revision == Revision(0);
+        let is_news = !update.changed.is_empty()
+            || !update.removed.is_empty()
+            || applied.revision == Revision(0)
+            || splits != applied.splits;
         if is_news {
             self.agent.memory.note_assignments(&self.agent.config.node, &update).await;
         }
-        if is_news && let Err(error) = self.agent.host.install(&update).await {
+        if is_news && let Err(error) = self.agent.host.install_with_splits(&update, &splits).await {
             applied.failures += 1;
             tracing::error!(node = %self.agent.config.node, %error, "cannot install assignments");
             return if applied.failures < MAX_INSTALL_FAILURES {
@@ -167,6 +174,7 @@ impl Session<'_> {
             .any(|shard| leads(&update.all, shard) && !leads(&applied.assignments, shard));
         applied.revision = update.revision;
         applied.assignments = update.all;
+        applied.splits = splits;
         self.agent.lease.installed(update.revision);
         self.installer.revision.send_replace(update.revision);
         if leads_more {
@@ -177,6 +185,15 @@ impl Session<'_> {
 }
 
 impl Applied {
+    fn merge_splits(&self, answer: &AssignmentsResponse, listed: Vec<AssignedSplits>) -> SplitsByShard {
+        let mut all = if answer.full { BTreeMap::new() } else { self.splits.as_ref().clone() };
+        for shard in answer.assignments.iter().map(|assignment| &assignment.shard).chain(&answer.removed) {
+            all.remove(shard);
+        }
+        all.extend(listed.into_iter().map(|splits| (splits.shard, splits)));
+        Arc::new(all)
+    }
+
     /// Merges `answer` into the installed assignments. A delta from an older revision works too, since it has the latest state of
     /// each shard that it lists.
     fn merge(&self, answer: AssignmentsResponse) -> AssignmentUpdate {

@@ -5,6 +5,7 @@
 //!   process.
 //! - A call runs to completion even if its caller stops waiting for the result. The caller in this crate, `Copies`, always waits.
 
+use ruvector_cluster_protocol::hashing::Cuts;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -18,6 +19,14 @@ use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, 
 pub trait BlockingStore: ReplicaStore + 'static {
     /// See [`CopyStore::size`].
     fn size(&self) -> Option<CopySize>;
+
+    /// See [`CopyStore::cuts`].
+    fn cuts(&self) -> Cuts {
+        Cuts::default()
+    }
+
+    /// See [`CopyStore::set_cuts_of_new_copy`].
+    fn set_cuts_of_new_copy(&self, _cuts: Cuts) {}
 
     /// See [`CopyStore::failing`].
     fn failing(&self) -> Option<Failing> {
@@ -66,6 +75,10 @@ impl<S: BlockingStore> Blocking<S> {
     /// Wraps the store of one copy.
     pub fn new(store: S) -> Self {
         Self(Arc::new(store))
+    }
+
+    pub(crate) fn inner(&self) -> Arc<S> {
+        self.0.clone()
     }
 
     /// Runs `call` on a blocking thread. Returns `None` if it panicked, or the process is exiting.
@@ -129,6 +142,14 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
 
     fn failing(&self) -> Option<Failing> {
         self.0.failing()
+    }
+
+    fn cuts(&self) -> Cuts {
+        self.0.cuts()
+    }
+
+    fn set_cuts_of_new_copy(&self, cuts: Cuts) {
+        self.0.set_cuts_of_new_copy(cuts);
     }
 
     async fn close(&self) {

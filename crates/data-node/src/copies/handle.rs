@@ -56,7 +56,8 @@ impl<S: CopyStore> CopyHandle<S> {
         let limits = Limits { hold_ms: HOLD_MS, ..Limits::default() };
         let replica = Replica::new(parts.node.clone(), shard, limits, found);
         let replica = if is_unread { replica.unread() } else { replica };
-        let replica = replica.fenced_by_copies(parts.clock.boot_ms(), found_under);
+        let mut replica = replica.fenced_by_copies(parts.clock.boot_ms(), found_under);
+        replica.set_found_cuts(store.cuts());
         let store = Arc::new(store);
         let (requests, queued) = mpsc::channel(MAX_QUEUED);
         let (completions, completed) = mpsc::unbounded_channel();
@@ -72,7 +73,7 @@ impl<S: CopyStore> CopyHandle<S> {
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
         let maintaining = worker::maintain(monitored, parts.clock.clone(), idle_permits, changed);
         parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(maintaining));
-        let task = CopyTask::new(links, shard, replica, actions, completions.clone());
+        let task = CopyTask::new(links, shard, replica, store.clone(), actions, completions.clone());
         let published = task.published();
         parts.spawn.spawn(&format!("shard {shard}"), Box::pin(task.run(queued, completed)));
         Self { store, published, health, changes, requests, completions }

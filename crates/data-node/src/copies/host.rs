@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use tokio::sync::oneshot;
 
@@ -14,6 +15,7 @@ use super::handle::CopyHandle;
 use super::store::{CopySize, CopyStore, DiskAge, NodeStore};
 use super::task::Input;
 use super::{Copies, unpoison};
+use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, OUTCOME_UNKNOWN, ShardHost};
 use crate::replica::ReportId;
 use crate::replica::event::ReportOutcome;
@@ -27,17 +29,17 @@ pub(super) struct Counted {
 }
 
 /// Inputs to several tasks that are sent together, each with an acknowledgement.
-struct Round<S> {
+pub(super) struct Round<S> {
     inputs: Vec<(Arc<CopyHandle<S>>, Input)>,
     acknowledged: Vec<(ShardId, oneshot::Receiver<()>)>,
 }
 
 impl<S: CopyStore> Round<S> {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { inputs: Vec::new(), acknowledged: Vec::new() }
     }
 
-    fn add(
+    pub(super) fn add(
         &mut self,
         shard: ShardId,
         handle: Arc<CopyHandle<S>>,
@@ -52,7 +54,7 @@ impl<S: CopyStore> Round<S> {
     ///
     /// # Errors
     /// The shards whose tasks have ended.
-    async fn send(self) -> Result<(), Vec<ShardId>> {
+    pub(super) async fn send(self) -> Result<(), Vec<ShardId>> {
         for (handle, input) in self.inputs {
             handle.send(input).await;
         }
@@ -96,6 +98,8 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     async fn pause(&self) {
+        // No cut is made from here on, so the next session reports the final cuts of the copies.
+        *self.splits.assignments.lock().await = Default::default();
         let mut round = Round::new();
         for (shard, handle) in self.all() {
             round.add(shard, handle, Input::LeaseLost);
@@ -110,7 +114,13 @@ impl<N: NodeStore> ShardHost for Copies<N> {
         let (age, remembered) = (self.store.age(), checkpoints.stored_incarnation);
         self.incarnation_to_reach.store(remembered.0, Ordering::Relaxed);
         let mut round = Round::new();
+        let _assignments = self.splits.assignments.lock().await;
         for checkpoint in &checkpoints.shards {
+            if self.can_split()
+                && let Err(error) = self.start(checkpoint.shard).await
+            {
+                tracing::error!(%error, "cannot open a shard that an undivided copy may contain");
+            }
             let Some(handle) = self.get(checkpoint.shard) else { continue };
             // Mark the shard as assigned, so that its task is notified if the first assignments no longer include it.
             unpoison(&self.assigned).insert(checkpoint.shard);
@@ -149,16 +159,25 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError> {
+        self.install_with_splits(update, &SplitsByShard::default()).await
+    }
+
+    fn split_report(&self) -> Option<SplitReport> {
+        self.can_split().then(|| self.report_splits())
+    }
+
+    async fn install_with_splits(
+        &self,
+        update: &AssignmentUpdate,
+        splits: &SplitsByShard,
+    ) -> Result<(), HostError> {
         let copies = update.all.values().flat_map(|assignment| &assignment.copies);
         let addresses: BTreeMap<_, _> = copies.map(|copy| (&copy.node, &copy.addr)).collect();
         self.suspects()
             .set_addresses(addresses.into_iter().map(|(node, addr)| (node.clone(), addr.clone())).collect());
+        let mut assignments = self.splits.assignments.lock().await;
+        assignments.update(update, splits);
         let mut round = Round::new();
-        for shard in &update.changed {
-            let Some(assignment) = update.all.get(shard) else { continue };
-            let assignment = Box::new(assignment.clone());
-            round.add(*shard, self.start(*shard).await?, |done| Input::Assigned(assignment, done));
-        }
         // This includes shards of an earlier session, which the update doesn't list. A shard is removed from the list only once
         // its task has processed the change, since the agent may drop this future at any await.
         let left: Vec<ShardId> = {
@@ -169,8 +188,8 @@ impl<N: NodeStore> ShardHost for Copies<N> {
         for (shard, handle) in left.into_iter().filter_map(|shard| Some((shard, self.get(shard)?))) {
             round.add(shard, handle, Input::Unassigned);
         }
-        let ended = |shards| HostError(format!("the tasks of shards {shards:?} have exited"));
-        round.send().await.map_err(ended)?;
+        self.deliver(&mut assignments, round).await?;
+        self.splits.changed.notify_one();
         *unpoison(&self.assigned) = update.all.keys().copied().collect();
         Ok(())
     }
@@ -201,7 +220,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
                 reads_per_s: rate(reads, before.0),
                 writes_per_s: rate(writes, before.1),
                 filling: status.filling,
-                begins: status.begins,
+                begins: status.begins || unpoison(&self.splits.held_back).contains(&shard),
             });
         }
         counted.at_ms = now_ms;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::sync::{Notify, mpsc};
@@ -51,18 +52,24 @@ impl Links {
         Arc::new(Self { parts, suspects, generation, batches: Mutex::default() })
     }
 
+    /// Whether the sender of a call has seen the latest restore that this node knows of. A primary from before a restore must not
+    /// change a copy whose position the restored cluster relies on.
+    pub(super) fn is_current(&self, to: Addressee) -> bool {
+        to.generation >= self.generation.load(Ordering::Acquire)
+    }
+
     fn addressee(&self, incarnation: Incarnation) -> Addressee {
-        Addressee { incarnation, generation: self.generation.load(Ordering::Acquire) }
+        Addressee { incarnation, generation: self.generation.load(Ordering::Acquire), cut: Epoch(0) }
     }
 
     /// Sends a replication message, and returns the response. `incarnation` is the receiver's, as assigned.
     pub(super) async fn message(
         &self,
         (to, incarnation): (&NodeAddr, Option<Incarnation>),
-        shard: ShardId,
+        (shard, cut): (ShardId, Epoch),
         request: Request,
     ) -> Option<Answer> {
-        let addressee = incarnation.map(|incarnation| self.addressee(incarnation));
+        let addressee = incarnation.map(|incarnation| Addressee { cut, ..self.addressee(incarnation) });
         let call = self.parts.messenger.message_to(to, addressee, shard, &self.parts.node, request);
         self.suspects.watch(to, call, Option::is_some).await
     }

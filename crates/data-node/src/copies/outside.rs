@@ -19,6 +19,13 @@ pub struct Addressee {
     pub incarnation: Incarnation,
     /// The cluster's generation at the sender.
     pub generation: u64,
+    /// The epoch of the last cut of the sender's copy, or 0.
+    #[serde(default, skip_serializing_if = "is_uncut")]
+    pub cut: Epoch,
+}
+
+fn is_uncut(cut: &Epoch) -> bool {
+    *cut == Epoch(0)
 }
 
 /// A node's request that another node confirm the epochs of its primaries.

@@ -4,11 +4,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::unpoison;
+use crate::replica::cutting::Local;
 use crate::replica::{ReadPermit, Status};
 
 /// The published state of one copy.
 pub(super) struct Published {
     pub(super) status: Mutex<Status>,
+    pub(super) local: Mutex<Local>,
     read_permit: Mutex<Option<ReadPermit>>,
     /// Requests served since the start.
     pub(super) reads: AtomicU64,
@@ -18,9 +20,10 @@ pub(super) struct Published {
 }
 
 impl Published {
-    pub(super) fn new(status: Status) -> Self {
+    pub(super) fn new(status: Status, local: Local) -> Self {
         Self {
             status: Mutex::new(status),
+            local: Mutex::new(local),
             read_permit: Mutex::new(None),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),

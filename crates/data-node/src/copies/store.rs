@@ -2,8 +2,10 @@
 //! `CopyStore` holds the data of one copy, and `NodeStore` lists and opens all copies of the node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -155,6 +157,38 @@ pub trait CopyStore: Send + Sync + 'static {
     /// Closes the store on a graceful shutdown. Later calls may fail. Correctness must not depend on this call, since nodes can
     /// also be killed.
     async fn close(&self) {}
+
+    /// Returns the cuts that the copy has made. Must be fast. Needed only if the node [can split](NodeStore::can_split).
+    fn cuts(&self) -> Cuts {
+        Cuts::default()
+    }
+
+    /// Sets the cuts that later creates must persist with the new copy. Needed only if the node can split.
+    fn set_cuts_of_new_copy(&self, _cuts: Cuts) {}
+}
+
+/// The two halves of a copy, which a store builds while the copy serves. They need not survive a restart.
+#[async_trait]
+pub trait Halves: Send {
+    /// Does a short step of the work, and returns an estimate of the rows that remain. 0 means that a cut would be quick. With
+    /// [`Idle::No`], requests wait for the cut, so work that can follow it, such as indexing, does not count.
+    ///
+    /// # Errors
+    /// If the halves are unusable, for example because the copy was replaced.
+    async fn advance(&mut self, idle: Idle) -> Result<u64, StoreError>;
+
+    /// Makes the cut, while no action runs on the copy. Both halves get the copy's state, and its cuts followed by `cut`.
+    ///
+    /// To ensure correctness:
+    /// - The split-off copy is durable before the remaining half replaces the copy. Each of the two steps is atomic.
+    /// - If the split-off shard has a copy already, that copy stays.
+    ///
+    /// # Errors
+    /// If the cut is incomplete. The shell starts again with new halves.
+    async fn cut(&mut self, cut: Cut) -> Result<(), StoreError>;
+
+    /// Frees the halves, or the undivided data if the cut was made.
+    async fn release(self: Box<Self>);
 }
 
 /// The store of a node: all its copies, and the node's own state.
@@ -214,4 +248,30 @@ pub trait NodeStore: Send + Sync + 'static {
 
     /// Returns the free bytes on the disk that holds the copies, if known.
     fn free_bytes(&self) -> Option<u64>;
+
+    /// Whether the store implements [`divide`](NodeStore::divide) and persists cuts. The node must then also check each read and
+    /// search against [`CopyStore::cuts`] ([`has_key`](crate::replica::cutting::has_key)).
+    fn can_split(&self) -> bool {
+        false
+    }
+
+    /// Durably locks out builds that don't know cuts. Called before any copy gets a cut, and often afterwards.
+    ///
+    /// # Errors
+    /// If that can't be made durable.
+    async fn allow_cuts(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Starts to build the halves of `copy`. `into` is the store of the split-off shard.
+    ///
+    /// # Errors
+    /// If the halves can't be created.
+    async fn divide(
+        &self,
+        _copy: Arc<Self::Copy>,
+        _into: Arc<Self::Copy>,
+    ) -> Result<Box<dyn Halves>, StoreError> {
+        Err(StoreError::Unreachable("this store can't split a copy".into()))
+    }
 }

@@ -8,20 +8,23 @@
 //! primary's epoch is still current. A delay here would delay clients' reads at that primary. The first queue is never longer
 //! than the number of effects and confirmation requests in flight.
 
+mod cuts;
+mod reports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use ruvector_cluster_protocol::fail_point::{self, Go};
+use ruvector_cluster_protocol::fail_point;
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::{
-    Assignment, NodeAddr, PEER_AHEAD, Phase, Report, SET_BACK, WithoutQuorum,
-};
+use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, WithoutQuorum};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 
+use super::CopyStore;
 use super::links::Links;
 use super::published::Published;
 use super::{Parts, unpoison};
@@ -31,12 +34,14 @@ use crate::replica::store::{StoreAction, StoreResult, StoreState};
 use crate::replica::wire::{Answer, Request};
 use crate::replica::{CallId, OpId, Replica, ReportId, Status, Ticket};
 
+pub(super) use cuts::{CutStep, Message};
+
 /// The interval of the replica's ticks.
 const TICK: Duration = Duration::from_millis(50);
 
 /// An input of a shard's task.
 pub(super) enum Input {
-    Assigned(Box<Assignment>, oneshot::Sender<()>),
+    Assigned(Box<Assignment>, Cuts, oneshot::Sender<()>),
     /// The shard's checkpoint from a registration; `None` if the whole disk was rolled back.
     Checkpoint(Option<Position>, oneshot::Sender<()>),
     Unassigned(oneshot::Sender<()>),
@@ -64,13 +69,8 @@ pub(super) enum Input {
         answer: oneshot::Sender<Confirmation>,
     },
     Confirmed(CallId, ConfirmationResult),
-    Message {
-        from: NodeId,
-        /// This node's incarnation, as the sender knows it.
-        named: Option<Incarnation>,
-        request: Request,
-        answer: oneshot::Sender<Answer>,
-    },
+    Message(Message),
+    Cut(CutStep),
     Answered(CallId, Option<Answer>),
     Stored(OpId, StoreResult),
     /// The store began to fail, or works again.
@@ -100,6 +100,7 @@ pub(super) struct CopyTask {
     links: Arc<Links>,
     shard: ShardId,
     replica: Replica,
+    store: Arc<dyn CopyStore>,
     actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
     /// The task's own queue for the results of effects.
     completions: mpsc::UnboundedSender<Input>,
@@ -113,7 +114,8 @@ pub(super) struct CopyTask {
     /// The setting that the replica last received.
     without_quorum: WithoutQuorum,
     /// The last assignment. If the store could not be opened at first, it is replayed to the replica once the store opens.
-    assigned: Option<Box<Assignment>>,
+    assigned: Option<(Box<Assignment>, Cuts)>,
+    awaiting_cut: cuts::AwaitingCut,
     /// Acknowledgements of [`Input::Finish`], to be sent once no write is in flight.
     finishing: Vec<oneshot::Sender<()>>,
     /// Pending acknowledgements of [`Input::Barrier`].
@@ -127,10 +129,11 @@ impl CopyTask {
         links: Arc<Links>,
         shard: ShardId,
         replica: Replica,
+        store: Arc<dyn CopyStore>,
         actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
         completions: mpsc::UnboundedSender<Input>,
     ) -> Self {
-        let published = Published::new(replica.status());
+        let published = Published::new(replica.status(), replica.local());
         Self {
             parts: links.parts.clone(),
             links,
@@ -145,6 +148,8 @@ impl CopyTask {
             lease_until_ms: 0,
             without_quorum: WithoutQuorum::default(),
             assigned: None,
+            store,
+            awaiting_cut: cuts::AwaitingCut::default(),
             finishing: Vec::new(),
             barriers: Vec::new(),
             age_logged_under: Epoch(0),
@@ -197,7 +202,8 @@ impl CopyTask {
 
     fn take(&mut self, input: Input) {
         match input {
-            Input::Assigned(assignment, done) => self.assign(assignment, done),
+            Input::Assigned(assignment, cuts, done) => self.assign(assignment, cuts, done),
+            Input::Cut(step) => self.take_cut_step(step),
             Input::Checkpoint(checkpoint, done) => self.require(checkpoint, done),
             Input::Unassigned(done) => {
                 self.assigned = None;
@@ -237,18 +243,13 @@ impl CopyTask {
             Input::Confirmed(call, result) => {
                 self.apply(|replica, now_ms| replica.confirmed(now_ms, call, result))
             }
-            Input::Message { from, named, request, answer } => self.receive(from, named, request, answer),
+            Input::Message(message) => self.receive(message),
             Input::Answered(call, Some(answer)) => self.step(Event::Answer { call, answer }),
             Input::Answered(call, None) => self.step(Event::CallFailed(call)),
             Input::Stored(op, result) => self.step(Event::Stored { op, result }),
             Input::StoreFails(true) => self.apply(Replica::store_fails),
             Input::StoreFails(false) => self.apply(Replica::store_works),
-            Input::Found(found) => {
-                self.apply(|replica, now_ms| replica.store_found(now_ms, found));
-                if let Some(assignment) = self.assigned.clone() {
-                    self.step(Event::Assigned(assignment));
-                }
-            }
+            Input::Found(found) => self.on_found(found),
             Input::Reported(report, outcome) => {
                 if self.reports.remove(&report) {
                     self.step(Event::Reported { report, outcome });
@@ -256,6 +257,7 @@ impl CopyTask {
             }
         }
         self.acknowledge_ended_writes();
+        self.release_awaiting_cut();
         self.publish();
     }
 
@@ -271,29 +273,21 @@ impl CopyTask {
         self.replica.confirm(self.parts.clock.boot_ms(), (from, *incarnation), epoch)
     }
 
-    fn receive(
-        &mut self,
-        from: NodeId,
-        named: Option<Incarnation>,
-        request: Request,
-        answer: oneshot::Sender<Answer>,
-    ) {
-        if named.is_some_and(|named| !self.replica.may_respond(named, self.parts.lease.incarnation())) {
-            return self.answer(answer, Answer::NoCopy);
+    fn on_found(&mut self, found: Option<StoreState>) {
+        self.replica.set_found_cuts(self.store.cuts());
+        self.apply(|replica, now_ms| replica.store_found(now_ms, found));
+        if let Some((assignment, cuts)) = self.assigned.clone() {
+            self.apply(|replica, now_ms| replica.assign(now_ms, assignment, cuts));
         }
-        if matches!(request, Request::Chunk { .. }) {
-            fail_point::pass("asked", "chunk");
-        }
-        let ticket = self.wait(Waiter::Node(answer));
-        self.step(Event::Request { ticket, from, request });
     }
 
-    fn assign(&mut self, assignment: Box<Assignment>, done: oneshot::Sender<()>) {
+    fn assign(&mut self, assignment: Box<Assignment>, cuts: Cuts, done: oneshot::Sender<()>) {
         if let Some(migration) = assignment.migration.as_ref() {
             fail_point::pass("assigned", migration.phase.name());
         }
-        self.assigned = Some(assignment.clone());
-        self.step(Event::Assigned(assignment));
+        tracing::trace!(node = %self.parts.node, ?assignment, ?cuts, "replica assigned");
+        self.assigned = Some((assignment.clone(), cuts.clone()));
+        self.apply(|replica, now_ms| replica.assign(now_ms, assignment, cuts));
         self.answer(done, ());
     }
 
@@ -325,6 +319,7 @@ impl CopyTask {
         self.step(Event::Tick);
         // The tick may have timed out overdue writes.
         self.acknowledge_ended_writes();
+        self.release_awaiting_cut();
         self.publish();
     }
 
@@ -378,6 +373,9 @@ impl CopyTask {
             tracing::trace!(node = %self.parts.node, shard = %self.shard, ?effect, "replica effect");
             match effect {
                 Effect::Store { op, action } => {
+                    if action == StoreAction::Create {
+                        self.store.set_cuts_of_new_copy(self.replica.cuts().clone());
+                    }
                     if self.actions.send((op, action)).is_err() {
                         tracing::debug!(shard = %self.shard, "dropped a store action because the store task has exited");
                     }
@@ -402,45 +400,14 @@ impl CopyTask {
 
     fn send(&self, call: CallId, to: NodeAddr, request: Request) {
         let (links, completions, shard) = (self.links.clone(), self.completions.clone(), self.shard);
-        let incarnation = self.replica.incarnation_of(&to.node);
+        let (incarnation, cut) = (self.replica.incarnation_of(&to.node), self.replica.cut_epoch());
         let sending = async move {
-            let answer = links.message((&to, incarnation), shard, request).await;
+            let answer = links.message((&to, incarnation), (shard, cut), request).await;
             if completions.send(Input::Answered(call, answer)).is_err() {
                 tracing::trace!(%shard, "a response arrived after the shard's task exited");
             }
         };
         self.parts.spawn.spawn("replication message", Box::pin(sending));
-    }
-
-    fn report(&mut self, report: ReportId, body: Report) {
-        let incarnation = self.parts.lease.incarnation();
-        self.reports.insert(report);
-        self.log_age(&body);
-        let is_sent = fail_point::pass("report", point_of(&body)) == Go::On;
-        let is_queued =
-            is_sent && incarnation > Incarnation(0) && self.parts.reporter.send(incarnation, report.0, body);
-        if !is_queued && self.completions.send(Input::Reported(report, ReportOutcome::Unknown)).is_err() {
-            tracing::trace!(shard = %self.shard, "the shard's task has exited");
-        }
-    }
-
-    /// Logs once for each epoch that the copy is older than it should be.
-    fn log_age(&mut self, report: &Report) {
-        let (shard, position) = (self.shard, self.replica.status().position);
-        let is_new = self.age_logged_under < report.epoch;
-        match report.error.as_deref() {
-            Some(SET_BACK) if is_new => tracing::error!(
-                %shard, ?position,
-                "the copy seems to have lost acknowledged writes, so it serves no requests: was the disk restored from a \
-                 snapshot or a backup? Another in-sync copy takes over; if the shard has no other in-sync copy, \
-                 see `ruvector-cluster health`"
-            ),
-            Some(PEER_AHEAD) if is_new => {
-                tracing::info!(%shard, ?position, "another copy has a longer log, yielding the primary role to it");
-            }
-            Some(_) | None => return,
-        }
-        self.age_logged_under = report.epoch;
     }
 
     /// Sends a response, if the sender is still waiting. Publishes the replica's status first, so that others see the state that
@@ -456,6 +423,7 @@ impl CopyTask {
         let (now, shard, node) = (self.replica.status(), self.shard, &self.parts.node);
         self.published.set_read_permit(self.replica.read_permit());
         self.published.may_be_set_back.store(self.replica.may_be_set_back(), Ordering::Release);
+        *unpoison(&self.published.local) = self.replica.local();
         let mut published = unpoison(&self.published.status);
         if (now.role, now.epoch, now.serving) != (published.role, published.epoch, published.serving) {
             let Status { role, epoch, serving, .. } = &now;
@@ -471,16 +439,5 @@ impl CopyTask {
 impl Drop for CopyTask {
     fn drop(&mut self) {
         self.published.set_read_permit(None);
-    }
-}
-
-/// Returns the name of the fail point for a report.
-fn point_of(report: &Report) -> &'static str {
-    match report.phase {
-        _ if report.in_sync_set.is_some() => "in_sync_set",
-        Some(Phase::Copying) if !report.done && report.error.is_none() => "bytes",
-        Some(phase) => phase.name(),
-        None if report.retired => "retired",
-        None => "lost",
     }
 }

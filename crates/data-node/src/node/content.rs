@@ -17,6 +17,7 @@ use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use crate::replica::store::StoreState;
@@ -71,6 +72,8 @@ pub(super) struct Base {
     /// A lower bound for the number of rows in the database. Builds before 0.1.5 don't record it.
     #[serde(default)]
     pub(super) stored_rows: u64,
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(super) cuts: Cuts,
 }
 
 /// Where a key's value is stored.
@@ -125,6 +128,9 @@ impl Entry {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     pub(super) state: StoreState,
+    pub(super) cuts: Cuts,
+    /// While the copy is being divided: the keys that have changed since its halves last caught up.
+    pub(super) changed: Option<BTreeSet<Key>>,
     entries: BTreeMap<Key, Entry>,
     /// Keys whose value is not yet flushed to the database.
     fresh: BTreeSet<Key>,
@@ -141,7 +147,7 @@ impl Content {
     /// Builds the content from a journal's base record and the database's rows.
     pub(super) fn new(base: Base, rows: impl IntoIterator<Item = Stamp>) -> Self {
         let state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
-        let mut content = Self { state, ..Self::default() };
+        let mut content = Self { state, cuts: base.cuts, ..Self::default() };
         for Stamp { key, position, bytes } in rows {
             let bytes = key.len() as u64 + bytes;
             let entry = Entry { position, held: Held::InDatabase, in_rows: true, bytes };
@@ -172,6 +178,7 @@ impl Content {
             fresh: self.fresh(usize::MAX).into_iter().map(write).collect(),
             pending_deletes: self.pending_deletes(usize::MAX),
             stored_rows: self.stored_rows(),
+            cuts: self.cuts.clone(),
         }
     }
 
@@ -231,7 +238,7 @@ impl Content {
         }
     }
 
-    fn put(&mut self, write: Write) {
+    pub(super) fn put(&mut self, write: Write) {
         let Write { position, key, value } = write;
         match value {
             Some(value) => {
@@ -252,7 +259,14 @@ impl Content {
         }
     }
 
+    fn note_change(&mut self, key: &Key) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(key.clone());
+        }
+    }
+
     fn insert(&mut self, key: Key, entry: Entry) {
+        self.note_change(&key);
         self.bytes += entry.bytes;
         self.vectors += 1;
         if let Some(old) = self.entries.insert(key, entry) {
@@ -262,6 +276,7 @@ impl Content {
 
     fn remove(&mut self, key: &Key) {
         if let Some(old) = self.entries.remove(key) {
+            self.note_change(key);
             self.forget(&old);
             self.fresh.remove(key);
             self.refused.remove(key);

@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 
 /// The format version of the directory.
 const FORMAT: u32 = 1;
+/// The format version once a copy may have cuts. An older build would take such a copy for an undivided one.
+const FORMAT_WITH_CUTS: u32 = 2;
 
 /// The file that stores the [`DiskAge`]. It is separate from the identity file, because older builds drop unknown fields when
 /// they rewrite that file.
@@ -214,6 +216,15 @@ impl DataDir {
         self.update(|stored| stored.identity.generation = generation)
     }
 
+    pub(super) fn allows_cuts(&self) -> bool {
+        self.stored().identity.format >= FORMAT_WITH_CUTS
+    }
+
+    /// Raises the format version. Blocks.
+    pub(super) fn allow_cuts(&self) -> io::Result<()> {
+        self.update(|stored| stored.identity.format = FORMAT_WITH_CUTS)
+    }
+
     pub(super) fn age(&self) -> DiskAge {
         self.age.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -290,7 +301,7 @@ fn read<T: DeserializeOwned>(file: &Path) -> Result<T, DataDirError> {
 
 fn check(path: &Path, held: &Identity, node: &NodeId, layout: &str) -> Result<(), DataDirError> {
     let path = path.to_owned();
-    if held.format > FORMAT {
+    if held.format > FORMAT_WITH_CUTS {
         return Err(DataDirError::Newer(path, held.format));
     }
     if held.node_id != *node {

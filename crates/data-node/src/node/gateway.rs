@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::map;
+use ruvector_cluster_protocol::map::MapGuard;
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus};
 
@@ -201,7 +202,7 @@ impl<S: ShardStore> Gateway<S> {
     pub(super) async fn read(&self, key: &Key, epoch: Option<Epoch>) -> Result<PointRead, RequestError> {
         let _permit = self.limits.reads.take()?;
         let mut attempts = Attempts::new(&self.server_state);
-        let shard = ruvector_cluster_protocol::hashing::shard_of_key(key, self.num_shards(&attempts).await?);
+        let mut shard = self.map(&attempts).await?.shard_of_key(key);
         while !attempts.is_over() {
             if let Some(target) = self.target(shard, &mut attempts, epoch)? {
                 let (at, consistency) = (&target.at, Consistency::Linearizable);
@@ -220,8 +221,16 @@ impl<S: ShardStore> Gateway<S> {
                 attempts.hint = target.after(&outcome);
             }
             self.wait_for_map(&mut attempts).await;
+            self.follow_key(key, &mut shard, &mut attempts);
         }
         Err(self.unavailable(shard, Consistency::Linearizable).into())
+    }
+
+    /// Updates `shard` if a cut has moved `key`.
+    fn follow_key(&self, key: &str, shard: &mut ShardId, attempts: &mut Attempts) {
+        if let Some(now) = self.router.shard_of_key(key).filter(|now| now != shard) {
+            (*shard, attempts.hint) = (now, None);
+        }
     }
 
     /// Reads from this node's copy.
@@ -246,7 +255,9 @@ impl<S: ShardStore> Gateway<S> {
         attempts.seen = held.as_ref().map(|map| map.revision);
         let row = held.as_ref().and_then(|map| map::shard_of(map, shard));
         let known = row.map(|row| row.epoch).unwrap_or_default();
-        if let Some(older) = client_epoch.filter(|epoch| *epoch < known) {
+        // A client that doesn't know splits sends the epoch of another shard for the keys of a split-off shard.
+        let is_original = held.as_ref().is_some_and(|map| shard.0 < map.num_shards);
+        if let Some(older) = client_epoch.filter(|epoch| is_original && *epoch < known) {
             tracing::debug!(%shard, %older, %known, "rejected a request with a stale epoch");
             return Err(GatewayError::StaleEpoch(known));
         }
@@ -267,11 +278,11 @@ impl<S: ShardStore> Gateway<S> {
         }
     }
 
-    /// Returns the number of shards. A node that has just started waits for its first map.
-    async fn num_shards(&self, attempts: &Attempts) -> Result<u32, GatewayError> {
+    /// Returns the shard map. A node that has just started waits for its first map.
+    async fn map(&self, attempts: &Attempts) -> Result<MapGuard, GatewayError> {
         loop {
-            if let Some(count) = self.router.cache().load().map(|map| map.num_shards) {
-                return Ok(count);
+            if let Some(map) = self.router.cache().load() {
+                return Ok(map);
             }
             if attempts.is_over() {
                 return Err(GatewayError::Unavailable(

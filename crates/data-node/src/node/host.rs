@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
+use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 
 use super::dir::DataDir;
@@ -14,6 +15,7 @@ use super::peers::Peers;
 use super::reachability::Reachability;
 use super::shutdown::{self, ServerState};
 use super::store::ShardStore;
+use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 
 /// The agent's view of the node.
@@ -72,6 +74,18 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError> {
         self.copies.install(update).await
+    }
+
+    async fn install_with_splits(
+        &self,
+        update: &AssignmentUpdate,
+        splits: &SplitsByShard,
+    ) -> Result<(), HostError> {
+        self.copies.install_with_splits(update, splits).await
+    }
+
+    fn split_report(&self) -> Option<SplitReport> {
+        self.copies.split_report()
     }
 
     fn held(&self) -> Vec<HeldShard> {

@@ -25,6 +25,7 @@
 //! and the database work again. A system error never makes the node report the copy as lost; only corruption does.
 
 mod copy;
+mod halves;
 mod journal;
 mod recovery;
 #[cfg(test)]
@@ -37,6 +38,8 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::hashing::Cuts;
+use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::recurring::Recurring;
 
@@ -44,6 +47,7 @@ use super::content::Record;
 use super::store::ShardStore;
 use crate::copies::{BlockingStore, CopySize, Failing, Idle, group_of};
 use crate::files::sync_parent;
+use crate::replica::cutting::has_key;
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
@@ -64,6 +68,7 @@ pub struct Kept<S: ShardStore> {
     /// The files of a deleted copy still exist, in a renamed directory.
     has_trash: AtomicBool,
     faults: Mutex<Faults>,
+    cuts_of_new_copy: Mutex<Cuts>,
     /// Rate-limits the log lines for failed reads and searches.
     pub(super) unreadable: Recurring,
 }
@@ -101,6 +106,7 @@ impl<S: ShardStore> Kept<S> {
             maintenance: Mutex::default(),
             has_trash: AtomicBool::new(false),
             faults: Mutex::default(),
+            cuts_of_new_copy: Mutex::default(),
             unreadable: Recurring::default(),
         }
     }
@@ -115,7 +121,23 @@ impl<S: ShardStore> Kept<S> {
     /// # Errors
     /// [`StoreError`] if there is no readable copy, or it can't be searched.
     pub fn try_search(&self, query: &S::Query) -> Result<S::Found, StoreError> {
+        self.search_in(&*self.copy()?, query)
+    }
+
+    /// Like [`Kept::try_search`], if the copy has made `cut_count` cuts. Otherwise the search would miss keys, or find them twice.
+    pub(super) fn search_part(&self, cut_count: usize, query: &S::Query) -> Result<S::Found, StoreError> {
         let copy = self.copy()?;
+        if copy.cuts().len() == cut_count { self.search_in(&copy, query) } else { Err(StoreError::Missing) }
+    }
+
+    /// Returns the copy of `shard`, unless a cut has given one of the keys to another shard.
+    fn copy_with(&self, shard: ShardId, keys: &[Key]) -> Result<Arc<Copy<S>>, StoreError> {
+        let copy = self.copy()?;
+        let cuts = copy.cuts();
+        if keys.iter().all(|key| has_key(shard, &cuts, key)) { Ok(copy) } else { Err(StoreError::Missing) }
+    }
+
+    fn search_in(&self, copy: &Copy<S>, query: &S::Query) -> Result<S::Found, StoreError> {
         let found = copy.view(|view| S::search(view, query));
         self.note_read(found.and_then(|found| found.map_err(|error| copy.database_failed(error))))
     }
@@ -124,13 +146,14 @@ impl<S: ShardStore> Kept<S> {
     ///
     /// # Errors
     /// As [`Kept::try_search`].
-    pub(super) fn read(&self, key: &Key) -> Result<Option<Write>, StoreError> {
-        Ok(self.note_read(self.copy()?.read_keys(std::slice::from_ref(key)))?.pop())
+    pub(super) fn read(&self, shard: ShardId, key: &Key) -> Result<Option<Write>, StoreError> {
+        let keys = std::slice::from_ref(key);
+        Ok(self.note_read(self.copy_with(shard, keys)?.read_keys(keys))?.pop())
     }
 
     /// Returns the stamp of each key, if there is a readable copy.
-    pub(super) fn stamps(&self, keys: &[Key]) -> Option<Vec<Option<Position>>> {
-        Some(self.copy().ok()?.stamps(keys))
+    pub(super) fn stamps(&self, shard: ShardId, keys: &[Key]) -> Option<Vec<Option<Position>>> {
+        Some(self.copy_with(shard, keys).ok()?.stamps(keys))
     }
 
     fn copy(&self) -> Result<Arc<Copy<S>>, StoreError> {
@@ -274,7 +297,8 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
         self.clear()?;
         // The files of the old copy would take the space that the new one needs.
         self.remove_trash()?;
-        let copy = Copy::make(&self.dir, &self.options)?;
+        let cuts = unpoison(self.cuts_of_new_copy.lock()).clone();
+        let copy = Copy::make(&self.dir, &self.options, cuts)?;
         *unpoison(self.slot.write()) = Slot::Open(Arc::new(copy));
         Ok(())
     }
@@ -366,6 +390,14 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
             }
         }
         results
+    }
+
+    fn cuts(&self) -> Cuts {
+        self.copy().map(|copy| copy.cuts()).unwrap_or_default()
+    }
+
+    fn set_cuts_of_new_copy(&self, cuts: Cuts) {
+        *unpoison(self.cuts_of_new_copy.lock()) = cuts;
     }
 
     fn failing(&self) -> Option<Failing> {

@@ -20,6 +20,7 @@ use super::limits::StoreThreads;
 use super::peers::{Consistency, ReadCall};
 use super::store::ShardStore;
 use crate::agent::HostError;
+use crate::copies::Halves;
 use crate::copies::{Blocking, Copies, DiskAge, NodeStore, Outcome};
 use crate::replica::Key;
 use crate::replica::store::StoreError;
@@ -89,6 +90,26 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         saved.map_err(|error| HostError(format!("cannot persist the node's incarnation: {error}")))
     }
 
+    fn can_split(&self) -> bool {
+        true
+    }
+
+    async fn allow_cuts(&self) -> Result<(), StoreError> {
+        if !self.dir.allows_cuts() {
+            let dir = self.dir.clone();
+            spawn_blocking(move || dir.allow_cuts()).await.map_err(std::io::Error::other)??;
+        }
+        Ok(())
+    }
+
+    async fn divide(
+        &self,
+        copy: Arc<Self::Copy>,
+        into: Arc<Self::Copy>,
+    ) -> Result<Box<dyn Halves>, StoreError> {
+        copy.inner().divide(into.inner()).await
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.dir.free_bytes()
     }
@@ -134,7 +155,7 @@ pub(super) async fn read<S: ShardStore>(
     shard: ShardId,
     ReadCall { epoch, key, consistency }: ReadCall,
 ) -> Outcome<Write> {
-    let read = move |store: &Kept<S>| logged(shard, store, store.read(&key)).flatten();
+    let read = move |store: &Kept<S>| logged(shard, store, store.read(shard, &key)).flatten();
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
         let read = read.clone();
         async move { store.run(read).await.flatten() }
@@ -154,7 +175,7 @@ pub(super) async fn stamps<S: ShardStore>(
 ) -> Outcome<Vec<Option<Position>>> {
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
         let keys = keys.clone();
-        async move { store.run(move |store| store.stamps(&keys)).await.flatten() }
+        async move { store.run(move |store| store.stamps(shard, &keys)).await.flatten() }
     };
     copies.read_with(shard, epoch, on_thread).await
 }
@@ -164,12 +185,12 @@ pub(super) async fn stamps<S: ShardStore>(
 pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
     threads: &StoreThreads,
-    (shard, epoch): (ShardId, Option<Epoch>),
+    (shard, epoch, cut_count): (ShardId, Option<Epoch>, usize),
     query: Arc<S::Query>,
     consistency: Consistency,
     max_wait: Option<Duration>,
 ) -> Outcome<S::Found> {
-    let search = move |store: &Kept<S>| logged(shard, store, store.try_search(&query));
+    let search = move |store: &Kept<S>| logged(shard, store, store.search_part(cut_count, &query));
     // Odd while the search is queued or running.
     let steps = &AtomicUsize::new(0);
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
@@ -209,7 +230,7 @@ fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, Sto
             }
             Some(found)
         }
-        // The copy is moving away, or the node stops.
+        // The copy is moving away or has other cuts than the request, or the node stops.
         Err(StoreError::Missing) => None,
         Err(error) => {
             // Requests are retried many times a second, so this is logged at a limited rate.

@@ -8,6 +8,7 @@
 //! If a different node has the address and rejects the call, the caller treats the target as unreachable. A replication message
 //! times out when no bytes are transferred for a while, so a slow link alone doesn't cause a timeout.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -102,6 +103,9 @@ pub(super) struct SearchCall<Q> {
     pub(super) query: Q,
     /// The shards, and the epochs that they were routed by.
     pub(super) shards: Vec<(ShardId, Option<Epoch>)>,
+    /// The number of cuts that the caller knows for each of these shards that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) cuts: BTreeMap<ShardId, usize>,
     /// Which copies may serve it.
     #[serde(default, skip_serializing_if = "Consistency::is_default")]
     pub(super) consistency: Consistency,

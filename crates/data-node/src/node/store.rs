@@ -96,6 +96,12 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
         true
     }
 
+    /// Returns the number of rows that wait for background work, such as indexing. A split waits until its halves have caught up,
+    /// so that searches are as fast after it as before.
+    fn backlog(&self) -> u64 {
+        0
+    }
+
     /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
     /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}

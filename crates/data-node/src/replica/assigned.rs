@@ -33,6 +33,7 @@ impl Replica {
             self.on_promoted_from_outside();
         }
         self.assignment = Some(assignment);
+        self.cutting.checkpoint = None;
         if founding || !in_sync {
             self.forget_checkpoint();
         }

@@ -117,7 +117,8 @@ impl Replica {
             return Stance::Refuse(Refusal::NotPrimary { epoch, primary: None });
         };
         if assignment.role == Role::Primary {
-            let serves = self.has_authority() && !self.finishes && !self.is_handing_over();
+            let serves =
+                self.has_authority() && !self.finishes && !self.is_handing_over() && !self.is_closing();
             return if serves { Stance::Serve } else { Stance::Wait };
         }
         let awaited = assignment.migration_to(&self.node, &[Phase::HandingOver]).is_some();
@@ -156,6 +157,14 @@ impl Replica {
                 // A conditional write was checked under its epoch, and another primary may have served since.
                 Stance::Serve if !is_read && held.epoch.is_some_and(|epoch| epoch < known) => {
                     self.out.reply(held.ticket, Reply::Refused(Refusal::StaleEpoch(known)));
+                }
+                // The sender routes the request again while the copy makes its cut.
+                Stance::Wait if self.is_closed() && held.epoch.is_some_and(|epoch| epoch < known) => {
+                    self.out.reply(held.ticket, Reply::Refused(Refusal::StaleEpoch(Epoch(known.0 + 1))));
+                }
+                Stance::Serve if self.has_moved(&held.operation) => {
+                    let moved = Refusal::NotPrimary { epoch: known, primary: None };
+                    self.out.reply(held.ticket, Reply::Refused(moved));
                 }
                 Stance::Serve if !ahead && self.begin(&held) => reads.any_started |= is_read,
                 _ if now_ms >= held.until_ms => {

@@ -118,6 +118,15 @@ pub(super) struct Fencing {
     requests: Vec<ConfirmationRequest>,
 }
 
+impl Fencing {
+    pub(super) fn inherit_promises(&mut self, from: Self) {
+        for (holder, until_ms) in from.promises {
+            let own_ms = self.promises.entry(holder).or_default();
+            *own_ms = until_ms.max(*own_ms);
+        }
+    }
+}
+
 /// The confirmations that a primary has from one other copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Confirmations {

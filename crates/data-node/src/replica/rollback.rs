@@ -41,6 +41,13 @@ pub(super) struct Age {
     yielded_to: Vec<InSyncMember>,
 }
 
+impl Age {
+    /// Returns the age of a split-off half. Its shard has a checkpoint of its own.
+    pub(super) fn of_half(self) -> Self {
+        Self { found_at: self.found_at, ..Self::default() }
+    }
+}
+
 /// A primary's state for yielding, in one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Yielding {
@@ -56,6 +63,9 @@ impl Replica {
     pub fn require(&mut self, checkpoint: Position) {
         if !is_on(Mutant::CheckpointIgnored) {
             self.age.unmet = self.age.unmet.max(Some(checkpoint));
+            if self.copy.is_none() {
+                self.cutting.checkpoint = self.cutting.checkpoint.max(Some(checkpoint));
+            }
         }
         if !self.is_unread() {
             self.compare_with_checkpoint();
@@ -74,7 +84,7 @@ impl Replica {
 
     /// Whether the copy is rolled back, or may turn out to be once its store opens.
     pub fn may_be_set_back(&self) -> bool {
-        self.age.unmet.is_some()
+        self.age.unmet.is_some() || self.cutting.checkpoint == Some(UNREACHABLE)
     }
 
     /// Installs the copy that the process found on disk.
@@ -97,6 +107,7 @@ impl Replica {
     /// Clears the checkpoint, once the copy has left the in-sync set or an operator has accepted the loss.
     pub(super) fn forget_checkpoint(&mut self) {
         self.age.unmet = None;
+        self.cutting.checkpoint = None;
     }
 
     /// Records that this copy was promoted from outside the in-sync set. The primary that yielded chose the first longer log,

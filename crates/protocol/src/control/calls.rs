@@ -10,11 +10,13 @@ use tokio::time::Instant;
 
 use super::attempt::Attempt;
 use super::{Answered, Call, ClusterName, ControlClient, ControlError};
+use crate::ids::{Epoch, ShardId};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
     AssignmentsResponse, ClusterView, FullHeartbeat, FullHeartbeatResponse, PatchSettingsRequest,
     RebalancePolicy, RegisterRequest, ReportsRequest, RuntimeSettings, ShardMap, WatchResponse,
 };
+use crate::wire::{FullAssignments, FullRegistration, FullShardMap, ShardDetails, SplitRequest};
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
 const MEMBERS_EVERY_MS: u64 = 60_000;
@@ -28,6 +30,15 @@ impl ControlClient {
     /// [`ControlError::Malformed`].
     pub fn registration(node: &NodeId, request: &RegisterRequest) -> Result<Call, ControlError> {
         Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
+    }
+
+    /// Like [`ControlClient::registration`], for a node that can split its copies.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub fn registration_with_splits(node: &NodeId, request: &RegisterRequest) -> Result<Call, ControlError> {
+        let request = FullRegistration { node: request.clone(), splits: true };
+        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), &request)?.urgent())
     }
 
     /// Sends `POST /v1/nodes/{id}/heartbeat` with the given timeouts.
@@ -55,6 +66,30 @@ impl ControlClient {
         wait_ms: u64,
         at: Option<usize>,
     ) -> Result<Answered<AssignmentsResponse>, ControlError> {
+        self.assignments_as(node, since, wait_ms, at).await
+    }
+
+    /// Like [`ControlClient::assignments`], including the cuts of the shards.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn full_assignments(
+        &self,
+        node: &NodeId,
+        since: Revision,
+        wait_ms: u64,
+        at: Option<usize>,
+    ) -> Result<Answered<FullAssignments>, ControlError> {
+        self.assignments_as(node, since, wait_ms, at).await
+    }
+
+    async fn assignments_as<T: serde::de::DeserializeOwned>(
+        &self,
+        node: &NodeId,
+        since: Revision,
+        wait_ms: u64,
+        at: Option<usize>,
+    ) -> Result<Answered<T>, ControlError> {
         if wait_ms > 0 {
             // Only long polls refresh the members. A lease waits for the other calls, so they must not be delayed.
             self.keep_members().await;
@@ -94,13 +129,40 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError`].
     pub async fn map_unless(&self, tag: Option<String>) -> Result<Changed<ShardMap>, ControlError> {
+        Ok(match self.full_map_unless(tag).await? {
+            Changed::No => Changed::No,
+            Changed::Yes { body, tag } => Changed::Yes { body: body.map, tag },
+        })
+    }
+
+    /// Like [`ControlClient::map_unless`], including the split-off shards.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn full_map_unless(&self, tag: Option<String>) -> Result<Changed<FullShardMap>, ControlError> {
         let mut call = map_call(StaleReads::Allowed);
         call.if_none_match = tag;
         let (raw, by) = self.send_raw(&call).await?;
         if raw.status == StatusCode::NOT_MODIFIED {
             return Ok(Changed::No);
         }
-        Ok(Changed::Yes { body: self.parse(&raw.body, by)?, tag: raw.tag })
+        let body = FullShardMap::from_json(&raw.body)
+            .map_err(|error| ControlError::Malformed { url: self.url_of(by), why: error.to_string() })?;
+        Ok(Changed::Yes { body, tag: raw.tag })
+    }
+
+    /// Sends `POST /v1/shards/{id}/split`, which queues a split of the shard.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn split_shard(
+        &self,
+        shard: ShardId,
+        if_epoch: Option<Epoch>,
+    ) -> Result<ShardDetails, ControlError> {
+        let call =
+            Call::write(Method::POST, format!("/v1/shards/{shard}/split"), &SplitRequest { if_epoch })?;
+        Ok(self.send(&call).await?.body)
     }
 
     /// Sends `GET /v1/rebalance/policy`. Returns the policy, and its revision for [`Call::if_match`].

@@ -10,9 +10,11 @@ use std::sync::Arc;
 
 use super::node_table::NodeTable;
 use super::row::{CopyEntry, Head, MAX_COPIES, Rows};
+use super::splits::Splits;
 use super::view::{NodeView, ShardView};
 use crate::hashing;
 use crate::ids::{Epoch, NodeId, Revision, ShardId};
+use crate::wire::{FullShardMap, SplitOffShard};
 use crate::wire::{MapNode, MapShard, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
 
 /// The map is rebuilt when the empty slots in its node table outnumber the registered nodes by more than this.
@@ -34,14 +36,16 @@ pub struct CompactMap {
     pub generation: u64,
     /// The published revision.
     pub revision: Revision,
-    /// The number of shards, fixed at bootstrap.
+    /// The number of shards at bootstrap. [`CompactMap::shard_count`] includes the shards that were split off since.
     pub num_shards: u32,
     /// The desired number of copies of each shard.
     pub replication_factor: u32,
     named: Arc<Named>,
     node_table: NodeTable,
     rows: Rows,
+    /// The number of rows of shards from bootstrap. The rows of split-off shards follow them.
     row_count: usize,
+    splits: Arc<Splits>,
     is_loaded: bool,
 }
 
@@ -65,12 +69,18 @@ impl CompactMap {
             node_table: NodeTable::default(),
             rows: Rows::new(0),
             row_count: 0,
+            splits: Arc::default(),
             is_loaded: false,
         }
     }
 
     /// Converts a map from its wire form.
     pub fn from_wire(map: ShardMap) -> Self {
+        Self::from_full(map.into())
+    }
+
+    /// Like [`CompactMap::from_wire`], including the split-off shards.
+    pub fn from_full(FullShardMap { map, split_off }: FullShardMap) -> Self {
         let named = Named { cluster_id: map.cluster_id, key_hash: map.key_hash, shard_hash: map.shard_hash };
         let mut compact = Self {
             generation: map.generation,
@@ -79,11 +89,15 @@ impl CompactMap {
             replication_factor: map.replication_factor,
             named: Arc::new(named),
             node_table: NodeTable::new(map.nodes),
-            rows: Rows::new(map.shards.len()),
+            rows: Rows::new(map.shards.len() + split_off.len()),
             row_count: map.shards.len(),
+            splits: Arc::default(),
             is_loaded: true,
         };
-        for (shard, at) in map.shards.iter().zip(0..) {
+        for (shard, row) in split_off.iter().zip(map.shards.len()..) {
+            Arc::make_mut(&mut compact.splits).add(shard.from, shard.id, row);
+        }
+        for (shard, at) in map.shards.iter().chain(split_off.iter().map(|off| &off.shard)).zip(0..) {
             compact.set_row(at, shard.epoch, shard.primary.as_ref(), &shard.replicas, &shard.in_sync);
         }
         compact
@@ -91,13 +105,6 @@ impl CompactMap {
 
     /// Converts the map to its wire form, with in-sync sets sorted by node id.
     pub fn to_wire(&self) -> ShardMap {
-        let id = |node: NodeView<'_>| node.id.clone();
-        let row = |shard: ShardView<'_>| {
-            let mut in_sync: Vec<NodeId> = shard.in_sync().map(id).collect();
-            in_sync.sort_unstable();
-            let replicas = shard.replicas().map(id).collect();
-            MapShard { epoch: shard.epoch, primary: shard.primary().map(id), replicas, in_sync }
-        };
         ShardMap {
             generation: self.generation,
             revision: self.revision,
@@ -107,8 +114,16 @@ impl CompactMap {
             num_shards: self.num_shards,
             replication_factor: self.replication_factor,
             nodes: self.nodes().filter_map(|node| Some((node.id.clone(), node.to_map_node()?))).collect(),
-            shards: self.shards().map(row).collect(),
+            shards: self.shards().take(self.row_count).map(map_shard).collect(),
         }
+    }
+
+    /// Like [`CompactMap::to_wire`], including the split-off shards.
+    pub fn to_full(&self) -> FullShardMap {
+        let split_off = self.splits.split_off.iter().filter_map(|(&id, &(_, from))| {
+            Some(SplitOffShard { id, from, shard: map_shard(self.shard(id)?) })
+        });
+        FullShardMap { map: self.to_wire(), split_off: split_off.collect() }
     }
 
     /// Returns the map's generation and revision.
@@ -124,19 +139,62 @@ impl CompactMap {
     /// Returns the shard of `key`.
     #[inline]
     pub fn shard_of_key(&self, key: &str) -> ShardId {
-        hashing::shard_of_key(key, self.num_shards)
+        hashing::follow_cuts(key, self.num_shards, |shard, depth| self.splits.path(shard).get(depth).copied())
+    }
+
+    /// Returns the current number of shards.
+    pub fn shard_count(&self) -> usize {
+        self.row_count + self.splits.split_off.len()
+    }
+
+    /// Returns the number of cuts that lead to `shard`.
+    pub fn cut_count(&self, shard: ShardId) -> usize {
+        self.splits.path(shard).len()
+    }
+
+    /// Returns the shards that now have the keys which `shard` had after `cut_count` cuts.
+    pub fn parts_of(&self, shard: ShardId, cut_count: usize) -> Vec<ShardId> {
+        let later = self.splits.path(shard).iter().zip(1..=hashing::MAX_CUTS).skip(cut_count);
+        [shard]
+            .into_iter()
+            .chain(later.flat_map(|(into, cut_count)| self.parts_of(*into, cut_count)))
+            .collect()
+    }
+
+    #[inline]
+    fn row_of(&self, shard: ShardId) -> Option<usize> {
+        let split_off = || self.splits.split_off.get(&shard).map(|(row, _)| *row);
+        Some(shard.0 as usize).filter(|row| *row < self.row_count).or_else(split_off)
+    }
+
+    /// Adds a split-off shard with an empty row, unless the map has it.
+    pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId) {
+        if self.row_of(into).is_none() {
+            let row = self.shard_count();
+            self.rows.push();
+            Arc::make_mut(&mut self.splits).add(from, into, row);
+        }
+    }
+
+    /// Whether the event changes a shard that the map lacks.
+    pub(crate) fn lacks_shard_of(&self, event: &WatchEvent) -> bool {
+        event
+            .changes
+            .iter()
+            .any(|change| matches!(change, WatchChange::Shard(shard) if self.row_of(shard.id).is_none()))
     }
 
     /// Looks up a shard.
     #[inline]
     pub fn shard(&self, shard: ShardId) -> Option<ShardView<'_>> {
-        let (head, copies) = self.rows.get(shard.0 as usize)?;
+        let (head, copies) = self.rows.get(self.row_of(shard)?)?;
         Some(ShardView::new(&self.node_table, shard, head, copies))
     }
 
     /// Iterates over all shards in order of id.
     pub fn shards(&self) -> impl Iterator<Item = ShardView<'_>> {
-        (0..self.row_count).filter_map(|shard| self.shard(ShardId(u32::try_from(shard).ok()?)))
+        let ids = (0..).map(ShardId).take(self.row_count).chain(self.splits.split_off.keys().copied());
+        ids.filter_map(|shard| self.shard(shard))
     }
 
     /// Looks up a registered data node.
@@ -157,7 +215,7 @@ impl CompactMap {
 
     /// Returns the map's size in bytes, excluding allocator overhead.
     pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.rows.bytes() + self.node_table.bytes()
+        size_of::<Self>() + self.rows.bytes() + self.node_table.bytes() + self.splits.bytes()
     }
 
     /// Whether the map came from a control node, rather than being the empty placeholder.
@@ -169,13 +227,10 @@ impl CompactMap {
     pub(super) fn apply(&mut self, event: &WatchEvent) {
         for change in &event.changes {
             match change {
-                WatchChange::Shard(shard) => self.set_row(
-                    shard.id.0 as usize,
-                    shard.epoch,
-                    shard.primary.as_ref(),
-                    &shard.replicas,
-                    &shard.in_sync,
-                ),
+                WatchChange::Shard(shard) => {
+                    let Some(row) = self.row_of(shard.id) else { continue };
+                    self.set_row(row, shard.epoch, shard.primary.as_ref(), &shard.replicas, &shard.in_sync);
+                }
                 WatchChange::Node(node) => self.node_table.set(&node.id, Some(map_node(node))),
                 WatchChange::NodeRemoved { id } => self.node_table.set(id, None),
                 WatchChange::Migration(_) | WatchChange::Policy { .. } | WatchChange::Other => {}
@@ -183,7 +238,7 @@ impl CompactMap {
         }
         self.revision = event.revision;
         if self.node_table.empty_count() > self.node_table.known_count() + MAX_EMPTY_SLOTS {
-            *self = Self::from_wire(self.to_wire());
+            *self = Self::from_full(self.to_full());
         }
     }
 
@@ -195,9 +250,6 @@ impl CompactMap {
         replicas: &[NodeId],
         in_sync: &[NodeId],
     ) {
-        if shard >= self.row_count {
-            return;
-        }
         let full: Vec<&NodeId> = primary.into_iter().chain(replicas).take(MAX_COPIES).collect();
         let others = in_sync.iter().filter(|id| !full.contains(id)).take(MAX_COPIES - full.len());
         let mut copies = Vec::with_capacity(full.len());
@@ -215,6 +267,18 @@ impl CompactMap {
     #[cfg(test)]
     pub(super) fn unshared(&self, other: &Self) -> usize {
         self.rows.unshared(&other.rows)
+    }
+}
+
+fn map_shard(shard: ShardView<'_>) -> MapShard {
+    let id = |node: NodeView<'_>| node.id.clone();
+    let mut in_sync: Vec<NodeId> = shard.in_sync().map(id).collect();
+    in_sync.sort_unstable();
+    MapShard {
+        epoch: shard.epoch,
+        primary: shard.primary().map(id),
+        replicas: shard.replicas().map(id).collect(),
+        in_sync,
     }
 }
 

@@ -85,6 +85,14 @@ impl Rows {
         Self { chunks: (0..count.div_ceil(CHUNK)).map(chunk).collect(), wide: Arc::default() }
     }
 
+    /// Appends an empty row.
+    pub(super) fn push(&mut self) {
+        let mut chunks = self.chunks.to_vec();
+        let last = chunks.pop_if(|chunk| chunk.len() < CHUNK).unwrap_or_default();
+        chunks.push(last.iter().copied().chain([Row::default()]).collect());
+        self.chunks = chunks.into();
+    }
+
     /// Returns a shard's row.
     #[inline]
     pub(super) fn get(&self, shard: usize) -> Option<(Head, &[CopyEntry])> {

@@ -2,6 +2,7 @@
 
 use crate::control::{Changed, ControlClient, ControlError};
 use crate::map::{MapCache, MapVersion, Way};
+use crate::wire::WatchEvent;
 
 /// What a read showed that the control node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,12 +30,12 @@ impl Reader {
     pub(crate) async fn read_map(&mut self) -> Result<(), ControlError> {
         let held = self.cache.version();
         let tag = self.tag.as_ref().filter(|(version, _)| Some(*version) == held);
-        let newest = match self.control.map_unless(tag.map(|(_, tag)| tag.clone())).await? {
+        let newest = match self.control.full_map_unless(tag.map(|(_, tag)| tag.clone())).await? {
             Changed::No => held,
             Changed::Yes { body, tag } => {
-                let version = MapVersion { generation: body.generation, revision: body.revision };
+                let version = MapVersion { generation: body.map.generation, revision: body.map.revision };
                 self.tag = tag.map(|tag| (version, tag));
-                self.cache.install(body);
+                self.cache.install_full(body);
                 Some(version)
             }
         };
@@ -51,7 +52,12 @@ impl Reader {
             return self.read_map().await.map(|()| Found::Map);
         };
         let at = self.control.preferred().wrapping_add(turn);
+        let lacks_shard = |event: &WatchEvent| self.cache.load().is_some_and(|map| map.lacks_shard_of(event));
         match self.control.changes(held.revision, wait_ms, at).await {
+            // A shard was split off. The parsed events don't name its parent.
+            Ok(changes) if changes.events.iter().any(lacks_shard) => {
+                self.read_map().await.map(|()| Found::Changes)
+            }
             Ok(changes) => {
                 self.cache.apply_all(&changes.events, changes.revision);
                 if self.cache.version().is_some_and(|held| held.revision <= changes.revision) {

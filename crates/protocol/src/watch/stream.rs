@@ -1,5 +1,6 @@
 //! Reads one event stream of `GET /v1/watch` until it ends, and applies its changes to the client's cached shard map.
 
+use serde_json::Value;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -7,8 +8,9 @@ use futures::StreamExt;
 use super::{Event, EventReader};
 use crate::control::{Answered, Body, Call, ControlClient, ControlError, ExchangeError};
 use crate::ids::Revision;
+use crate::ids::ShardId;
 use crate::map::{MapCache, Way};
-use crate::wire::{ShardMap, WatchBookmark, WatchEvent};
+use crate::wire::{FullShardMap, WatchBookmark, WatchEvent};
 
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -72,17 +74,26 @@ async fn read_events(mut bytes: Body, cache: &MapCache, silence_ms: u64) -> (boo
     }
 }
 
+/// Returns the parent and the id of each split-off shard in a `change` event. The released [`WatchEvent`] drops the parent.
+fn cuts_in(event: &Value) -> Vec<(ShardId, ShardId)> {
+    let id = |value: &Value| Some(ShardId(value.as_u64()?.try_into().ok()?));
+    let shards = event["changes"].as_array().into_iter().flatten().filter(|change| change["type"] == "shard");
+    shards.filter_map(|shard| id(&shard["from"]).zip(id(&shard["id"]))).collect()
+}
+
 fn take_event(event: &Event, cache: &MapCache) -> Result<(), serde_json::Error> {
     let revision = match event.name.as_str() {
         "change" => {
-            let event = serde_json::from_str::<WatchEvent>(&event.data)?;
-            cache.apply(&event);
-            event.revision
+            let parsed = serde_json::from_str::<WatchEvent>(&event.data)?;
+            let adds_shards = cache.load().is_some_and(|map| map.lacks_shard_of(&parsed));
+            let cuts = if adds_shards { cuts_in(&serde_json::from_str(&event.data)?) } else { Vec::new() };
+            cache.apply_with_cuts(std::slice::from_ref(&parsed), parsed.revision, &cuts);
+            parsed.revision
         }
         "snapshot" => {
-            let map = serde_json::from_str::<ShardMap>(&event.data)?;
-            let revision = map.revision;
-            cache.install(map);
+            let full = FullShardMap::from_json(event.data.as_bytes())?;
+            let revision = full.map.revision;
+            cache.install_full(full);
             revision
         }
         "bookmark" => {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Migration, Shard};
 use crate::ids::NodeId;
+use crate::ids::ShardId;
 
 /// A message that a data node must send before a shard or a migration can make progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,12 +43,21 @@ pub struct ShardDetails {
     /// the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub must_stop: Vec<NodeId>,
+    /// The shard that this one was split off from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<ShardId>,
+    /// The shards that were split off from this one, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub into: Vec<ShardId>,
+    /// The split in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<super::Split>,
 }
 
 impl ShardDetails {
     /// Combines a shard with the reports that it is waiting for.
     pub fn new(shard: Shard, waiting_for: Vec<AwaitedReport>) -> Self {
-        Self { shard, waiting_for, must_stop: Vec::new() }
+        Self { shard, waiting_for, must_stop: Vec::new(), from: None, into: Vec::new(), split: None }
     }
 }
 

@@ -75,6 +75,7 @@ impl From<Heartbeat> for FullHeartbeat {
         let Heartbeat { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } =
             heartbeat;
         Self {
+            splits: None,
             incarnation,
             installed_revision,
             partial,

@@ -38,6 +38,14 @@ pub struct RuntimeSettings {
     /// The wanted number of copies per shard. Control nodes before 0.1.7 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// Shards with more bytes than this are split. If null, no shard is split for its size.
+    pub split_bytes: Option<u64>,
+    /// Whether a shard is split if it has more load than any node's share.
+    #[serde(default)]
+    pub split_hot: bool,
+    /// How long after its last split a shard is not split automatically. Control nodes before 0.1.7 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_interval_ms: Option<u64>,
     /// The revision at which the settings last changed. It is also their ETag.
     pub revision: Revision,
 }
@@ -45,7 +53,14 @@ pub struct RuntimeSettings {
 impl RuntimeSettings {
     /// Creates a response from its required fields.
     pub fn new(without_quorum: WithoutQuorum, revision: Revision) -> Self {
-        Self { without_quorum, replication_factor: None, revision }
+        Self {
+            without_quorum,
+            replication_factor: None,
+            split_bytes: None,
+            split_hot: false,
+            split_interval_ms: None,
+            revision,
+        }
     }
 }
 
@@ -61,6 +76,20 @@ pub struct PatchSettingsRequest {
     /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// Shards with more bytes than this are split. Null turns that off.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub split_bytes: Option<Option<u64>>,
+    /// Whether a shard is split if it has more load than any node's share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_hot: Option<bool>,
+    /// How long after its last split a shard is not split automatically.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_interval_ms: Option<u64>,
+}
+
+/// Distinguishes null from an absent field.
+fn present<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(value).map(Some)
 }
 
 impl PatchSettingsRequest {

@@ -37,6 +37,9 @@ pub struct FullHeartbeat {
     /// node's lease. The value must not change within an incarnation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub fenced_by_copies: bool,
+    /// Present if the node can split its copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub splits: Option<super::SplitReport>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -55,6 +58,7 @@ impl FullHeartbeat {
             disk_total_bytes: None,
             stored_incarnation: None,
             fenced_by_copies: false,
+            splits: None,
             trouble: Trouble::default(),
         }
     }

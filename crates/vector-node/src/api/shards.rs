@@ -66,7 +66,7 @@ impl<S: Store> Shards<'_, S> {
     }
 
     fn count_of_shards(&self) -> usize {
-        self.node.router().cache().load().map_or(1, |map| map.num_shards as usize).max(1)
+        self.node.router().cache().load().map_or(1, |map| map.shard_count()).max(1)
     }
 
     pub(super) async fn search(&self, searches: &[Search]) -> Result<Hits, ApiError> {

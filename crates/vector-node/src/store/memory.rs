@@ -132,6 +132,11 @@ impl Memory {
         indexed
     }
 
+    /// Returns the number of this shard's vectors that wait for its index.
+    pub(super) fn backlog(&self) -> u64 {
+        self.indexing.as_ref().map_or(0, |indexing| indexing.backlog.load(Ordering::Relaxed))
+    }
+
     fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
         let mut added = 0;
         while added < VECTORS_PER_TURN && indexing.backlog.load(Ordering::Relaxed) > 0 {

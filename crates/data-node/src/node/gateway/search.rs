@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
@@ -45,10 +45,10 @@ impl SearchOptions {
         if self.stale { Consistency::Stale } else { Consistency::Linearizable }
     }
 
-    fn shards(&self, count: u32) -> BTreeSet<ShardId> {
+    fn shards(&self, map: &CompactMap) -> BTreeSet<ShardId> {
         match &self.keys {
-            Some(keys) => keys.iter().map(|key| shard_of_key(key, count)).collect(),
-            None => (0..count).map(ShardId).collect(),
+            Some(keys) => keys.iter().map(|key| map.shard_of_key(key)).collect(),
+            None => map.shards().map(|shard| shard.id).collect(),
         }
     }
 }
@@ -68,11 +68,17 @@ struct NodeShards {
     at: NodeAddr,
     /// The shards, and the epochs that the search was routed by.
     shards: Vec<(ShardId, Option<Epoch>)>,
+    cuts: CutCounts,
 }
+
+/// The number of cuts of each shard that has any. A copy with another number has other keys, and refuses the search.
+type CutCounts = BTreeMap<ShardId, usize>;
 
 /// What a search has learned about where to send its pending shards.
 #[derive(Default)]
 struct Routes {
+    /// The cuts of the pending shards.
+    cuts: CutCounts,
     /// For a linearizable search: the primaries that refusals have named.
     hints: BTreeMap<ShardId, Target>,
     /// For a stale search: the copies that it has not tried yet. The search backs off only after it has tried them all.
@@ -96,6 +102,25 @@ enum NextStep {
 }
 
 impl Routes {
+    /// Records the cuts of `shards`, and returns the shards.
+    fn plan(&mut self, map: &CompactMap, shards: BTreeSet<ShardId>) -> BTreeSet<ShardId> {
+        self.cuts = shards
+            .iter()
+            .map(|shard| (*shard, map.cut_count(*shard)))
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        shards
+    }
+
+    /// Replaces each pending shard that has split by its parts. A shard that was searched before its cut covers both halves.
+    fn follow_cuts(&mut self, map: &CompactMap, pending: &BTreeSet<ShardId>) -> BTreeSet<ShardId> {
+        let parts = pending
+            .iter()
+            .flat_map(|shard| map.parts_of(*shard, self.cuts.get(shard).copied().unwrap_or(0)))
+            .collect();
+        self.plan(map, parts)
+    }
+
     /// Decides how to continue with the `pending` shards. Once all their copies were tried, each may be tried again.
     fn next_step(&mut self, pending: &BTreeSet<ShardId>) -> NextStep {
         let has_untried = |shard: &ShardId| self.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
@@ -141,8 +166,8 @@ impl<S: ShardStore> Gateway<S> {
         };
         let _permit = held.take()?;
         let mut attempts = Attempts::new(&self.server_state);
-        let mut pending = options.shards(self.num_shards(&attempts).await?);
         let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
+        let mut pending = self.map(&attempts).await.map(|map| routes.plan(&map, options.shards(&map)))?;
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.take_waiting()).await else { break };
             let permit = permit?;
@@ -150,7 +175,7 @@ impl<S: ShardStore> Gateway<S> {
             let calls = asked.values().map(|shards| self.search_node(shards, &query, options, &attempts));
             let answers = join_all(calls).await;
             drop(permit);
-            for (NodeShards { at, shards }, answer) in asked.values().zip(answers) {
+            for (NodeShards { at, shards, .. }, answer) in asked.values().zip(answers) {
                 let ids = shards.iter().map(|(shard, _)| *shard);
                 match answer {
                     NodeAnswer::Overloaded => routes.overloaded.extend(ids),
@@ -181,6 +206,7 @@ impl<S: ShardStore> Gateway<S> {
                 }
                 NextStep::Overloaded | NextStep::BackOff => self.wait_for_map(&mut attempts).await,
             }
+            pending = routes.follow_cuts(&*self.map(&attempts).await?, &pending);
         }
         match pending.first() {
             Some(shard) if !options.partial => Err(self.unavailable(*shard, options.consistency()).into()),
@@ -211,8 +237,13 @@ impl<S: ShardStore> Gateway<S> {
                 }
             };
             if let Some((at, epoch)) = next {
-                let asked = by_node.entry(at.node.clone()).or_insert(NodeShards { at, shards: Vec::new() });
+                let asked = by_node.entry(at.node.clone()).or_insert(NodeShards {
+                    at,
+                    shards: Vec::new(),
+                    cuts: CutCounts::new(),
+                });
                 asked.shards.push((shard, epoch));
+                asked.cuts.extend(routes.cuts.get_key_value(&shard));
             }
         }
         Ok(by_node)
@@ -220,22 +251,24 @@ impl<S: ShardStore> Gateway<S> {
 
     /// Searches shards on this node for another node, and returns their outcomes in order.
     pub(in crate::node) async fn search_here(&self, call: SearchCall<S::Query>) -> Vec<Outcome<S::Found>> {
-        let SearchCall { query, shards, consistency, partial, .. } = call;
+        let SearchCall { query, shards, cuts, consistency, partial, .. } = call;
         let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
-        self.search_until(shards, &Arc::new(query), &options, deadline).await
+        self.search_until(shards, &cuts, &Arc::new(query), &options, deadline).await
     }
 
     /// Searches shards on this node. A shard that is not searched by `deadline` counts as unavailable.
     async fn search_until(
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
+        cuts: &CutCounts,
         query: &Arc<S::Query>,
         options: &SearchOptions,
         deadline: Instant,
     ) -> Vec<Outcome<S::Found>> {
         let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
-        let each = shards.into_iter().map(|shard| {
+        let each = shards.into_iter().map(|(shard, epoch)| {
+            let shard = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
             let search =
                 node_store::search(&self.copies, &self.threads, shard, query.clone(), consistency, max_wait);
             async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
@@ -245,18 +278,19 @@ impl<S: ShardStore> Gateway<S> {
 
     async fn search_node(
         &self,
-        NodeShards { at, shards }: &NodeShards,
+        NodeShards { at, shards, cuts }: &NodeShards,
         query: &Arc<S::Query>,
         options: &SearchOptions,
         attempts: &Attempts,
     ) -> NodeAnswer<S::Found> {
         if at.node == self.node {
-            let outcomes = self.search_until(shards.clone(), query, options, attempts.deadline).await;
+            let outcomes = self.search_until(shards.clone(), cuts, query, options, attempts.deadline).await;
             return NodeAnswer::Searched(outcomes);
         }
         let call = SearchCall {
             query: &**query,
             shards: shards.clone(),
+            cuts: cuts.clone(),
             consistency: options.consistency(),
             partial: options.partial,
             layout: Some(self.peers.layout_hash()),

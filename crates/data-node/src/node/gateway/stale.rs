@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::timeout;
@@ -32,13 +31,14 @@ impl<S: ShardStore> Gateway<S> {
     pub(in crate::node) async fn read_stale(&self, key: &Key) -> Result<PointRead, RequestError> {
         let _permit = self.limits.stale_reads.take()?;
         let mut attempts = Attempts::new(&self.server_state);
-        let shard = shard_of_key(key, self.num_shards(&attempts).await?);
+        let mut shard = self.map(&attempts).await?.shard_of_key(key);
         while !attempts.is_over() {
             let untried = self.copies_to_try(shard, &mut attempts);
             if let Some(read) = self.read_any(untried, shard, key, &attempts).await {
                 return Ok(read);
             }
             self.wait_for_map(&mut attempts).await;
+            self.follow_key(key, &mut shard, &mut attempts);
         }
         Err(self.unavailable(shard, Consistency::Stale).into())
     }

@@ -10,10 +10,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::map::MapGuard;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
@@ -62,21 +63,29 @@ impl<S: ShardStore> Gateway<S> {
         if points.is_empty() {
             return Ok(None);
         }
-        let count = self.num_shards(&attempts).await.map_err(|error| refused(error.into()))?;
-        let mut by_shard: BTreeMap<ShardId, Vec<Write>> = BTreeMap::new();
-        for write in points {
-            by_shard.entry(shard_of_key(&write.key, count)).or_default().push(write);
-        }
-        let is_one_shard = by_shard.len() == 1;
-        let each = by_shard
-            .into_iter()
-            .map(|(shard, writes)| self.write_shard(shard, writes, epoch, attempts.clone()));
-        let results: Vec<_> = stream::iter(each).buffer_unordered(SHARDS_AT_A_TIME).collect().await;
-        let last = results.iter().flatten().last().copied();
-        match results.into_iter().filter_map(Result::err).reduce(BatchError::merge) {
-            Some(error) => Err(error),
-            None => Ok(last.filter(|_| is_one_shard)),
-        }
+        let map = self.map(&attempts).await.map_err(|error| refused(error.into()))?;
+        self.write_shards(by_shard(map, points), epoch, attempts).await
+    }
+
+    /// The future is boxed because this is recursive: a shard's writes are routed again if the shard splits.
+    fn write_shards(
+        &self,
+        by_shard: ByShard,
+        epoch: Option<Epoch>,
+        attempts: Attempts,
+    ) -> BoxFuture<'_, Result<Option<Epoch>, BatchError>> {
+        Box::pin(async move {
+            let is_one_shard = by_shard.len() == 1;
+            let each = by_shard
+                .into_iter()
+                .map(|(shard, writes)| self.write_shard(shard, writes, epoch, attempts.clone()));
+            let results: Vec<_> = stream::iter(each).buffer_unordered(SHARDS_AT_A_TIME).collect().await;
+            let last = results.iter().flatten().last().copied().flatten();
+            match results.into_iter().filter_map(Result::err).reduce(BatchError::merge) {
+                Some(error) => Err(error),
+                None => Ok(last.filter(|_| is_one_shard)),
+            }
+        })
     }
 
     /// Executes writes that another node forwarded. Rejects oversized values again, because nodes of older builds accept them.
@@ -94,15 +103,20 @@ impl<S: ShardStore> Gateway<S> {
 
     async fn write_shard(
         &self,
-        shard: ShardId,
+        (shard, cut_count): (ShardId, usize),
         mut pending: Vec<Write>,
         epoch: Option<Epoch>,
         mut attempts: Attempts,
-    ) -> Result<Epoch, BatchError> {
+    ) -> Result<Option<Epoch>, BatchError> {
         let (mut last, mut unknown, mut throttling) = (Epoch(0), Vec::new(), None);
         let error = loop {
             if pending.is_empty() {
-                return Ok(last);
+                return Ok(Some(last));
+            }
+            if let Some(map) = self.router.cache().load().filter(|map| map.cut_count(shard) != cut_count) {
+                return self
+                    .write_shards(by_shard(map, pending), None, Attempts { hint: None, ..attempts })
+                    .await;
             }
             if attempts.is_over() {
                 break match throttling {
@@ -184,6 +198,18 @@ impl<S: ShardStore> Gateway<S> {
             None | Some(Ok(_) | Err(PeerError::NoAnswer(_) | PeerError::Status(_))) => all_unknown(),
         }
     }
+}
+
+/// Writes by their shard and its number of cuts.
+type ByShard = BTreeMap<(ShardId, usize), Vec<Write>>;
+
+fn by_shard(map: MapGuard, writes: Vec<Write>) -> ByShard {
+    let mut by_shard = ByShard::new();
+    for write in writes {
+        let shard = map.shard_of_key(&write.key);
+        by_shard.entry((shard, map.cut_count(shard))).or_default().push(write);
+    }
+    by_shard
 }
 
 /// Returns how many of the first `writes` to send in one batch: at least one, since `writes` is not empty.

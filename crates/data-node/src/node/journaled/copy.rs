@@ -4,6 +4,7 @@
 mod compaction;
 mod direct;
 mod flush;
+mod half;
 mod probe;
 
 use std::io;
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::Position;
 
 use crate::copies::{CopySize, Failing, Idle};
@@ -67,6 +69,8 @@ pub(super) struct Copy<S> {
     needs_reopen: AtomicBool,
     /// The copy is lost, because the database rejects writes or was found damaged.
     is_lost: AtomicBool,
+    /// A cut has replaced this copy, so the journal in its directory is no longer its own.
+    is_replaced: AtomicBool,
 }
 
 /// A database in use.
@@ -91,13 +95,13 @@ pub(super) fn unpoison<T>(result: Result<T, PoisonError<T>>) -> T {
 
 impl<S: ShardStore> Copy<S> {
     /// Creates an empty, full copy in `dir`, which does not exist yet.
-    pub(super) fn make(dir: &Path, options: &S::Options) -> Result<Self, StoreError> {
+    pub(super) fn make(dir: &Path, options: &S::Options, cuts: Cuts) -> Result<Self, StoreError> {
         std::fs::create_dir_all(dir)?;
         sync_parent(dir)?;
         let database = random_name()?;
         let store = S::open(&dir.join(&database), options).map_err(unopened)?;
         check_spare_descriptors()?;
-        let empty = Base { database: database.clone(), full: true, ..Base::default() };
+        let empty = Base { database: database.clone(), full: true, cuts, ..Base::default() };
         let content = Content::new(empty.clone(), []).created();
         let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(empty)]])?;
         Ok(Self::new(dir, (database, store), journal, content))
@@ -117,6 +121,7 @@ impl<S: ShardStore> Copy<S> {
             needs_new_journal: AtomicBool::new(false),
             needs_reopen: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
+            is_replaced: AtomicBool::new(false),
         }
     }
 
@@ -177,6 +182,10 @@ impl<S: ShardStore> Copy<S> {
 
     pub(super) fn state(&self) -> StoreState {
         unpoison(self.content.read()).state.clone()
+    }
+
+    pub(super) fn cuts(&self) -> Cuts {
+        unpoison(self.content.read()).cuts.clone()
     }
 
     pub(super) fn size(&self) -> CopySize {
@@ -368,6 +377,9 @@ impl<S: ShardStore> Copy<S> {
 
     /// Starts a new journal with the unflushed changes. No flush or action may be in progress.
     pub(super) fn rebase(&self) -> Result<(), StoreError> {
+        if self.is_replaced.load(Ordering::SeqCst) {
+            return Ok(());
+        }
         let records = {
             let open = unpoison(self.database.read());
             let content = unpoison(self.content.read());

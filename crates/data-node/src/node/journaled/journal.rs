@@ -106,6 +106,11 @@ pub(super) fn frame(record: &impl Serialize) -> io::Result<Vec<u8>> {
 }
 
 impl Journal {
+    /// Returns a placeholder for the journal of a copy in `dir` that has none yet. Appending to it fails.
+    pub(super) fn unwritten(dir: &Path) -> io::Result<Self> {
+        Ok(Self { file: File::open(dir)?, base: 0, len: 0, reserved: 0 })
+    }
+
     /// Writes a new journal that begins with `records`, and replaces the one at `path`.
     pub(super) fn replace(path: &Path, records: &[impl Serialize]) -> io::Result<Self> {
         Self::prepare(path, records)?.install()

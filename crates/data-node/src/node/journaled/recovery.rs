@@ -112,7 +112,7 @@ impl<S: ShardStore> Kept<S> {
         self.available_bytes().is_ok_and(|free| free >= wanted)
     }
 
-    fn available_bytes(&self) -> io::Result<u64> {
+    pub(super) fn available_bytes(&self) -> io::Result<u64> {
         self.dir.parent().map_or(Ok(u64::MAX), free_bytes)
     }
 

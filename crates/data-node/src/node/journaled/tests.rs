@@ -1,6 +1,7 @@
 mod compaction;
 mod direct;
 mod full_disk;
+mod halves;
 mod lost_rows;
 mod plain;
 

@@ -97,7 +97,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     fn is_awaited(&self) -> bool {
-        self.awaited_by.load(Ordering::SeqCst) > 0
+        self.awaited_by.load(Ordering::SeqCst) > 0 || self.is_replaced.load(Ordering::SeqCst)
     }
 
     /// Copies the live rows into a new database. Writes to the copy continue meanwhile, but flushes don't. Returns `None` if it
@@ -146,6 +146,11 @@ impl<S: ShardStore> Copy<S> {
     /// Starts a new journal that refers to the new database. No flush or action may be in progress.
     pub(in crate::node::journaled) fn move_into(&self, compacted: Compacted<S>) -> Result<(), StoreError> {
         let Compacted { name, store, gone } = compacted;
+        if self.is_replaced.load(Ordering::SeqCst) {
+            drop(store);
+            remove_database(&self.dir.join(&name));
+            return Ok(());
+        }
         let (records, pending_deletes) = {
             let content = unpoison(self.content.read());
             let pending_deletes = content.pending_deletes_except(gone);
@@ -212,7 +217,7 @@ pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
 }
 
 /// Removes a database, and the files whose names start with its name. If that fails, the next open removes them.
-fn remove_database(path: &Path) {
+pub(super) fn remove_database(path: &Path) {
     remove_path(path);
     let Some(Ok(entries)) = path.parent().map(std::fs::read_dir) else { return };
     let prefix = path.as_os_str().as_encoded_bytes();

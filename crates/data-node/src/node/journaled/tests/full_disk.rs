@@ -171,7 +171,7 @@ fn new_journal_holds_any_amount_of_unflushed_data() {
 #[test]
 fn unreadable_database_fails_copy_but_one_bad_row_does_not() {
     let reads: [fn(&Kept<Plain>) -> bool; 2] =
-        [|store| store.read(&"k1".into()).is_ok(), |store| store.try_search(&()).is_ok()];
+        [|store| store.read(ShardId(7), &"k1".into()).is_ok(), |store| store.try_search(&()).is_ok()];
     for is_read in reads {
         let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
         let store = open_with(dir.path(), &gate);

@@ -1,0 +1,53 @@
+//! Passes a copy's reports to the agent, which sends them to the control nodes.
+
+use ruvector_cluster_protocol::fail_point::{self, Go};
+use ruvector_cluster_protocol::ids::Incarnation;
+use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};
+
+use super::{CopyTask, Input};
+use crate::replica::ReportId;
+use crate::replica::event::ReportOutcome;
+
+impl CopyTask {
+    pub(super) fn report(&mut self, report: ReportId, body: Report) {
+        let incarnation = self.parts.lease.incarnation();
+        self.reports.insert(report);
+        self.log_age(&body);
+        let is_sent = fail_point::pass("report", point_of(&body)) == Go::On;
+        let is_queued =
+            is_sent && incarnation > Incarnation(0) && self.parts.reporter.send(incarnation, report.0, body);
+        if !is_queued && self.completions.send(Input::Reported(report, ReportOutcome::Unknown)).is_err() {
+            tracing::trace!(shard = %self.shard, "the shard's task has exited");
+        }
+    }
+
+    /// Logs once for each epoch that the copy is older than it should be.
+    fn log_age(&mut self, report: &Report) {
+        let (shard, position) = (self.shard, self.replica.status().position);
+        let is_new = self.age_logged_under < report.epoch;
+        match report.error.as_deref() {
+            Some(SET_BACK) if is_new => tracing::error!(
+                %shard, ?position,
+                "the copy seems to have lost acknowledged writes, so it serves no requests: was the disk restored from a \
+                 snapshot or a backup? Another in-sync copy takes over; if the shard has no other in-sync copy, \
+                 see `ruvector-cluster health`"
+            ),
+            Some(PEER_AHEAD) if is_new => {
+                tracing::info!(%shard, ?position, "another copy has a longer log, yielding the primary role to it");
+            }
+            Some(_) | None => return,
+        }
+        self.age_logged_under = report.epoch;
+    }
+}
+
+/// Returns the name of the fail point for a report.
+fn point_of(report: &Report) -> &'static str {
+    match report.phase {
+        _ if report.in_sync_set.is_some() => "in_sync_set",
+        Some(Phase::Copying) if !report.done && report.error.is_none() => "bytes",
+        Some(phase) => phase.name(),
+        None if report.retired => "retired",
+        None => "lost",
+    }
+}

@@ -1,0 +1,86 @@
+//! The operations on an open copy that a split needs (`journaled/halves.rs`). A *half* is a copy without a journal.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use ruvector_cluster_protocol::hashing::Cut;
+
+use super::compaction::remove_database;
+use super::{Copy, FLUSH_AT, READERS_STEPS, READERS_WAIT, random_name, unopened, unpoison};
+use crate::files::sync_parent;
+use crate::node::ShardStore;
+use crate::node::content::{Base, Content};
+use crate::node::journaled::journal::Journal;
+use crate::replica::Key;
+use crate::replica::store::StoreError;
+use crate::replica::wire::Write;
+
+/// A half is flushed once it has this many unflushed bytes. Writes pause while the cut journals them.
+const FLUSH_AT_BYTES: u64 = 256 << 10;
+
+impl<S: ShardStore> Copy<S> {
+    /// Creates an empty half in `dir`, which may hold another copy.
+    pub(in crate::node::journaled) fn make_half(
+        dir: &Path,
+        options: &S::Options,
+    ) -> Result<Arc<Self>, StoreError> {
+        let (name, journal) = (random_name()?, Journal::unwritten(dir)?);
+        let path = dir.join(&name);
+        let open = || -> Result<S, StoreError> {
+            let store = S::open(&path, options).map_err(unopened)?;
+            Ok(sync_parent(&path).and_then(|()| sync_parent(dir)).map(|()| store)?)
+        };
+        let store = open().inspect_err(|_| remove_database(&path))?;
+        let content = Content::new(Base { full: true, ..Base::default() }, []);
+        Ok(Arc::new(Self::new(dir, (name, store), journal, content)))
+    }
+
+    /// Returns the keys that have changed since the last call. The first call starts to track them.
+    pub(in crate::node::journaled) fn take_changed(&self) -> BTreeSet<Key> {
+        unpoison(self.content.write()).changed.replace(BTreeSet::new()).unwrap_or_default()
+    }
+
+    pub(in crate::node::journaled) fn stop_tracking(&self) {
+        unpoison(self.content.write()).changed = None;
+    }
+
+    pub(in crate::node::journaled) fn put_in_half(&self, write: Write) {
+        unpoison(self.content.write()).put(write);
+    }
+
+    pub(in crate::node::journaled) fn flush_half(&self) -> Result<(), StoreError> {
+        let is_due = || {
+            let content = unpoison(self.content.read());
+            content.unflushed() >= FLUSH_AT / 2 || content.unflushed_bytes() >= FLUSH_AT_BYTES
+        };
+        while is_due() && self.flush()? {}
+        Ok(())
+    }
+
+    /// Turns a half of `whole` into the copy of its directory, by writing its journal. No action may be in progress there.
+    pub(in crate::node::journaled) fn complete_half(&self, whole: &Self, cut: Cut) -> Result<(), StoreError> {
+        {
+            let mut content = unpoison(self.content.write());
+            (content.state, content.cuts) = (whole.state(), whole.cuts().with(cut));
+        }
+        let written = self.rebase();
+        if self.dir == whole.dir {
+            whole.is_replaced.store(written.is_ok(), Ordering::SeqCst);
+            whole.needs_new_journal.fetch_or(self.needs_new_journal(), Ordering::SeqCst);
+        }
+        written
+    }
+
+    /// Closes and removes a database that no journal refers to, after a bounded wait for its readers.
+    pub(in crate::node::journaled) fn remove_unused(self: Arc<Self>) {
+        for _ in (0..READERS_STEPS * 10).take_while(|_| Arc::strong_count(&self) > 1) {
+            std::thread::sleep(READERS_WAIT);
+        }
+        self.remove_retired();
+        let path = self.dir.join(&unpoison(self.database.read()).name);
+        drop(self);
+        remove_database(&path);
+    }
+}

@@ -1,0 +1,187 @@
+//! Wire types for splitting shards. The types named `Full...` extend a released type, and have the same JSON until a shard splits.
+
+use serde::{Deserialize, Serialize};
+
+use super::{AssignmentsResponse, MapShard, RegisterRequest, ShardMap, Time};
+use crate::hashing::Cuts;
+use crate::ids::{Epoch, NodeId, ShardId};
+
+/// The phase of a split. The split ends with the cut, or when it is cancelled.
+#[derive(Clone, Debug, Copy, Hash, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(rename_all = "snake_case")]
+pub enum SplitPhase {
+    /// The split waits until the shard is healthy, and its nodes divide no other shard.
+    Queued,
+    /// Each node builds both halves next to its copy, which keeps serving.
+    Dividing,
+}
+
+/// A split in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Split {
+    /// The current phase.
+    pub phase: SplitPhase,
+    /// The id that the split-off shard will have.
+    pub into: ShardId,
+    /// Why the shard splits.
+    pub reason: String,
+    /// When the phase began.
+    pub since: Time,
+    /// The nodes that have built their halves. Not replicated, so it may be null.
+    pub ready: Option<Vec<NodeId>>,
+    /// What the split waits for. Not replicated, so it may be null.
+    pub waits_for: Option<String>,
+}
+
+impl Split {
+    /// Creates a split from its replicated fields.
+    pub fn new(phase: SplitPhase, into: ShardId, reason: String, since: Time) -> Self {
+        Self { phase, into, reason, since, ready: None, waits_for: None }
+    }
+}
+
+/// The request body of `POST /v1/shards/{id}/split`.
+#[derive(Clone, Debug, Default, Hash, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct SplitRequest {
+    /// If set, the request is rejected unless the shard has this epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_epoch: Option<Epoch>,
+}
+
+/// The response of `GET /v1/map`, with all fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FullShardMap {
+    /// The nodes, and the shards from bootstrap.
+    #[serde(flatten)]
+    pub map: ShardMap,
+    /// The shards that were split off, sorted by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub split_off: Vec<SplitOffShard>,
+}
+
+impl From<ShardMap> for FullShardMap {
+    fn from(map: ShardMap) -> Self {
+        Self { map, split_off: Vec::new() }
+    }
+}
+
+impl FullShardMap {
+    /// Parses a map. This needs far less memory than `Deserialize`, which buffers a flattened struct.
+    ///
+    /// # Errors
+    /// If `json` is not a map.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct Rest {
+            #[serde(default)]
+            split_off: Vec<SplitOffShard>,
+        }
+        Ok(Self {
+            map: serde_json::from_slice(json)?,
+            split_off: serde_json::from_slice::<Rest>(json)?.split_off,
+        })
+    }
+}
+
+/// A split-off shard in the map.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct SplitOffShard {
+    /// The shard's id.
+    pub id: ShardId,
+    /// The shard that it was split off from.
+    pub from: ShardId,
+    /// Its epoch and copies.
+    #[serde(flatten)]
+    pub shard: MapShard,
+}
+
+/// The request body of `PUT /v1/nodes/{id}`, with all fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FullRegistration {
+    /// The node's properties.
+    #[serde(flatten)]
+    pub node: RegisterRequest,
+    /// Whether the node can split its copies. From its first split on, a cluster rejects nodes that can't.
+    #[serde(default)]
+    pub splits: bool,
+}
+
+/// The response of `GET /v1/nodes/{id}/assignments`, with all fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FullAssignments {
+    /// The assignments.
+    #[serde(flatten)]
+    pub assigned: AssignmentsResponse,
+    /// An entry for each shard in `assignments` that has cuts or is being divided.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub splits: Vec<AssignedSplits>,
+}
+
+impl From<AssignmentsResponse> for FullAssignments {
+    fn from(assigned: AssignmentsResponse) -> Self {
+        Self { assigned, splits: Vec::new() }
+    }
+}
+
+/// The part of an assignment that concerns splits.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct AssignedSplits {
+    /// The shard's id.
+    pub shard: ShardId,
+    /// The shard's cuts. The node's copy must make them before the assignment takes effect.
+    pub cuts: Cuts,
+    /// If set, the node builds the halves for a cut into the shard with this id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dividing: Option<ShardId>,
+}
+
+impl AssignedSplits {
+    /// Creates the entry of `shard`.
+    pub fn new(shard: ShardId, cuts: Cuts, dividing: Option<ShardId>) -> Self {
+        Self { shard, cuts, dividing }
+    }
+}
+
+/// The field `splits` of a heartbeat.
+#[derive(Clone, Debug, Default, Hash, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct SplitReport {
+    /// Each copy that has cuts, with those cuts, sorted by shard id. A partial heartbeat omits this list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cuts: Vec<(ShardId, Cuts)>,
+    /// The halves that the node is building.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halves: Option<HalvesReport>,
+}
+
+/// A node's progress in dividing a copy.
+#[derive(Clone, Debug, Default, Hash, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct HalvesReport {
+    /// The id of the split-off shard.
+    pub into: ShardId,
+    /// An estimate of the rows that remain to be copied or indexed. 0 means that the node is ready for the cut.
+    pub rows_left: u64,
+    /// Why the node can't build the halves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
