@@ -43,7 +43,6 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use http::Method;
 use ruvector_cluster_protocol::control::{Call, ControlClient};
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{MigrationId, ShardId};
 use ruvector_cluster_protocol::wire::{
     Health, MigrateRequest, Migration, Phase, Plan, RebalanceRequest, Shard as ShardView,
@@ -53,6 +52,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
 use crate::config::SecurityOptions;
+use crate::metadata::Metadata;
 use config::Checked;
 pub use config::ClusterConfig;
 pub use error::{ClusterError, Result};
@@ -71,7 +71,7 @@ pub struct Cluster {
     stage: Mutex<Stage>,
     live: RwLock<Option<Arc<Live>>>,
     /// Fixed at bootstrap, so it is looked up only once.
-    num_shards: OnceLock<u32>,
+    routing: OnceLock<tokio::sync::watch::Receiver<Arc<Metadata>>>,
 }
 
 enum Stage {
@@ -124,7 +124,7 @@ impl Cluster {
             checked: Arc::new(checked),
             stage: Mutex::new(Stage::Idle(Some(listener))),
             live: RwLock::new(None),
-            num_shards: OnceLock::new(),
+            routing: OnceLock::new(),
         })
     }
 
@@ -231,18 +231,19 @@ impl Cluster {
         self.live().is_ok_and(|live| live.leadership.borrow().mine.is_some())
     }
 
-    /// Computes the shard of `key` without I/O. The result is the same on every node, and never changes.
+    /// Computes the shard of `key` without I/O. The result changes only when this node applies a split of that shard.
     ///
     /// # Errors
     /// [`ClusterError::NotFounded`] until this node knows the cluster's number of shards.
     pub fn get_shard_for_key(&self, key: &str) -> Result<ShardId> {
-        if let Some(num_shards) = self.num_shards.get() {
-            return Ok(shard_of_key(key, *num_shards));
-        }
-        let live = self.live()?;
-        let founded = live.state.borrow().founded().map(|founded| founded.settings.num_shards);
-        let num_shards = founded.ok_or(ClusterError::NotFounded)?;
-        Ok(shard_of_key(key, *self.num_shards.get_or_init(|| num_shards)))
+        let state = match self.routing.get() {
+            Some(state) => state,
+            None => {
+                let live = self.live()?;
+                self.routing.get_or_init(|| live.state.clone())
+            }
+        };
+        state.borrow().shard_of_key(key).ok_or(ClusterError::NotFounded)
     }
 
     /// Returns the nodes with a full copy of `shard`, primary first. Empty while the shard is unassigned. The read is

@@ -12,7 +12,9 @@ mod compat;
 mod decide;
 mod driver;
 mod explain;
+mod restored_cuts;
 mod resume;
+pub(crate) mod splits;
 mod unfit_primaries;
 mod verdicts;
 
@@ -24,7 +26,9 @@ pub use compat::observe_heartbeat;
 pub use decide::{Decision, Scope, decide};
 pub use driver::{Control, Coordinator, HeartbeatError, aside, record_heartbeat};
 pub use explain::explain;
+pub use restored_cuts::cuts_to_restore;
 pub use resume::{ResumePlan, plan_resume};
+pub use splits::plan_split_steps;
 
 #[cfg(test)]
 mod tests;

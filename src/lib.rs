@@ -46,7 +46,7 @@
 //! ```
 //!
 //! - **Key and shard.** A key is a string. Anyone can compute a key's shard, and that shard never changes
-//!   ([`Cluster::get_shard_for_key`]). The number of shards is fixed at bootstrap. The nodes that hold a shard are *not*
+//!   ([`Cluster::get_shard_for_key`]). Only a split changes the shard of a key. The nodes that hold a shard are *not*
 //!   computed, but looked up in the map.
 //! - **Map.** The map has an entry for each shard and each node. It is replicated by Raft, and changes only through committed
 //!   commands. A planner spreads copies evenly across zones and racks, with the fewest moves. Anyone may cache the map, since

@@ -29,6 +29,7 @@
 //! no lease depends on those reports.
 
 mod reach;
+mod splits;
 mod suspicion;
 mod trouble;
 
@@ -99,6 +100,9 @@ struct NodeLease {
     /// Whether any heartbeat of the incarnation had the field `shards`. `None` before the first one.
     #[serde(default)]
     lists_copies: Option<bool>,
+    /// `None` unless the node has reported that it can split its copies.
+    #[serde(default)]
+    splits: Option<splits::ReportedSplits>,
     /// When a connection last broke while the node waited for assignments.
     #[serde(default)]
     poll_broke_ms: Option<u64>,
@@ -153,6 +157,7 @@ impl NodeLease {
             has_stopped: false,
             disk_total_bytes: None,
             lists_copies: None,
+            splits: None,
             poll_broke_ms: None,
         }
     }

@@ -32,6 +32,7 @@ mod security;
 mod settings;
 mod shard;
 mod since;
+mod splits;
 mod state;
 pub mod view;
 mod wall_clock;
@@ -60,6 +61,7 @@ pub use runtime_settings::SettingsCommand;
 pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};
 pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
+pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
 pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
 

@@ -51,6 +51,7 @@ mod steps;
 pub use build::is_mass_failure;
 pub use explain::{Explained, explain};
 pub use free_space::Room;
+pub(crate) use hotspots::divisible_hot_shards;
 pub use hotspots::hotspots;
 pub use loads::COOL_DOWN_MS;
 pub use objection::objection;

@@ -11,6 +11,7 @@ mod event_log;
 mod forwarding;
 mod members;
 mod parts;
+mod splits;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -152,6 +153,7 @@ pub async fn start_with(
         ),
         (node.spawn(coordinating), "coordinator"),
         (node.spawn(checkpoints::run(node.clone(), coordinator.clone(), ending.clone())), "checkpoints"),
+        (node.spawn(splits::run(node.clone(), coordinator.clone(), state.clone(), ending.clone())), "splits"),
         (node.spawn(bootstrapping), "bootstrap"),
         (node.spawn(upgrade::run(node.clone(), state.clone(), ending.clone())), "upgrade"),
         (node.spawn(members::run(node.clone(), state.clone(), ending.clone())), "membership events"),

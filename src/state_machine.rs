@@ -127,7 +127,8 @@ impl StateMachine for Machine {
 
     fn is_quick(&self, command: &[u8]) -> bool {
         // Before the bootstrap there are no shards, and one short command creates them all.
-        command.len() <= QUICK_COMMAND_BYTES && (1..=QUICK_SHARDS).contains(&self.state.num_shards())
+        command.len() <= QUICK_COMMAND_BYTES
+            && (1..=QUICK_SHARDS.into()).contains(&self.state.shard_counts().total)
     }
 
     fn publish(&mut self, _applied: u64, _time_ms: u64) {

@@ -66,7 +66,7 @@ impl Save {
             bytes(size),
             head.revision,
             counted(state.num_nodes(), "data node"),
-            counted(state.num_shards(), "shard")
+            counted(state.shard_counts().total, "shard")
         );
         target.output.print(&json!(head), &View::done(self.file.display(), &text))
     }

@@ -27,6 +27,7 @@ pub(crate) mod scrape;
 pub(crate) mod security;
 pub(crate) mod settings;
 pub(crate) mod shards;
+pub(crate) mod splits;
 pub(crate) mod status;
 pub(crate) mod tokens;
 pub(crate) mod vector_count;

@@ -20,11 +20,11 @@ use ruvector_cluster_protocol::wire::security::{
     TokenInfo,
 };
 use ruvector_cluster_protocol::wire::{
-    AddMemberRequest, AssignmentsResponse, ClusterView, CurrentGeneration, DrainRequest, Explanation,
-    ForcePrimaryRequest, FullHeartbeat, Hotspots, MaintenanceRequest, Member, MigrateRequest,
-    MigrationDetails, NodeHistory, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
-    RebalanceRequest, RegisterRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
-    ShardDetails, ShardMap, TransferRequest, WatchResponse,
+    AddMemberRequest, ClusterView, CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest,
+    FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
+    MigrateRequest, MigrationDetails, NodeHistory, PatchNodeRequest, PatchSettingsRequest, Plan,
+    RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
+    ShardDetails, SplitRequest, TransferRequest, WatchResponse,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -38,7 +38,7 @@ use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, map, members,
     migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, settings, shards,
-    status, tokens, vector_count, watch,
+    splits, status, tokens, vector_count, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -72,7 +72,7 @@ const LIST: Query = Only(&["limit", "cursor", "consistency"]);
 pub const ROUTES: &[Route] = routes! {
     // The map and its shards.
     /// Returns the whole shard map, for clients to cache
-    GET    "/v1/map",                       Routing,  Any,                  READ,    () => Or<ShardMap, With<304, Empty>>, map::get;
+    GET    "/v1/map",                       Routing,  Any,                  READ,    () => Or<FullShardMap, With<304, Empty>>, map::get;
     /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
     /// Returns the shard and nodes for a key
@@ -87,6 +87,10 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/shards/{id}/explain",       Reader,   Leader(LeaderRead),   READ,    () => Explanation, explain::explain;
     /// Promotes an out-of-sync copy, losing the writes that it lacks
     POST   "/v1/shards/{id}/force-primary", Admin,    Leader(Write),        NOTHING, ForcePrimaryRequest => ShardDetails, shards::force_primary;
+    /// Queues a split of a shard
+    POST   "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, SplitRequest => With<202, ShardDetails>, splits::start;
+    /// Cancels the split of a shard
+    DELETE "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, () => With<202, ShardDetails>, splits::cancel;
 
     // Data nodes, for operators.
     /// Lists data nodes
@@ -108,13 +112,13 @@ pub const ROUTES: &[Route] = routes! {
 
     // Called by data nodes.
     /// Registers a data node
-    PUT    "/v1/nodes/{id}",                OwnNode,  Leader(Registration), NOTHING, RegisterRequest => nodes::Registered, nodes::register;
+    PUT    "/v1/nodes/{id}",                OwnNode,  Leader(Registration), NOTHING, FullRegistration => nodes::Registered, nodes::register;
     /// Renews a data node's lease
     POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, FullHeartbeat => nodes::LeaseRenewal, nodes::heartbeat;
     /// Reports a data node's persisted history to a restored cluster
     POST   "/v1/nodes/{id}/history",        OwnNode,  Leader(Registration), NOTHING, NodeHistory => CurrentGeneration, resume::recovery::history;
     /// Returns or streams the shard copies assigned to a data node
-    GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "consistency"]), () => Events<AssignmentsResponse>, assignments::assignments;
+    GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "consistency"]), () => Events<FullAssignments>, assignments::assignments;
     /// Reports migration progress and the state of a data node's copies
     POST   "/v1/nodes/{id}/reports",        OwnNode,  Leader(NodeWrite),    NOTHING, reports::ReportsRequest => reports::ReportsResponse, reports::report;
 

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
+use super::splits::is_dividing;
 use super::unfit_primaries::Handovers;
 use super::verdicts::Verdicts;
 use crate::leader_view::{LeaderView, Now};
@@ -269,7 +270,10 @@ pub(super) fn migrations(
         let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
         let is_forced = index < planned.forced;
         let too_early = step.kind == MigrationKind::Promote && is_moving;
-        let is_held = !is_forced && (too_early || cooling.is_cooling(step.shard, step.kind, now_ms));
+        let is_held = !is_forced
+            && (too_early
+                || is_dividing(metadata, step.shard)
+                || cooling.is_cooling(step.shard, step.kind, now_ms));
         if is_first && !waits && !is_held {
             let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
             changes.extend(migrate(metadata, step, turn, &mut free));
@@ -277,7 +281,7 @@ pub(super) fn migrations(
     }
     let is_free = |step: &Move| {
         let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-        !waits && !cooling.is_cooling(step.shard, step.kind, now_ms)
+        !waits && !is_dividing(metadata, step.shard) && !cooling.is_cooling(step.shard, step.kind, now_ms)
     };
     changes.extend(for_load_migrations(metadata, for_load, free, is_free));
     changes

@@ -311,6 +311,10 @@ impl Coordinator {
         self.heard().map(|(_, leader_view)| leader_view)
     }
 
+    pub(crate) fn now(&self) -> Now {
+        self.shared.now()
+    }
+
     /// Returns how long this control node has been the leader, or `None` on a follower.
     pub fn led_for_ms(&self) -> Option<u64> {
         let boot_ms = self.shared.clock.boot_ms();
@@ -373,7 +377,14 @@ pub fn record_heartbeat(
     if row.incarnation != request.incarnation {
         return Err(HeartbeatError::StaleIncarnation { current: row.incarnation });
     }
-    let is_incomplete = leader_view.record_heartbeat(node, request, metadata.num_shards(), received.wall_ms);
+    if metadata.requires_splits() && request.splits.is_none() {
+        // The node registers again, and that error tells its operator what to do.
+        return Err(HeartbeatError::NotFound);
+    }
+    // A restored cluster may lack shards that were split off after its backup.
+    let lists_unknown = metadata.is_suspended() && !request.partial && request.splits.is_some();
+    let id_bound = if lists_unknown { u32::MAX } else { metadata.shard_id_bound() };
+    let is_incomplete = leader_view.record_heartbeat(node, request, id_bound, received.wall_ms);
     let want_all = is_incomplete || leader_view.is_at_odds(metadata, node);
     leader_view.observe_load(metadata, node, received.boot_ms);
     let beat = Beat {
@@ -384,6 +395,7 @@ pub fn record_heartbeat(
     };
     let committed = Committed { down: row.is_down(), assigned_revision: row.assigned_revision };
     let grant = leader_view.liveness.observe_heartbeat(&beat, committed);
+    leader_view.liveness.observe_splits(node, request, received.boot_ms);
     let lease_ms = match grant {
         // After a restore the primaries are not chosen yet. The lease timer runs as if granted, which errs on the safe side.
         Grant::Granted(_) if metadata.is_suspended() => 0,

@@ -21,6 +21,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::HeldShard;
 
 use super::decide::MAX_BATCH_BYTES;
+use super::restored_cuts::copies_after_cuts;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Choice, HeardNode, MAX_BATCH, Metadata, NodeRow, ShardRow};
 
@@ -106,11 +107,9 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
         if has_reported(&row) {
             plan.heard.push(HeardNode { node: row.id.clone(), incarnation: row.incarnation });
             heard.insert(&row.id);
-            let reported =
-                leader_view.nodes.get(&row.id).into_iter().flat_map(|reported| reported.held.values());
-            reported.for_each(|held| {
-                copies.entry(held.id).or_default().push(ReportedCopy { node: &row.id, held: *held })
-            });
+            for held in copies_after_cuts(metadata, leader_view, &row.id) {
+                copies.entry(held.id).or_default().push(ReportedCopy { node: &row.id, held });
+            }
         } else if without.contains(&row.id) {
             plan.without.push(row.id.clone());
         } else {
@@ -123,7 +122,7 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
         let checkpoint = metadata.backup_checkpoint(row.id);
         let is_current =
             |held: HeldShard| checkpoint <= Some(Position { epoch: held.epoch, n: held.position });
-        if row.was_opened()
+        if (row.was_opened() || !metadata.cuts_of(row.id).is_empty())
             && reported.iter().all(|reported| reported.held.filling || !is_current(reported.held))
         {
             plan.unheld.push(row.id);

@@ -20,7 +20,7 @@ pub(crate) fn on_node(state: &Metadata, leader_view: &LeaderView, node: &NodeRow
 /// Counts each shard once, by its primary's copy. Takes time linear in the number of copies.
 pub(crate) fn in_cluster(state: &Metadata, leader_view: &LeaderView) -> VectorCount {
     let mut count = VectorCount::default();
-    count.uncounted_shards = state.num_shards().into();
+    count.uncounted_shards = state.shard_counts().total;
     // The primaries of a suspended cluster date from its backup.
     let live = state.nodes().filter(|node| !node.is_down() && !state.is_suspended());
     for vectors in live.filter_map(|node| in_primary_copies(state, leader_view, node)).flatten() {

@@ -26,6 +26,7 @@ mod roles;
 mod runtime_settings;
 mod security;
 mod shards;
+mod splits;
 mod tx;
 mod wall_clock;
 
@@ -57,7 +58,7 @@ pub const MAX_BATCH: usize = 1_000;
 ///   yield. A lost shard retires no copy. Elections and membership changes of control nodes are events.
 /// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
 ///   `without_quorum`.
-/// - Version 7: the replication factor can change.
+/// - Version 7: the replication factor can change, and shards can split.
 pub const COMMAND_VERSION: u32 = 7;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
@@ -167,6 +168,7 @@ impl Tx<'_> {
             Extension::Recovery(command) => self.recover(command).map(|()| Answer::Done),
             Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
             Extension::Settings(command) => self.change_settings(command),
+            Extension::Split(command) => self.run_split(command).map(|()| Answer::Done),
         }
     }
 

@@ -53,9 +53,16 @@
 //!     Changed run-time settings have the revision of the command.
 //!
 //! One command may hold several reports of a data node. For 13 and 14, a copy that an earlier report admits counts as in sync.
+//!
+//! Invariants of splits:
+//!
+//! 16. Each key has one shard: a shard's cuts form a path from a bootstrap shard to it, and both halves of each cut agree on that
+//!     path. Ids and epochs rise along it.
+//! 17. A shard's cuts only grow. A cut changes no copy and no in-sync set, and both halves have a higher epoch than the cut.
 
 mod derived;
 mod shard;
+mod splits;
 mod step;
 
 use std::fmt;
@@ -98,6 +105,7 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     let mut findings = Findings::default();
     for row in state.shards() {
         shard::check_shard(state, row, &mut findings);
+        splits::check_cuts(state, row, &mut findings);
     }
     for row in state.active_migrations() {
         shard::check_migration(state, row, &mut findings);
@@ -121,6 +129,7 @@ pub(super) fn check_applied(
     for change in &applied.changes {
         match change {
             Changed::Shard(id) => {
+                splits::check_change(before, after, *id, &mut findings);
                 let (Some(was), Some(now)) = (before.shard(*id), after.shard(*id)) else { continue };
                 shard::check_shard(after, now, &mut findings);
                 after.retiring_in(*id).for_each(|row| shard::check_retiring(after, row, &mut findings));

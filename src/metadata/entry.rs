@@ -17,6 +17,7 @@ use super::command::{Command, Envelope, RequestKey};
 use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
 use super::runtime_settings::SettingsCommand;
+use super::splits::SplitCommand;
 
 /// The commands from version 5 on, by subject. Each subject has a `#[non_exhaustive]` enum in a module of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub enum Extension {
     RaiseCheckpoints(RaiseCheckpoints),
     /// Changes the run-time settings.
     Settings(SettingsCommand),
+    /// Splits a shard.
+    Split(SplitCommand),
 }
 
 /// The operation that an entry requests.

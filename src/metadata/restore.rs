@@ -12,7 +12,7 @@
 //!
 //! - Every shard that had finished initializing is marked `lost`, as if its last in-sync copy were gone. The shard is unavailable
 //!   until the data nodes have reported which copies they have (`apply/resume.rs`).
-//! - Active migrations are aborted.
+//! - Active migrations are aborted, and splits in progress are dropped.
 //! - Pending deletions of copies are cancelled, because such a copy may now be the last one of its shard.
 //! - The outcomes cached under idempotency keys are dropped, because the restore may have undone the effects of the original
 //!   requests.
@@ -30,6 +30,7 @@ use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
 use super::runtime_settings::{ReplicationRow, SettingsRow};
 use super::shard::ShardRow;
+use super::splits::SplitPolicy;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
 
 /// An upper bound for how far a cluster's counters advance after its backup.
@@ -104,6 +105,7 @@ impl Metadata {
         }
         state.security = self.security.restored(now);
         state.day = self.day.clone();
+        state.splits = self.splits.restored();
         state.checkpoints.shards = self.checkpoints.shards.clone();
         state.policy = Arc::new(PolicyRow {
             revision: raise.revision(self.policy.revision),
@@ -116,6 +118,10 @@ impl Metadata {
                 .policy
                 .replication
                 .map(|row| ReplicationRow { revision: raise.revision(row.revision), ..row }),
+            splits: self
+                .policy
+                .splits
+                .map(|row| SplitPolicy { revision: raise.revision(row.revision), ..row }),
             ..self.policy.as_ref().clone()
         });
         for row in self.nodes() {

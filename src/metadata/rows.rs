@@ -19,6 +19,7 @@
 //! | `n/` id | a data node; from version 5 on, `[node, [store id, incarnation]]` once a persisted incarnation is recorded |
 //! | | from version 6 on, a third element is the incarnation that is fenced by copies; the second may then be `null` |
 //! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
+//! | | from version 7 on, a third element has the shard's cuts and its split; the second may then be `null` |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
 //! | `E/` number (8 bytes) | in local storage: the events of 64 revisions |
@@ -48,6 +49,7 @@ use super::events::StoredEvent;
 use super::node::NodeRow;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
+use super::splits::Splits;
 use super::state::{Metadata, Remembered};
 
 /// The format tag for this build's JSON, stored as the first byte of each value.
@@ -74,6 +76,13 @@ fn value(row: &impl Serialize) -> Vec<u8> {
 
 fn checkpointed(row: &impl Serialize, checkpoint: Option<&impl Serialize>) -> Vec<u8> {
     checkpoint.map_or_else(|| value(row), |checkpoint| value(&(row, checkpoint)))
+}
+
+fn shard_value(row: &ShardRow, checkpoint: Option<&impl Serialize>, splits: &Splits) -> Vec<u8> {
+    splits
+        .rows
+        .get(&row.id)
+        .map_or_else(|| checkpointed(row, checkpoint), |splits| value(&(row, checkpoint, splits)))
 }
 
 fn node_value(row: &NodeRow, checkpoints: &Checkpoints) -> Vec<u8> {
@@ -153,7 +162,7 @@ impl Metadata {
             RowKey::Node(id) => self.node(&id).map(|row| node_value(row, &self.checkpoints)),
             RowKey::Shard(id) => {
                 let row = self.shard(id).filter(|row| self.was_assigned(row))?;
-                Some(checkpointed(row, self.checkpoints.shards.get(&id)))
+                Some(shard_value(row, self.checkpoints.shards.get(&id), &self.splits))
             }
             RowKey::Retiring(shard, node) => self.retiring_row(shard, &node).map(value),
             RowKey::Migration(id) => self.migration(id).map(value),
@@ -193,8 +202,9 @@ impl Metadata {
             .nodes
             .owned()
             .map(move |(id, row)| (RowKey::Node(id).bytes(), node_value(&row, &checkpoints)));
+        let splits = self.splits.clone();
         let shards = shards.map(move |(id, entry)| {
-            (RowKey::Shard(id).bytes(), checkpointed(&*entry.row, positions.get(&id)))
+            (RowKey::Shard(id).bytes(), shard_value(&entry.row, positions.get(&id), &splits))
         });
         once.into_iter()
             .chain(self.security.tokens.owned().map(|(name, row)| (RowKey::Token(name).bytes(), value(&row))))

@@ -40,6 +40,9 @@ pub enum SettingsCommand {
         without_quorum: Option<WithoutQuorum>,
         /// The new number of copies per shard, if any.
         replication_factor: Option<u32>,
+        /// The new settings for automatic splits.
+        #[serde(default)]
+        splits: super::SplitPolicyChange,
         /// The revision that the settings must still have.
         if_match: Option<Revision>,
     },
@@ -73,7 +76,12 @@ impl Metadata {
     /// Returns the revision at which the run-time settings last changed.
     pub fn settings_revision(&self) -> Revision {
         let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
-        self.policy.settings.map(|row| row.revision).max(self.replication_changed_at()).unwrap_or(bootstrap)
+        self.policy
+            .settings
+            .map(|row| row.revision)
+            .max(self.replication_changed_at())
+            .max(self.policy.splits.map(|row| row.revision))
+            .unwrap_or(bootstrap)
     }
 
     /// Returns the replication factor as the API reports it, or 0 before bootstrap.

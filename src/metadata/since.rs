@@ -16,6 +16,7 @@ use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
+use super::splits::{KNOWS_SPLITS, SplitCommand};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 impl Envelope {
@@ -48,8 +49,15 @@ impl Extension {
             Self::Settings(SettingsCommand::Set {
                 without_quorum: _,
                 replication_factor: _,
+                splits: _,
                 if_match: _,
             }) => CHANGES_REPLICATION,
+            Self::Split(
+                SplitCommand::Queue { shard: _, if_epoch: _, reason: _ }
+                | SplitCommand::Step { shard: _, into: _, step: _ }
+                | SplitCommand::Cancel { shard: _, into: _, reason: _ }
+                | SplitCommand::Restore(_),
+            ) => KNOWS_SPLITS,
         }
     }
 }

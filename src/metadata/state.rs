@@ -19,6 +19,7 @@ use super::runtime_settings::{ReplicationRow, SettingsRow};
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
+use super::splits::{SplitPolicy, Splits};
 use super::wall_clock::DayOffset;
 
 /// The replicated state. Cloning copies a few pointers, so readers hold clones while apply continues.
@@ -42,6 +43,7 @@ pub struct Metadata {
     pub(super) remembered: CowMap<Revision, Arc<Remembered>>,
     pub(super) events: Events,
     pub(super) checkpoints: Checkpoints,
+    pub(super) splits: Splits,
     // Derived from the above.
     /// An upper bound for the last revision that can affect the leader's decisions.
     pub(super) decisive_revision: Revision,
@@ -110,9 +112,14 @@ pub(super) struct PolicyRow {
     /// From command version 6 on. Shares the row for the same reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<SettingsRow>,
-    /// From command version 7 on.
+    /// From command version 7 on, like the next two fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replication: Option<ReplicationRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) splits: Option<SplitPolicy>,
+    /// The highest id that a split has used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_shard: Option<ShardId>,
     pub(super) revision: Revision,
 }
 

@@ -10,7 +10,6 @@ mod map;
 mod noted;
 
 use chrono::DateTime;
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
 use ruvector_cluster_protocol::wire::{
@@ -18,7 +17,7 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use assignments::{Compacted, assignment, assignments, assignments_since};
+pub use assignments::{Compacted, assignment, assignments, assignments_since, with_splits};
 pub use map::map;
 pub use noted::Noted;
 
@@ -186,7 +185,7 @@ pub fn event(row: &EventRow) -> Event {
 /// Returns the shard and nodes for a key, or `None` before bootstrap.
 pub fn route(state: &Metadata, key: &str) -> Option<Route> {
     let founded = state.founded()?;
-    let row = state.shard(shard_of_key(key, founded.settings.num_shards))?;
+    let row = state.shard(state.shard_of_key(key)?)?;
     let at = |id: &NodeId| state.node(id).map(|node| RouteNode { id: id.clone(), addr: node.addr.clone() });
     Some(Route {
         key: key.to_owned(),

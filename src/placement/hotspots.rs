@@ -3,6 +3,7 @@
 //!
 //! The prediction comes from the plan that load balancing would make now, so it can't contradict the real moves.
 
+use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{HotNode, HotShard, Hotspots, MigrationKind};
 
@@ -53,6 +54,41 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
         waits: waits(metadata, leader_view, now),
     };
     Hotspots { shards: view.shards(policy.hot_factor.0), nodes: view.nodes(by.start) }
+}
+
+/// Returns the shards that alone have more load than any node's share. Omits a shard that has 9/10 of the load of both halves of its
+/// last cut: that load is probably on one key, which no split divides.
+pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<ShardId> {
+    let (policy, now_ms) = (metadata.policy(), now.wall_ms.max(metadata.log_time_ms()));
+    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None });
+    let Some(loads) = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view) else {
+        return Vec::new();
+    };
+    let Some(nodes) = NodeLoads::of(&Layout::new(&built.problem), &loads) else { return Vec::new() };
+    let view = View {
+        metadata,
+        built: &built,
+        loads: &loads,
+        nodes: &nodes,
+        steps: Vec::new(),
+        waits: String::new(),
+    };
+    let load = |id| {
+        super::build::place_of(&built.shards, id).map_or(0, |place| u128::from(loads.of_copy(place, true)))
+    };
+    let has_kept_its_load = |id: ShardId| {
+        let cuts = metadata.cuts_of(id);
+        cuts.last().is_some_and(|cut| {
+            load(id) * 10
+                >= 9 * metadata.parts_of(cut.from, cuts.len() - 1).into_iter().map(load).sum::<u128>()
+        })
+    };
+    let hot = built
+        .shards
+        .iter()
+        .enumerate()
+        .filter(|(place, id)| load(**id) >= LEAST_LOAD.into() && view.is_more_than_a_node(*place));
+    hot.map(|(_, id)| *id).filter(|id| !has_kept_its_load(*id)).collect()
 }
 
 /// Returns a clause on what currently delays load balancing, to append to a planned move.

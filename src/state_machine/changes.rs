@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use ruvector_cluster_protocol::ids::Revision;
-use ruvector_cluster_protocol::wire::WatchEvent;
+
 use smallvec::SmallVec;
 
 use crate::metadata::view::Noted;
@@ -47,6 +47,13 @@ pub struct Logged {
     json: OnceLock<String>,
 }
 
+/// Serializes as a `WatchEvent`.
+#[derive(serde::Serialize)]
+struct Event<'a> {
+    revision: Revision,
+    changes: &'a [Noted],
+}
+
 impl Logged {
     /// The entry's log index.
     pub fn revision(&self) -> Revision {
@@ -61,8 +68,7 @@ impl Logged {
     /// Returns the data of a `change` event. It would be empty if serialization failed, which can't happen for plain data.
     pub fn json(&self) -> &str {
         self.json.get_or_init(|| {
-            let changes = self.changes.iter().map(Noted::told).collect();
-            let json = serde_json::to_string(&WatchEvent { revision: self.revision, changes });
+            let json = serde_json::to_string(&Event { revision: self.revision, changes: &self.changes });
             let mut json = json.unwrap_or_default();
             // Release the spare capacity from growing the buffer.
             json.shrink_to_fit();
@@ -163,7 +169,8 @@ impl ChangeLog {
         if changes.is_empty() {
             return;
         }
-        let capacity = MIN_RETAINED.max(usize::try_from(state.num_shards()).unwrap_or(0).saturating_mul(4));
+        let capacity =
+            MIN_RETAINED.max(usize::try_from(state.shard_counts().total).unwrap_or(0).saturating_mul(4));
         let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);
         retained.changes = retained.changes.saturating_add(changes.len());
         retained.bytes = retained.bytes.saturating_add(bytes);

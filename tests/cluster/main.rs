@@ -28,6 +28,7 @@ mod restored;
 mod rolling_data_nodes;
 mod rolling_restart;
 mod set_back;
+mod splits;
 mod state_hash;
 mod unfit;
 mod wiped_node;

@@ -14,7 +14,7 @@ fn vector(n: usize) -> [f32; DIMENSIONS] {
 }
 
 /// Writes, reads and searches through different nodes until `stop`. Returns the number of written vectors.
-async fn load(nodes: &[DataNode], stop: &CancellationToken) -> usize {
+pub(crate) async fn load(nodes: &[DataNode], stop: &CancellationToken) -> usize {
     let mut n = 0;
     while !stop.is_cancelled() {
         let (id, node) = (format!("v{n}"), |step: usize| &nodes[(n + step) % nodes.len()]);

@@ -17,7 +17,7 @@ fn vector(n: usize) -> [f32; DIMENSIONS] {
     [n as f32, 1.0, 2.0, 3.0]
 }
 
-async fn write(node: &DataNode, numbers: std::ops::Range<usize>) {
+pub(crate) async fn write(node: &DataNode, numbers: std::ops::Range<usize>) {
     for n in numbers {
         wait_for(&format!("vector v{n} to be written"), DEADLINE, async || {
             node.write(&format!("v{n}"), vector(n)).await
@@ -26,7 +26,7 @@ async fn write(node: &DataNode, numbers: std::ops::Range<usize>) {
     }
 }
 
-async fn back_up(api: &Api, file: &Path) {
+pub(crate) async fn back_up(api: &Api, file: &Path) {
     let answer = api.http().get(format!("{}/v1/snapshot", api.base())).send().await.unwrap();
     assert_eq!(answer.status(), 200);
     assert!(answer.headers().contains_key("x-cluster-revision"));
@@ -75,7 +75,7 @@ async fn move_shard(api: &Api, shard: u32, before: &ShardMap) -> Result<(), Stri
 }
 
 /// All control nodes lose their disks, and the first gets a directory from the backup.
-fn lose_and_restore(cluster: &mut ControlCluster, backup: &Path, before: &ClusterView) {
+pub(crate) fn lose_and_restore(cluster: &mut ControlCluster, backup: &Path, before: &ClusterView) {
     for node in 0..3 {
         cluster.kill(node);
         std::fs::remove_dir_all(cluster.data_dir(node)).unwrap();

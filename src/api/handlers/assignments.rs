@@ -10,6 +10,7 @@ use futures::Stream;
 use http::{HeaderMap, header};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::AssignmentsResponse;
+use ruvector_cluster_protocol::wire::FullAssignments;
 use tokio::sync::watch;
 
 use crate::api::app::App;
@@ -39,7 +40,7 @@ pub(crate) async fn assignments(
     let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
     waiting.node = None;
     let body = subscription.build(&state, since)?;
-    response::ok(body.revision, &body)
+    response::ok(body.revision, &view::with_splits(&state, body))
 }
 
 /// A data node that waits for assignments. The server drops a request whose connection breaks, and that is a sign that the node
@@ -112,7 +113,7 @@ fn stream(app: Arc<App>, subscription: Subscription, since: Revision, permit: Pe
 fn events(updates: Updates) -> impl Stream<Item = Result<Event, Infallible>> {
     futures::stream::unfold(updates, |mut updates| async move {
         let body = updates.next().await?;
-        let event = Event::default().event("assignments").id(body.revision.to_string());
+        let event = Event::default().event("assignments").id(body.assigned.revision.to_string());
         let event = event.json_data(&body).ok()?;
         Some((Ok(event), updates))
     })
@@ -120,7 +121,7 @@ fn events(updates: Updates) -> impl Stream<Item = Result<Event, Infallible>> {
 
 impl Updates {
     /// Waits for the next update. Returns `None` if the data node was deleted, its changes were compacted, or this node stops.
-    async fn next(&mut self) -> Option<AssignmentsResponse> {
+    async fn next(&mut self) -> Option<FullAssignments> {
         loop {
             self.wakeups.mark_unchanged();
             let state = self.app.published();
@@ -129,7 +130,7 @@ impl Updates {
                 let body = self.subscription.build(&state, self.sent).ok()?;
                 self.first = false;
                 self.sent = body.revision;
-                return Some(body);
+                return Some(view::with_splits(&state, body));
             }
             tokio::select! {
                 changed = self.wakeups.changed() => changed.ok()?,

@@ -2,14 +2,15 @@
 
 mod ahead;
 mod heartbeat;
+mod registration;
 
+use self::registration::Registration;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
 use ruvector_cluster_protocol::wire::{
-    Checkpoints, DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest, RegisterRequest,
-    RegisterResponse,
+    Checkpoints, DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest, RegisterResponse,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -89,9 +90,9 @@ pub(crate) async fn get(
 pub(crate) async fn register(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
-    write: Write<RegisterRequest>,
+    registration: Registration,
 ) -> HandlerResult {
-    let id = node_id(&id)?;
+    let (id, write) = (node_id(&id)?, registration.admit(&app.published())?);
     let body = write.body;
     check_host_port(&body.addr).map_err(|why| ApiError::invalid(format!("field `addr`: {why}")))?;
     if let Some(existence) = write.existence {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::State;
+use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::TokenInfo;
@@ -21,12 +22,14 @@ use crate::api::extract::Write;
 use crate::api::handlers::health::self_report;
 use crate::api::handlers::members;
 use crate::api::response::{self, HandlerResult};
+use crate::coordinator::cuts_to_restore;
 use crate::coordinator::{ResumePlan, plan_resume};
 use crate::health::must_stop;
 use crate::leader_view::LeaderView;
 use crate::metadata::{
     Choice, Command, Extension, Metadata, RecoveryCommand, Rejection, RejectionCode, Resume, ShardRow,
 };
+use crate::metadata::{Entry, MAX_BATCH, SplitCommand, apply_entry};
 use crate::text::some;
 
 /// The maximum number of shards or nodes that a response lists.
@@ -75,6 +78,8 @@ pub(crate) struct Resumed {
 struct Survey {
     leadership: Leadership,
     leader_view: LeaderView,
+    /// The cuts that the backup lacks. The plan includes their shards.
+    cuts: Vec<Cut>,
     plan: ResumePlan,
     refusals: Vec<Finding>,
 }
@@ -108,10 +113,13 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
             return Err(rejection.into());
         }
         let held = survey.leader_view.nodes.values().flat_map(|last| last.held.values());
-        let epoch = held.map(|held| held.epoch).max();
+        let epoch = held.map(|held| held.epoch).chain(survey.cuts.iter().map(|cut| cut.epoch)).max();
         if let Some(epoch) = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering()) {
             let command =
                 Extension::Recovery(RecoveryCommand::EpochSeen(recovery::bounded_epoch(&state, epoch)));
+            app.propose_fenced(&write.caller, None, Some(survey.leadership), command).await?;
+        }
+        for command in restoring(&survey.cuts) {
             app.propose_fenced(&write.caller, None, Some(survey.leadership), command).await?;
         }
         (fence, plan) = (Some(survey.leadership), survey.plan);
@@ -161,13 +169,21 @@ async fn survey(app: &App, state: &Metadata, options: &ResumeOptions) -> Result<
             leader_view.nodes.remove(&row.id);
         }
     }
-    let mut plan = plan_resume(state, &leader_view, &without);
+    let (cuts, mut with_cuts) = (cuts_to_restore(state, &leader_view), state.clone());
+    for (command, index) in restoring(&cuts).zip(state.revision().0 + 1..) {
+        apply_entry(&mut with_cuts, index, 0, &Entry::new("coordinator", None, command));
+    }
+    let mut plan = plan_resume(&with_cuts, &leader_view, &without);
     for node in recovery::unregistered(app, state, &refusals) {
         if without.contains(&node) { &mut plan.without } else { &mut plan.missing }.push(node);
     }
     plan.missing.sort();
     refusals.extend(wrong_disks);
-    Ok(Survey { leadership, leader_view, plan, refusals })
+    Ok(Survey { leadership, leader_view, cuts, plan, refusals })
+}
+
+fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Extension> {
+    cuts.chunks(MAX_BATCH).map(|cuts| Extension::Split(SplitCommand::Restore(cuts.to_vec())))
 }
 
 /// Returns why the resume needs the operator's explicit consent, if it does.

@@ -1,12 +1,14 @@
 //! Builds the API object for a data node, shard or migration. Each object combines a record (*row*) of the replicated state with
 //! soft fields from the leader view.
 
+use ruvector_cluster_protocol::wire::Split;
 use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
 use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails};
 
 use crate::api::app::App;
 use crate::api::extract::parameters::Params;
 use crate::api::peers::read_queue::NodeView;
+use crate::coordinator::splits;
 use crate::health::{must_stop, vectors};
 use crate::leader_view::LeaderView;
 use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
@@ -24,7 +26,20 @@ pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetail
 
 /// Returns a shard with its current soft fields, which are null on a follower.
 pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDetails {
-    shard(state, row, app.with_leader_view(|leader_view| of_shard(row, leader_view)).unwrap_or_default())
+    app.with_leader_view(|leader_view| shard_on_leader(state, row, leader_view))
+        .unwrap_or_else(|| shard(state, row, ShardSoft::default()))
+}
+
+/// Returns a shard with all soft fields.
+pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> ShardDetails {
+    let mut shard = shard(state, row, of_shard(row, leader_view));
+    if let Some((shown, split)) = shard.split.as_mut().zip(state.split_of(row.id)) {
+        shown.ready =
+            Some(row.copies().filter(|node| splits::is_ready(leader_view, node, split)).cloned().collect());
+        shown.waits_for =
+            Some(splits::waits_for(state, leader_view, row, split).unwrap_or_else(|| "its turn".to_owned()));
+    }
+    shard
 }
 
 /// Returns a migration with its current soft fields, which are null on a follower.
@@ -75,6 +90,12 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
 pub(crate) fn shard(state: &Metadata, row: &ShardRow, soft_fields: ShardSoft) -> ShardDetails {
     let mut shard = ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row));
     shard.must_stop = must_stop::for_shard(state, row);
+    let cuts = state.cuts_of(row.id);
+    shard.from = cuts.parent_of(row.id);
+    shard.into = cuts.iter().filter(|cut| cut.from == row.id).map(|cut| cut.into).collect();
+    shard.split = state.split_of(row.id).map(|split| {
+        Split::new(split.phase, split.into, split.reason.clone(), view::time(state.day_ms(split.since_ms)))
+    });
     shard
 }
 

@@ -40,9 +40,9 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let is_anywhere = params.given("zone").or(params.given("rack")).is_none();
     let is_in_location = |copy| state.node(copy).is_some_and(|node| rows::is_in_location(node, &params));
     let rows = rows.filter(|row| is_anywhere || row.copies().any(is_in_location));
-    let shards = rows.map(|row| {
-        let soft = leader_view.as_ref().map(|leader_view| rows::of_shard(row, leader_view));
-        rows::shard(&state, row, soft.unwrap_or_default())
+    let shards = rows.map(|row| match &leader_view {
+        Some(leader_view) => rows::shard_on_leader(&state, row, leader_view),
+        None => rows::shard(&state, row, view::ShardSoft::default()),
     });
     page.list(state.revision(), "shards", shards, |last| last.shard.id.to_string())
 }
@@ -86,7 +86,11 @@ pub(crate) async fn get(
 }
 
 pub(crate) fn no_shard(state: &Metadata, id: ShardId) -> ApiError {
-    ApiError::not_found(format!("shard {id}: the cluster has {}, numbered from 0", state.num_shards()))
+    let gaps = if state.requires_splits() { ", possibly with gaps" } else { "" };
+    ApiError::not_found(format!(
+        "shard {id}: the cluster has {}, numbered from 0{gaps}",
+        state.shard_counts().total
+    ))
 }
 
 /// `POST /v1/shards/{id}/force-primary`.

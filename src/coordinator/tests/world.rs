@@ -111,8 +111,12 @@ impl World {
     }
 
     pub(super) fn set_replication_factor(&mut self, factor: u32) {
-        let set =
-            SettingsCommand::Set { without_quorum: None, replication_factor: Some(factor), if_match: None };
+        let set = SettingsCommand::Set {
+            without_quorum: None,
+            replication_factor: Some(factor),
+            splits: Default::default(),
+            if_match: None,
+        };
         let entry = Entry::new("test", None, Extension::Settings(set));
         self.index += 1;
         apply_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result.unwrap();

@@ -5,7 +5,7 @@
 //! inputs, and changes whenever an input changes:
 //!
 //! - the shard's row;
-//! - the shard's migration;
+//! - the shard's migration, cuts and split;
 //! - the address, incarnation and status of each node that has a copy of the shard.
 //!
 //! The cost of this step is proportional to the number of changes, not to the size of the state. If a node's status or
@@ -166,7 +166,9 @@ impl Tx<'_> {
         for id in shards {
             let Some(now) = self.state.shard(id) else { continue };
             let before = self.before.shards.get(&id).map_or(now, |row| row);
-            if Shown::of(before, self.migration_before(before)) != Shown::of(now, self.migration_now(now)) {
+            if self.split.contains(&id)
+                || Shown::of(before, self.migration_before(before)) != Shown::of(now, self.migration_now(now))
+            {
                 before.copies().chain(now.copies()).for_each(|node| touch(&mut touched, node, id));
                 retiring_holders(self.state, id).for_each(|node| touch(&mut touched, node, id));
             }

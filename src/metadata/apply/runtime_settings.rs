@@ -17,10 +17,12 @@ use crate::metadata::shard::ShardRow;
 
 impl Tx<'_> {
     pub(super) fn change_settings(&mut self, command: &SettingsCommand) -> Result<Answer, Rejection> {
-        let (without_quorum, factor, if_match) = match *command {
-            SettingsCommand::SetWithoutQuorum { value, if_match } => (Some(value), None, if_match),
-            SettingsCommand::Set { without_quorum, replication_factor, if_match } => {
-                (without_quorum, replication_factor, if_match)
+        let (without_quorum, factor, splits, if_match) = match *command {
+            SettingsCommand::SetWithoutQuorum { value, if_match } => {
+                (Some(value), None, Default::default(), if_match)
+            }
+            SettingsCommand::Set { without_quorum, replication_factor, splits, if_match } => {
+                (without_quorum, replication_factor, splits, if_match)
             }
         };
         check_match(if_match, self.state.settings_revision())?;
@@ -31,6 +33,7 @@ impl Tx<'_> {
         if let Some(value) = without_quorum {
             self.set_without_quorum(value);
         }
+        self.set_split_policy(splits);
         Ok(Answer::Policy { revision: self.state.settings_revision() })
     }
 

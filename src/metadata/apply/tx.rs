@@ -49,6 +49,8 @@ pub(super) struct Tx<'a> {
     pub(super) secured: BTreeSet<RowKey>,
     /// Rows whose checkpoint has changed. They are stored, but that alone changes no revision.
     pub(super) checkpointed: BTreeSet<RowKey>,
+    /// The shards whose cuts or split have changed.
+    pub(super) split: BTreeSet<ShardId>,
 }
 
 /// What an event is about.
@@ -77,6 +79,7 @@ impl<'a> Tx<'a> {
             resumed,
             secured: BTreeSet::new(),
             checkpointed: BTreeSet::new(),
+            split: BTreeSet::new(),
         }
     }
 

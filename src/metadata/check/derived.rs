@@ -28,7 +28,9 @@ pub(super) fn check_derived(state: &Metadata, findings: &mut Findings) {
 }
 
 fn check_counts(state: &Metadata, findings: &mut Findings) {
-    let mut counts = ShardCounts { total: state.num_shards().into(), ..ShardCounts::default() };
+    let split_off = state.splits.rows.iter().filter(|(id, row)| row.cuts.parent_of(**id).is_some()).count();
+    let mut counts =
+        ShardCounts { total: u64::from(state.num_shards()) + split_off as u64, ..ShardCounts::default() };
     for (id, entry) in state.shards.iter() {
         let status = state.shard_status(&entry.row);
         findings.require(status == entry.status, 9, || {

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 use serde::de::DeserializeOwned;
 
@@ -17,6 +19,7 @@ use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{Founded, Head, Holdings, Metadata, PolicyRow, Remembered, ShardEntry, counts_of};
 use super::super::wall_clock::DayOffset;
 use super::{FORMAT, GUARDED};
+use crate::metadata::splits::SplitRow;
 
 /// Why this build can't load a set of rows.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +108,12 @@ impl Metadata {
             [b'n', b'/', ..] if json.starts_with(b"[") => self.add_node(parse(key, json)?),
             [b'n', b'/', ..] => self.add_node(StoredNode(parse(key, json)?, None, None)),
             [b's', b'/', ..] => {
-                let (row, checkpoint): (ShardRow, _) = parse_checkpointed(key, json)?;
+                let StoredShard(row, checkpoint, splits) = if json.starts_with(b"[") {
+                    parse(key, json)?
+                } else {
+                    StoredShard(parse(key, json)?, None, None)
+                };
+                splits.into_iter().for_each(|splits| self.splits.put(row.id, splits));
                 if let Some(checkpoint) = checkpoint {
                     self.checkpoints.shards.insert(row.id, checkpoint);
                 }
@@ -154,7 +162,12 @@ impl Metadata {
         for row in pending.shards {
             let id = row.id;
             let orphan = || RowsError::Orphan { key: format!("s/{id}") };
-            self.shards.get_mut(&id).ok_or_else(orphan)?.row = Arc::new(row);
+            if self.cuts_of(id).parent_of(id).is_some() {
+                self.counts.total += 1;
+                self.shards.insert(id, ShardEntry { row: Arc::new(row), status: ShardStatus::Unassigned });
+            } else {
+                self.shards.get_mut(&id).ok_or_else(orphan)?.row = Arc::new(row);
+            }
         }
         let mut requests: BTreeMap<Revision, Vec<u8>> = BTreeMap::new();
         for ((index, _), part) in pending.remembered {
@@ -226,13 +239,9 @@ impl Metadata {
     }
 }
 
-/// Parses a row that is stored alone, or in an array with its checkpoint.
-fn parse_checkpointed<T: DeserializeOwned, C: DeserializeOwned>(
-    key: &[u8],
-    json: &[u8],
-) -> Result<(T, Option<C>), RowsError> {
-    if json.starts_with(b"[") { parse(key, json) } else { Ok((parse(key, json)?, None)) }
-}
+/// A shard's row, its checkpoint and its splits.
+#[derive(serde::Deserialize)]
+struct StoredShard(ShardRow, Option<Position>, #[serde(default)] Option<SplitRow>);
 
 /// Rejects a state whose command version this build does not support.
 fn known_version(key: &[u8], version: u32) -> Result<u32, RowsError> {

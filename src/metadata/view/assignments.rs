@@ -4,6 +4,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, MigrationKind, NodeAddr, Role,
 };
+use ruvector_cluster_protocol::wire::{AssignedSplits, FullAssignments, SplitPhase};
 
 use super::super::{Metadata, MigrationRow, ShardRow};
 
@@ -50,6 +51,20 @@ pub fn assignments_since(
         }
     }
     Ok(Some(answer))
+}
+
+/// Adds the cuts and splits of the assigned shards.
+pub fn with_splits(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
+    let splits = |&Assignment { shard, role, .. }: &Assignment| {
+        let row = state.splits.rows.get(&shard)?;
+        let dividing = row.active.as_ref().filter(|split| {
+            split.phase == SplitPhase::Dividing && matches!(role, Role::Primary | Role::Replica)
+        });
+        Some(AssignedSplits::new(shard, row.cuts.clone(), dividing.map(|split| split.into)))
+    };
+    let mut full = FullAssignments::from(assigned);
+    full.splits = full.assigned.assignments.iter().filter_map(splits).collect();
+    full
 }
 
 /// Returns an empty delta.

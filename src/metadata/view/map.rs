@@ -5,6 +5,7 @@
 //! type.
 
 use ruvector_cluster_protocol::hashing::{KEY_HASH, SHARD_HASH};
+use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
 use ruvector_cluster_protocol::wire::NodeStatus;
 use serde::{Serialize, Serializer};
@@ -15,6 +16,7 @@ use crate::metadata::{Founded, Metadata, NodeRow, ShardRow};
 /// Returns a serializable view of the whole map, or `None` before bootstrap.
 pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
     let founded: &Founded = state.founded()?;
+    let split_off = state.shards.from(&ShardId(state.num_shards()));
     Some(Map {
         generation: founded.generation,
         revision: state.revision(),
@@ -25,6 +27,13 @@ pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
         replication_factor: state.replication_setting(),
         nodes: Nodes(state),
         shards: Shards(state),
+        split_off: split_off
+            .map(|(&id, entry)| SplitOff {
+                id,
+                from: state.cuts_of(id).parent_of(id),
+                shard: Shard::of(&entry.row),
+            })
+            .collect(),
     })
 }
 
@@ -39,6 +48,16 @@ struct Map<'a> {
     replication_factor: u32,
     nodes: Nodes<'a>,
     shards: Shards<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    split_off: Vec<SplitOff<'a>>,
+}
+
+#[derive(Serialize)]
+struct SplitOff<'a> {
+    id: ShardId,
+    from: Option<ShardId>,
+    #[serde(flatten)]
+    shard: Shard<'a>,
 }
 
 struct Nodes<'a>(&'a Metadata);
@@ -53,7 +72,8 @@ struct Shards<'a>(&'a Metadata);
 
 impl Serialize for Shards<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.0.shards().map(Shard::of))
+        serializer
+            .collect_seq(self.0.shards().take_while(|row| row.id.0 < self.0.num_shards()).map(Shard::of))
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! The captured value shares its memory with the replicated state, and is converted to an API type only when a watcher needs it.
 
+use serde::{Serialize, Serializer};
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::{ShardStatus, WatchChange};
 
@@ -20,7 +22,8 @@ pub struct Noted(Kind);
 
 #[derive(Debug)]
 enum Kind {
-    Shard(Arc<ShardRow>, ShardStatus),
+    /// Also has the shard that it was split off from.
+    Shard(Arc<ShardRow>, ShardStatus, Option<ShardId>),
     Node(Arc<NodeRow>, Option<Arc<Holdings>>),
     NodeRemoved(NodeId),
     Migration(Arc<MigrationRow>),
@@ -33,7 +36,7 @@ impl Noted {
         let kind = match changed {
             Changed::Shard(id) => {
                 let entry = state.shards.get(id)?;
-                Kind::Shard(Arc::clone(&entry.row), entry.status)
+                Kind::Shard(Arc::clone(&entry.row), entry.status, state.cuts_of(*id).parent_of(*id))
             }
             Changed::Node(id) => Kind::Node(state.nodes.get(id)?.clone(), state.holdings.get(id).cloned()),
             Changed::NodeRemoved(id) => Kind::NodeRemoved(id.clone()),
@@ -53,7 +56,7 @@ impl Noted {
     /// Converts the change to the wire type that watchers receive.
     pub fn told(&self) -> WatchChange {
         match &self.0 {
-            Kind::Shard(row, status) => WatchChange::Shard(shard_in(row, *status, ShardSoft::default())),
+            Kind::Shard(row, status, _) => WatchChange::Shard(shard_in(row, *status, ShardSoft::default())),
             Kind::Node(row, holdings) => {
                 WatchChange::Node(node_holding(row, holdings.as_deref(), NodeSoft::default()))
             }
@@ -61,5 +64,21 @@ impl Noted {
             Kind::Migration(row) => WatchChange::Migration(migration(row, MigrationSoft::default())),
             Kind::Policy(revision) => WatchChange::Policy { revision: *revision },
         }
+    }
+}
+
+/// Serializes [`Noted::told`], with the field `from` for a split-off shard.
+impl Serialize for Noted {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct SplitOff {
+            #[serde(flatten)]
+            change: WatchChange,
+            from: ShardId,
+        }
+        if let Kind::Shard(_, _, Some(from)) = self.0 {
+            return SplitOff { change: self.told(), from }.serialize(serializer);
+        }
+        self.told().serialize(serializer)
     }
 }

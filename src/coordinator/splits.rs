@@ -1,0 +1,186 @@
+//! Decides which shards split, and when each split takes its next step.
+//!
+//! A node divides one copy at a time. Splits start in the order in which they were queued, and give way to migrations. The leader
+//! commits a cut once every copy is in sync and has built its halves, so that writes pause only briefly.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::hashing::MAX_CUTS;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase};
+
+use crate::leader_view::{LeaderView, Now};
+use crate::metadata::{ActiveSplit, Metadata, ShardRow, SplitCommand, SplitStep};
+use crate::placement;
+
+/// A shard with fewer keys is not split automatically, since its halves would be uneven.
+const MIN_KEYS: u64 = 1_000;
+/// The disk space that the halves need, as a multiple of the shard's keys and values.
+const SPACE_FACTOR: u64 = 2;
+
+/// Whether the shard's nodes are building its halves. Balancing leaves such a shard alone.
+pub(crate) fn is_dividing(state: &Metadata, shard: ShardId) -> bool {
+    state.split_of(shard).is_some_and(|split| split.phase == SplitPhase::Dividing)
+}
+
+/// Returns the nodes that are up, and have not reported that they can split their copies.
+pub(crate) fn unable_nodes<'a>(state: &'a Metadata, view: &LeaderView) -> Vec<&'a NodeId> {
+    let up = state.nodes().filter(|row| !row.is_down()).map(|row| &row.id);
+    up.filter(|node| view.liveness.splits_of(node).is_none()).collect()
+}
+
+/// Returns a node of the shard that lacks the disk space for the halves.
+pub(crate) fn node_without_space<'a>(view: &LeaderView, shard: &'a ShardRow) -> Option<&'a NodeId> {
+    shard.full_copies().find(|node| {
+        let free_bytes = view.nodes.get(*node).and_then(|last| last.disk_free_bytes);
+        view.held(node, shard.id)
+            .zip(free_bytes)
+            .is_some_and(|(held, free)| free < held.size_bytes.saturating_mul(SPACE_FACTOR))
+    })
+}
+
+fn halves_of<'a>(view: &'a LeaderView, node: &NodeId, split: &ActiveSplit) -> Option<&'a HalvesReport> {
+    view.liveness.splits_of(node)?.halves.as_ref().filter(|halves| halves.into == split.into)
+}
+
+/// Whether the node has built the halves.
+pub(crate) fn is_ready(view: &LeaderView, node: &NodeId, split: &ActiveSplit) -> bool {
+    halves_of(view, node, split).is_some_and(|halves| halves.rows_left == 0 && halves.error.is_none())
+}
+
+/// Returns why the shard's nodes should not spend time on halves now.
+fn interruption(state: &Metadata, shard: &ShardRow) -> Option<String> {
+    if let Some(migration) = shard.migration {
+        return Some(format!("the end of migration {migration}"));
+    }
+    let down = shard.copies().find(|node| !state.is_alive(node)).map(|node| format!("{node}, which is down"));
+    down.or_else(|| (shard.lost || shard.founding).then(|| "a primary that serves".to_owned()))
+}
+
+/// Returns what the split waits for, besides its turn.
+pub(crate) fn waits_for(
+    state: &Metadata,
+    view: &LeaderView,
+    shard: &ShardRow,
+    split: &ActiveSplit,
+) -> Option<String> {
+    let behind = || {
+        shard
+            .copies()
+            .find(|node| !shard.in_sync.contains(node))
+            .map(|node| format!("the copy on {node} to be in sync"))
+    };
+    let own = || {
+        if split.phase == SplitPhase::Queued {
+            return node_without_space(view, shard).map(|node| format!("free disk space on {node}"));
+        }
+        let building = shard
+            .copies()
+            .find(|node| !is_ready(view, node, split))
+            .map(|node| format!("{node} to build its halves"));
+        building.or_else(|| {
+            unable_nodes(state, view).first().map(|node| format!("{node} to report that it can split"))
+        })
+    };
+    interruption(state, shard).or_else(behind).or_else(own)
+}
+
+/// Returns the next steps of the splits in progress.
+pub fn plan_split_steps(state: &Metadata, view: &LeaderView, now: Now) -> Vec<SplitCommand> {
+    let mut splits: Vec<_> =
+        state.active_splits().filter_map(|(id, split)| Some((state.shard(id)?, split))).collect();
+    splits.sort_by_key(|(_, split)| (split.phase == SplitPhase::Queued, split.into));
+    let (mut busy, mut commands) = (BTreeSet::new(), Vec::new());
+    for (shard, split) in splits {
+        let step = |step| SplitCommand::Step { shard: shard.id, into: split.into, step };
+        let is_due = || waits_for(state, view, shard, split).is_none();
+        if split.phase == SplitPhase::Queued {
+            if shard.copies().any(|node| busy.contains(node)) || !is_due() {
+                continue;
+            }
+            commands.push(step(SplitStep::Start));
+        } else if interruption(state, shard).is_some() {
+            commands.push(step(SplitStep::Requeue));
+        } else if is_due() {
+            commands.push(step(SplitStep::Cut));
+        } else if let Some(reason) = failure(state, view, shard, split, now) {
+            commands.push(SplitCommand::Cancel { shard: shard.id, into: Some(split.into), reason });
+        }
+        busy.extend(shard.copies());
+    }
+    commands
+}
+
+/// Returns why a split in `dividing` has to be cancelled.
+fn failure(
+    state: &Metadata,
+    view: &LeaderView,
+    shard: &ShardRow,
+    split: &ActiveSplit,
+    now: Now,
+) -> Option<String> {
+    let error_of = |node| {
+        Some(format!("{node} cannot build the halves: {}", halves_of(view, node, split)?.error.as_ref()?))
+    };
+    shard.copies().find_map(error_of).or_else(|| {
+        let changed_ms =
+            shard.copies().filter_map(|node| Some(view.liveness.splits_of(node)?.changed_ms)).max()?;
+        let phase_ms = now.wall_ms.saturating_sub(state.timeout_start_ms(split.since_ms));
+        let timeout_ms = state.policy().phase_timeout_ms;
+        let awaited = waits_for(state, view, shard, split)
+            .filter(|_| phase_ms.min(now.boot_ms.saturating_sub(changed_ms)) >= timeout_ms)?;
+        Some(format!("no progress for {timeout_ms} ms while waiting for {awaited}"))
+    })
+}
+
+/// Returns the shards that the settings say to split, with the reasons: hot shards, and then the largest first.
+pub(crate) fn wanted_splits<'a>(
+    state: &'a Metadata,
+    view: &LeaderView,
+    now: Now,
+) -> Vec<(&'a ShardRow, String)> {
+    let policy = state.split_policy();
+    let hot = if policy.hot { placement::divisible_hot_shards(state, view, now) } else { Vec::new() };
+    let wanted = state.shards().filter_map(|shard| {
+        let held = view.held(shard.primary.as_ref()?, shard.id).filter(|held| held.vectors >= MIN_KEYS)?;
+        let (rank, reason) = match policy.bytes.filter(|limit| held.size_bytes > *limit) {
+            _ if hot.contains(&shard.id) => (u64::MAX, "it has more load than any node's share".to_owned()),
+            Some(limit) => {
+                (held.size_bytes, format!("it has {} bytes, and split_bytes is {limit}", held.size_bytes))
+            }
+            None => return None,
+        };
+        // An older heartbeat may have the size from before the last cut.
+        view.has_heard_primary(state, shard, 0).then_some((rank, shard, reason))
+    });
+    let mut wanted: Vec<_> = wanted.collect();
+    wanted.sort_by_key(|(rank, ..)| Reverse(*rank));
+    wanted.into_iter().map(|(_, shard, reason)| (shard, reason)).collect()
+}
+
+/// Returns the commands that queue automatic splits. Queues only splits that can start now, so that none is outdated by then.
+pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: Now) -> Vec<SplitCommand> {
+    if state.paused()
+        || state.is_suspended()
+        || state.next_shard_id().is_none()
+        || !unable_nodes(state, view).is_empty()
+    {
+        return Vec::new();
+    }
+    let dividing = state.active_splits().filter(|(_, split)| split.phase == SplitPhase::Dividing);
+    let mut busy: BTreeSet<&NodeId> =
+        dividing.filter_map(|(id, _)| state.shard(id)).flat_map(ShardRow::copies).collect();
+    let mut commands = Vec::new();
+    for (shard, reason) in wanted_splits(state, view, now) {
+        let is_due = state.split_of(shard.id).is_none()
+            && state.cuts_of(shard.id).len() < MAX_CUTS
+            && now.wall_ms.max(state.log_time_ms()) >= state.next_automatic_split_ms(shard.id);
+        let can_start = interruption(state, shard).is_none() && node_without_space(view, shard).is_none();
+        if is_due && can_start && !shard.copies().any(|node| busy.contains(node)) {
+            busy.extend(shard.copies());
+            commands.push(SplitCommand::Queue { shard: shard.id, if_epoch: Some(shard.epoch), reason });
+        }
+    }
+    commands
+}

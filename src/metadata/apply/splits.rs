@@ -1,0 +1,185 @@
+//! Applies the commands that split shards.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::hashing::{Cut, MAX_CUTS};
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::wire::{ShardStatus, SplitPhase};
+
+use super::tx::{About, Tx, cut as truncated};
+use super::{MAX_BATCH, bounded, reject};
+use crate::metadata::RejectionCode::{AlreadyMigrating, Conflict, Invalid, StalePhase, TooLate};
+use crate::metadata::events::Edit;
+use crate::metadata::splits::{
+    ActiveSplit, SplitCommand, SplitPolicy, SplitPolicyChange, SplitRow, SplitStep,
+};
+use crate::metadata::state::ShardEntry;
+use crate::metadata::{Rejection, RowKey, ShardRow};
+
+impl Tx<'_> {
+    pub(super) fn run_split(&mut self, command: &SplitCommand) -> Result<(), Rejection> {
+        match command {
+            SplitCommand::Queue { shard, if_epoch, reason } => self.queue_split(*shard, *if_epoch, reason),
+            SplitCommand::Step { shard, into, step } => self.step_split(*shard, *into, *step),
+            SplitCommand::Cancel { shard, into, reason } => {
+                self.active_split(*shard, *into)?;
+                self.split_event("split_cancelled", *shard, reason);
+                let ended = SplitRow {
+                    cuts: self.state.cuts_of(*shard),
+                    ended_ms: Some(self.now_ms()),
+                    active: None,
+                };
+                self.put_split(self.shard(*shard)?, ended);
+                Ok(())
+            }
+            SplitCommand::Restore(cuts) => self.restore_cuts(cuts),
+        }
+    }
+
+    fn queue_split(&mut self, id: ShardId, if_epoch: Option<Epoch>, reason: &str) -> Result<(), Rejection> {
+        self.require_serving()?;
+        let shard = if_epoch.map_or_else(|| self.shard(id), |epoch| self.shard_at(id, epoch))?;
+        if self.state.split_of(id).is_some() {
+            return Ok(());
+        }
+        if !shard.was_opened() || shard.lost {
+            return Err(reject(
+                Invalid,
+                format!("shard {id} can't split, because it is not initialized or has lost its data"),
+            ));
+        }
+        if self.state.cuts_of(id).len() >= MAX_CUTS {
+            return Err(reject(
+                Invalid,
+                format!("shard {id} results from {MAX_CUTS} splits, which is the limit"),
+            ));
+        }
+        if self.state.active_splits().count() >= MAX_BATCH {
+            return Err(reject(Conflict, format!("{MAX_BATCH} splits are in progress, which is the limit")));
+        }
+        let into = self
+            .state
+            .next_shard_id()
+            .ok_or_else(|| reject(Invalid, "the cluster has used all its shard ids"))?;
+        self.use_shard_id(into);
+        self.split_event("split_queued", id, reason);
+        let reason = truncated(reason.to_owned());
+        self.put_active(
+            shard,
+            ActiveSplit { into, phase: SplitPhase::Queued, since_ms: self.now_ms(), reason },
+        );
+        Ok(())
+    }
+
+    fn active_split(&self, id: ShardId, into: Option<ShardId>) -> Result<ActiveSplit, Rejection> {
+        self.shard(id)?;
+        let split = self.state.split_of(id).filter(|split| into.is_none_or(|into| into == split.into));
+        split.cloned().ok_or_else(|| reject(TooLate, format!("shard {id} has no such split in progress")))
+    }
+
+    fn step_split(&mut self, id: ShardId, into: ShardId, step: SplitStep) -> Result<(), Rejection> {
+        let (shard, split) = (self.shard(id)?, self.active_split(id, Some(into))?);
+        if (step == SplitStep::Start) != (split.phase == SplitPhase::Queued) {
+            return Err(reject(StalePhase, format!("the split of shard {id} is in another phase")));
+        }
+        let phase = match step {
+            SplitStep::Start => SplitPhase::Dividing,
+            SplitStep::Requeue => SplitPhase::Queued,
+            SplitStep::Cut => return self.cut_shard(shard, &split),
+        };
+        self.put_active(shard, ActiveSplit { phase, since_ms: self.now_ms(), ..split });
+        Ok(())
+    }
+
+    fn cut_shard(&mut self, shard: ShardRow, split: &ActiveSplit) -> Result<(), Rejection> {
+        let id = shard.id;
+        if shard.migration.is_some() || !shard.learners.is_empty() {
+            return Err(reject(AlreadyMigrating, format!("shard {id} is migrating")));
+        }
+        if !shard.was_opened() || shard.lost {
+            return Err(reject(Conflict, format!("shard {id} is not initialized, or has lost its data")));
+        }
+        let cut = Cut::new(id, split.into, Epoch(shard.epoch.0 + 1));
+        self.add_cut(ShardRow { epoch: Epoch(cut.epoch.0 + 1), ..shard }, cut, &split.reason);
+        Ok(())
+    }
+
+    /// Skips a cut that the state has, or that does not continue its shard's cuts.
+    fn restore_cuts(&mut self, cuts: &[Cut]) -> Result<(), Rejection> {
+        bounded(cuts.len(), MAX_BATCH, "cuts")?;
+        if !self.state.is_suspended() {
+            return Err(reject(Conflict, "only a suspended cluster takes cuts from its data nodes"));
+        }
+        for cut in cuts {
+            let known = self.state.cuts_of(cut.from);
+            let is_later = known.last().is_none_or(|last| last.epoch < cut.epoch && last.into < cut.into);
+            let is_next = is_later && known.len() < MAX_CUTS && self.state.shard(cut.into).is_none();
+            if let Some(shard) = self.shard(cut.from).ok().filter(|_| is_next) {
+                self.use_shard_id(cut.into);
+                self.add_cut(shard, *cut, "the data nodes made this split after the backup");
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores `shard` as the row of both halves.
+    fn add_cut(&mut self, shard: ShardRow, cut: Cut, reason: &str) {
+        let Cut { from, into, .. } = cut;
+        let new = ShardEntry { row: Arc::new(ShardRow::unassigned(into)), status: ShardStatus::Unassigned };
+        self.state.shards.insert(into, new);
+        self.state.counts.total += 1;
+        self.state.counts.unassigned += 1;
+        if let Some(checkpoint) = self.state.checkpoints.shards.get(&from).copied() {
+            self.state.checkpoints.shards.insert(into, checkpoint);
+        }
+        let row = SplitRow {
+            cuts: self.state.cuts_of(from).with(cut),
+            ended_ms: Some(self.now_ms()),
+            active: None,
+        };
+        self.put_split(ShardRow { id: into, ..shard.clone() }, row.clone());
+        self.put_split(shard, row);
+        self.split_event("split", from, &format!("shard {into} was split off from shard {from}: {reason}"));
+    }
+
+    fn use_shard_id(&mut self, id: ShardId) {
+        let policy = Arc::make_mut(&mut self.state.policy);
+        policy.last_shard = policy.last_shard.max(Some(id));
+        self.secured.insert(RowKey::Policy);
+    }
+
+    fn put_active(&mut self, shard: ShardRow, split: ActiveSplit) {
+        let row = self.state.splits.rows.get(&shard.id).map(|row| SplitRow::clone(row)).unwrap_or_default();
+        self.put_split(shard, SplitRow { active: Some(split), ..row });
+    }
+
+    /// The new revision makes the shard's row count as changed, so that both rows are stored.
+    fn put_split(&mut self, shard: ShardRow, row: SplitRow) {
+        self.split.insert(shard.id);
+        self.state.splits.put(shard.id, row);
+        self.put_shard(ShardRow { revision: self.revision, ..shard });
+    }
+
+    fn split_event(&mut self, kind: &str, shard: ShardId, detail: &str) {
+        self.event(kind, About { shard: Some(shard), ..About::default() }, detail);
+    }
+
+    pub(super) fn set_split_policy(&mut self, change: SplitPolicyChange) {
+        let old = self.state.split_policy();
+        let new = SplitPolicy {
+            bytes: change.bytes.or(old.bytes).filter(|bytes| *bytes > 0),
+            hot: change.hot.unwrap_or(old.hot),
+            interval_ms: change.interval_ms.unwrap_or(old.interval_ms),
+            ..old
+        };
+        if new != old {
+            Arc::make_mut(&mut self.state.policy).splits =
+                Some(SplitPolicy { revision: self.revision, ..new });
+            self.secured.insert(RowKey::Policy);
+            self.event("settings_changed", About::default(), "the settings for splits were changed");
+            self.with_changes(Edit::of("split_bytes", old.bytes, new.bytes));
+            self.with_changes(Edit::of("split_hot", Some(old.hot), Some(new.hot)));
+            self.with_changes(Edit::of("split_interval_ms", Some(old.interval_ms), Some(new.interval_ms)));
+        }
+    }
+}

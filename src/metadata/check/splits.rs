@@ -1,0 +1,36 @@
+//! Checks invariants 16 and 17 of `metadata/check.rs`, which concern splits.
+
+use ruvector_cluster_protocol::ids::ShardId;
+
+use super::Findings;
+use crate::metadata::{Metadata, ShardRow};
+
+pub(super) fn check_cuts(state: &Metadata, row: &ShardRow, findings: &mut Findings) {
+    let (id, cuts) = (row.id, state.cuts_of(row.id));
+    let path: Vec<ShardId> = cuts.iter().map(|cut| cut.from).chain([id]).collect();
+    let is_shared = cuts.iter().enumerate().all(|(n, cut)| {
+        let halves = [cut.from, cut.into];
+        halves.contains(&path[n + 1])
+            && halves
+                .iter()
+                .all(|half| state.shard(*half).is_some() && state.cuts_of(*half).starts_with(&cuts[..=n]))
+    });
+    let rises = cuts.is_sorted_by(|a, b| a.into < b.into && a.epoch < b.epoch);
+    let holds = is_shared && rises && path[0].0 < state.num_shards() && id.0 < state.shard_id_bound();
+    findings.require(holds, 16, || format!("shard {id} has the cuts {cuts:?}"));
+}
+
+pub(super) fn check_change(before: &Metadata, after: &Metadata, id: ShardId, findings: &mut Findings) {
+    let (Some(now), old, new) = (after.shard(id), before.cuts_of(id), after.cuts_of(id)) else { return };
+    check_cuts(after, now, findings);
+    findings.require(new.starts_with(&old), 17, || format!("shard {id}: {old:?} became {new:?}"));
+    if let Some(cut) = new.last().filter(|_| new != old && !after.is_suspended()) {
+        let was = before.shard(cut.from);
+        let is_same = |was: &ShardRow| {
+            was.copies().eq(now.copies()) && was.in_sync == now.in_sync && was.epoch < cut.epoch
+        };
+        findings.require(was.is_some_and(is_same) && cut.epoch < now.epoch, 17, || {
+            format!("{cut:?} made {now:?} of {was:?}")
+        });
+    }
+}

@@ -1,0 +1,210 @@
+//! The replicated state of splits: each shard's cuts, the splits in progress, and the settings for automatic splits.
+//!
+//! A split is `queued`, then `dividing`, and ends with the *cut*: one command that makes two shards of one, with the same copies
+//! and a higher epoch. A cut is safe at any time. The phases only make it quick, by letting the data nodes prepare it.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::hashing::{Cut, Cuts, follow_cuts};
+use ruvector_cluster_protocol::ids::{Epoch, Revision, ShardId};
+use ruvector_cluster_protocol::wire::SplitPhase;
+use serde::{Deserialize, Serialize};
+
+use super::Metadata;
+use super::cow::CowMap;
+
+/// The first command version with splits.
+pub(crate) const KNOWS_SPLITS: u32 = 7;
+/// Each generation has this many shard ids, so that a restored cluster never reuses an id that its backup lacks.
+const IDS_PER_GENERATION: u64 = 1 << 20;
+/// The default of `split_interval_ms`.
+const DEFAULT_INTERVAL_MS: u64 = 600_000;
+
+/// The commands of splits. `into` identifies a split, since no id is used twice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum SplitCommand {
+    /// Queues a split, unless the shard has one.
+    Queue {
+        /// The shard to split.
+        shard: ShardId,
+        /// The epoch that the shard must have.
+        if_epoch: Option<Epoch>,
+        /// Why it splits.
+        reason: String,
+    },
+    /// Advances a split.
+    Step {
+        /// The shard that splits.
+        shard: ShardId,
+        /// The split's new shard.
+        into: ShardId,
+        /// The step.
+        step: SplitStep,
+    },
+    /// Cancels a split.
+    Cancel {
+        /// The shard that splits.
+        shard: ShardId,
+        /// The split's new shard, or `None` for any split.
+        into: Option<ShardId>,
+        /// Why it is cancelled.
+        reason: String,
+    },
+    /// Adds the cuts that the backup of a suspended cluster lacks, oldest first.
+    Restore(Vec<Cut>),
+}
+
+/// A step of a split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SplitStep {
+    /// From `queued` to `dividing`.
+    Start,
+    /// From `dividing` back to `queued`.
+    Requeue,
+    /// Ends the split with its cut.
+    Cut,
+}
+
+/// A split in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ActiveSplit {
+    /// The id of the new shard.
+    pub into: ShardId,
+    /// The current phase.
+    pub phase: SplitPhase,
+    /// The log time at which the phase began.
+    pub since_ms: u64,
+    /// Why the shard splits.
+    pub reason: String,
+}
+
+/// A shard's splits. It is stored with the shard's row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SplitRow {
+    pub(super) cuts: Cuts,
+    /// The log time at which the last split ended.
+    pub(super) ended_ms: Option<u64>,
+    pub(super) active: Option<ActiveSplit>,
+}
+
+/// The rows of the shards that have ever had a split.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Splits {
+    pub(super) rows: CowMap<ShardId, Arc<SplitRow>>,
+    /// Derived: the shards with a split in progress.
+    active: CowMap<ShardId, ()>,
+}
+
+impl Splits {
+    pub(super) fn put(&mut self, shard: ShardId, row: SplitRow) {
+        match row.active {
+            Some(_) => self.active.insert(shard, ()),
+            None => self.active.remove(&shard),
+        };
+        self.rows.insert(shard, Arc::new(row));
+    }
+
+    /// Returns the rows for a restored cluster, which drops the splits in progress.
+    pub(super) fn restored(&self) -> Self {
+        let mut restored = Self::default();
+        for (shard, row) in self.rows.iter() {
+            restored.put(*shard, SplitRow { active: None, ..SplitRow::clone(row) });
+        }
+        restored
+    }
+}
+
+/// When the leader splits shards by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SplitPolicy {
+    pub(crate) bytes: Option<u64>,
+    pub(crate) hot: bool,
+    pub(crate) interval_ms: u64,
+    pub(super) revision: Revision,
+}
+
+/// A change of the settings for automatic splits. `None` leaves a setting as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SplitPolicyChange {
+    /// `split_bytes`, where 0 stands for null.
+    pub bytes: Option<u64>,
+    /// `split_hot`.
+    pub hot: Option<bool>,
+    /// `split_interval_ms`.
+    pub interval_ms: Option<u64>,
+}
+
+impl Metadata {
+    /// Returns the cuts that lead to `shard`.
+    pub fn cuts_of(&self, shard: ShardId) -> Cuts {
+        self.splits.rows.get(&shard).map(|row| row.cuts.clone()).unwrap_or_default()
+    }
+
+    /// Returns the shard's split in progress.
+    pub fn split_of(&self, shard: ShardId) -> Option<&ActiveSplit> {
+        self.splits.rows.get(&shard)?.active.as_ref()
+    }
+
+    /// Iterates over the splits in progress, in order of their shards.
+    pub fn active_splits(&self) -> impl Iterator<Item = (ShardId, &ActiveSplit)> {
+        self.splits.active.iter().filter_map(|(shard, ())| Some((*shard, self.split_of(*shard)?)))
+    }
+
+    /// Returns the shard of `key`, or `None` before bootstrap.
+    pub fn shard_of_key(&self, key: &str) -> Option<ShardId> {
+        let split_off = |shard, depth: usize| Some(self.splits.rows.get(&shard)?.cuts.get(depth)?.into);
+        Some(follow_cuts(key, self.founded()?.settings.num_shards, split_off))
+    }
+
+    /// Returns the shards that now have the keys which `shard` had after `cut_count` cuts.
+    pub(crate) fn parts_of(&self, shard: ShardId, cut_count: usize) -> Vec<ShardId> {
+        let cuts = self.cuts_of(shard);
+        let later = cuts.iter().zip(1..).skip(cut_count).filter(|(cut, _)| cut.from == shard);
+        [shard]
+            .into_iter()
+            .chain(later.flat_map(|(cut, cut_count)| self.parts_of(cut.into, cut_count)))
+            .collect()
+    }
+
+    /// Whether a split was ever queued. From then on, the cluster rejects data nodes that can't split.
+    pub(crate) fn requires_splits(&self) -> bool {
+        self.policy.last_shard.is_some()
+    }
+
+    /// Returns a number above the ids of all shards and splits.
+    pub(crate) fn shard_id_bound(&self) -> u32 {
+        self.policy.last_shard.map_or(self.num_shards(), |last| last.0.saturating_add(1))
+    }
+
+    /// Returns the id for the next split, unless this generation's ids are used up.
+    pub(crate) fn next_shard_id(&self) -> Option<ShardId> {
+        let end = self.founded()?.generation.checked_mul(IDS_PER_GENERATION)?;
+        let next = u64::from(self.shard_id_bound()).max(end.saturating_sub(IDS_PER_GENERATION));
+        u32::try_from(next).ok().filter(|_| next < end).map(ShardId)
+    }
+
+    /// Returns the log time before which the leader does not split `shard` by itself.
+    pub(crate) fn next_automatic_split_ms(&self, shard: ShardId) -> u64 {
+        let ended_ms = self.splits.rows.get(&shard).and_then(|row| row.ended_ms);
+        ended_ms.map_or(0, |ms| self.timeout_start_ms(ms).saturating_add(self.split_policy().interval_ms))
+    }
+
+    pub(crate) fn split_policy(&self) -> SplitPolicy {
+        self.policy.splits.unwrap_or(SplitPolicy {
+            bytes: None,
+            hot: false,
+            interval_ms: DEFAULT_INTERVAL_MS,
+            revision: Revision(0),
+        })
+    }
+}
