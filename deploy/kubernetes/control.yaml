@@ -66,7 +66,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ruvector-cluster}
       containers:
         - name: ruvector-cluster
-          image: ruvector-cluster:0.1.6
+          image: ruvector-cluster:0.1.7
           command: [ruvector-cluster]
           args:
             - server
