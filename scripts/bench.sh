@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-# Unless one is named, runs all benchmarks except availability and search, which take about an hour each:
+# Unless one is named, runs all benchmarks except availability, split and search, which take about an hour each:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
@@ -9,6 +9,7 @@
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map and 5,000 watchers as the shard count grows
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
+#   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh search       vector-node's searches beside faiss and usearch, its memory and its loading; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
@@ -20,6 +21,7 @@
 #   --compare-client DIR          the clients/python of the build in --compare, by default that of commit 443464f (search)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
+#                                 or of splits, traffic, growth and replication (split)
 #                                 or of exact, indexed, filters, memory, restart, kill, move, churn, load, copy and empty; flat is
 #                                 exact and memory without an index; data only prepares the vectors (search)
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
@@ -27,7 +29,9 @@
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
 #   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale); one count, by default 6 (search)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
-#   --load PERCENT                the request rate, as a percentage of the measured maximum throughput (migration, availability)
+#   --splits N, --vectors N       the number of splits, by default 100, and of vectors per shard, by default 10000 (split)
+#   --growth-vectors N            the number of vectors that the growing cluster loads, by default 1000000 (split)
+#   --load PERCENT                the request rate, as a percentage of the measured maximum throughput (migration, availability, split)
 #   --bin-dir DIR                 builds nothing, and uses the nodes and benchmark programs in DIR, such as target/debug
 set -euo pipefail
 started_in=$PWD
@@ -39,12 +43,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | failover | tls | steady | scale | migration | availability | search | routing | planner) part=$1 && shift ;;
+    writes | reads | failover | tls | steady | scale | migration | availability | split | search | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() steady=() scale=() migration=() availability=() search=() bin="" other_build="" other_client="" only="" data=""
+control=() compare=() steady=() scale=() migration=() availability=() split=() search=() bin="" other_build="" other_client="" only="" data=""
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
     case "$2" in /*) path=$2 ;; *) path=$started_in/$2 ;; esac
@@ -53,6 +57,7 @@ while [ $# -gt 0 ]; do
             [ -d "$path" ] || fail "--bin-dir takes a directory, and '$2' is not one"
             bin=$path
             ;;
+        "split "*) split+=("$1" "$2") ;;
         "availability --compare" | "search --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
@@ -142,6 +147,7 @@ if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
+if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}; fi
 if [ "$part" = search ]; then
     export PYTHONPATH="$PWD/bench:$PWD/clients/python/src" PYTHONDONTWRITEBYTECODE=1
     run_program "$cache/venv/bin/python" -m search ${search[@]+"${search[@]}"} \

@@ -4,7 +4,6 @@
 //! would hide a failed request.
 
 mod failover;
-mod finding;
 mod hand_over;
 mod outage;
 mod overload;
@@ -18,10 +17,10 @@ use clap::{Args, ValueEnum};
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_local::progress::ProgressLog;
 
+use crate::finding::{Finding, Verdict, print_table};
 use crate::testbed::{Layout, Testbed, Tls};
 use crate::{Common, at_least, machine};
 use failover::Signal;
-use finding::{Finding, Verdict};
 
 /// Two leases of a data node with default settings. A failover that a fault causes is committed within this time of its end.
 const TWO_LEASES: Duration = Duration::from_secs(8);
@@ -139,14 +138,7 @@ pub(crate) async fn run(common: &Common, options: &Options, processes: &mut Proc
             }
         }
     }
-    println!("\nAvailability on {machine}\n\n{}", finding::TABLE_HEAD);
-    rows.iter().for_each(|(tls, finding)| println!("{}", finding.row(*tls)));
-    let count = |verdict| rows.iter().filter(|(_, finding)| finding.verdict() == Some(verdict)).count();
-    let (holds, missed, unchecked) =
-        (count(Verdict::Holds), count(Verdict::Missed), count(Verdict::Unchecked));
-    let result = if missed == 0 { "OK" } else { "FAILED" };
-    println!("\n{result}: {holds} met, {missed} missed, {unchecked} not checked");
-    Ok(missed == 0)
+    Ok(print_table(&format!("Availability on {machine}"), &rows))
 }
 
 #[cfg(test)]

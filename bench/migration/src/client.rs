@@ -7,13 +7,14 @@ use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use ruvector_cluster_witness::ledger::Written;
 use ruvector_cluster_witness::vectors::{Failure, Found, Kind, Response, SearchResults, VectorClient};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
-use crate::keys::{KeyIndex, Keys, point, vector_of, version_of};
+use crate::keys::{KeyIndex, Keys};
 use crate::record::{Records, Sample};
 
 /// Number of neighbours that a search requests.
-const NEIGHBOURS: usize = 10;
+pub(crate) const NEIGHBOURS: usize = 10;
 /// The response header that names the node that served a read.
 const SERVED_BY: &str = "x-served-by";
 /// Longer than the 10 s for which a data node may hold a request.
@@ -28,15 +29,25 @@ pub(crate) enum Consistency {
     Stale,
 }
 
+/// What a client may assume about the shards that it searches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shards {
+    /// They have no index, and don't split.
+    Fixed,
+    /// They have an index, and each may split once. An index may miss a vector, so every second search is exact.
+    IndexedAndSplitting,
+}
+
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct DataClient {
     client: VectorClient,
-    /// For [`Self::read_unrecorded`].
+    /// For [`Self::read_unrecorded`] and [`Self::query`].
     http: reqwest::Client,
     tls: Option<Https>,
     keys: std::sync::Arc<Keys>,
     records: Records,
+    shards: Shards,
 }
 
 impl DataClient {
@@ -48,7 +59,30 @@ impl DataClient {
     ) -> Result<Self> {
         let http = reqwest::Client::builder().no_proxy().retry(reqwest::retry::never()).build()?;
         let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
-        Ok(Self { client: VectorClient::new(credentials)?, http, tls, keys, records })
+        Ok(Self { client: VectorClient::new(credentials)?, http, tls, keys, records, shards: Shards::Fixed })
+    }
+
+    pub(crate) fn with_shards(self, shards: Shards) -> Self {
+        Self { shards, ..self }
+    }
+
+    /// Sends a POST with `body`, or a GET without one, to the node at `addr`. The request is not recorded.
+    pub(crate) async fn query<T: DeserializeOwned>(
+        &self,
+        addr: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T> {
+        let url = format!("http://{addr}{path}");
+        let request = body.map_or_else(|| self.http.get(&url), |body| self.http.post(&url).json(body));
+        let response = send(self.tls.as_ref(), request.timeout(READ_TIMEOUT)).await?;
+        let (status, body) = (response.status(), response.bytes().await?);
+        ensure!(
+            status.is_success(),
+            "{addr} responded to {path} with {status} {}",
+            String::from_utf8_lossy(&body)
+        );
+        Ok(serde_json::from_slice(&body)?)
     }
 
     pub(crate) fn keys(&self) -> &Keys {
@@ -61,7 +95,7 @@ impl DataClient {
 
     /// Writes a batch of points for the initial load. The request is not recorded.
     pub(crate) async fn load(&self, addr: &str, keys: &[KeyIndex]) -> Result<(), String> {
-        let points: Vec<Value> = keys.iter().map(|key| point(self.keys.name(*key), 1)).collect();
+        let points: Vec<Value> = keys.iter().map(|key| self.keys.point(*key, 1)).collect();
         self.client.write(addr, &points).await.map_err(|failure| failure.reason)?;
         for key in keys {
             self.keys.ledger.attempt(key);
@@ -73,7 +107,7 @@ impl DataClient {
     /// Writes `version` of a key through the node at `addr`. Returns the outcome and the epoch.
     pub(crate) async fn write(&self, addr: &str, key: KeyIndex, version: u32) -> (Written, Option<Epoch>) {
         let called = self.records.now();
-        let points = [point(self.keys.name(key), version)];
+        let points = [self.keys.point(key, version)];
         let shard = Some(self.keys.shard(key));
         let (written, epoch) = match self.client.write(addr, &points).await {
             Ok(epoch) => {
@@ -104,7 +138,7 @@ impl DataClient {
                 self.records.answered(Sample { kind: Kind::Read, shard, called, returned, epoch });
                 // A 404 counts as a response, but a wrong one, because every key was written.
                 let found = serde_json::from_value::<Found>(body).ok();
-                Some((found.and_then(|found| version_of(name, &found.vector)), epoch))
+                Some((found.and_then(|found| self.keys.version_of(key, &found.vector)), epoch))
             }
         }
     }
@@ -153,21 +187,31 @@ impl DataClient {
     pub(crate) async fn search(&self, addr: &str, key: KeyIndex) {
         let called = self.records.now();
         let name = self.keys.name(key);
-        match self.client.search(addr, &vector_of(name, 1), NEIGHBOURS).await {
-            Err(Failure { reason, .. }) => {
-                self.records.failed(Kind::Search, None, called, &format!("{addr}: {reason}"));
-            }
-            Ok(Response { body, epoch, .. }) => {
+        let mut search = json!({"vector": self.keys.vector(key, 1), "k": NEIGHBOURS});
+        let is_exact = self.shards == Shards::Fixed || key.is_multiple_of(2);
+        if self.shards == Shards::IndexedAndSplitting {
+            search["exact"] = is_exact.into();
+        }
+        match self.query(addr, "/v1/search", Some(&search)).await {
+            Err(error) => self.records.failed(Kind::Search, None, called, &format!("{error:#}")),
+            Ok(body) => {
                 let returned = self.records.now();
-                self.records.answered(Sample { kind: Kind::Search, shard: None, called, returned, epoch });
-                if let Some(wrong) = self.wrong_search(name, body) {
+                self.records.answered(Sample {
+                    kind: Kind::Search,
+                    shard: None,
+                    called,
+                    returned,
+                    epoch: None,
+                });
+                if let Some(wrong) = self.wrong_search(is_exact.then_some(name), body) {
                     self.records.wrong_search(format!("the search for {name} at {addr}: {wrong}"));
                 }
             }
         }
     }
 
-    fn wrong_search(&self, name: &str, body: Value) -> Option<String> {
+    /// Describes what is wrong with a search's response. `expected` is the nearest neighbour, if the search must find it.
+    fn wrong_search(&self, expected: Option<&str>, body: Value) -> Option<String> {
         let found: SearchResults = match serde_json::from_value(body) {
             Ok(found) => found,
             Err(error) => return Some(error.to_string()),
@@ -179,9 +223,13 @@ impl DataClient {
         if let Some(twice) = twice {
             return Some(format!("{} was found twice", twice[0]));
         }
-        if found.shards_searched != self.keys.shards() || ids.len() != NEIGHBOURS {
+        let max_shards = match self.shards {
+            Shards::Fixed => self.keys.shards(),
+            Shards::IndexedAndSplitting => self.keys.shards() * 2,
+        };
+        if !(self.keys.shards()..=max_shards).contains(&found.shards_searched) || ids.len() != NEIGHBOURS {
             return Some(format!("{} neighbours of {} shards", ids.len(), found.shards_searched));
         }
-        (nearest != Some((name, true))).then(|| format!("the nearest is {nearest:?}"))
+        (nearest != Some((expected?, true))).then(|| format!("the nearest is {nearest:?}"))
     }
 }

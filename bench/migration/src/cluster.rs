@@ -10,12 +10,13 @@ use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::watch::EventReader;
 use ruvector_cluster_protocol::wire::{
-    Event, Health, HealthStatus, MapShard, MigrateRequest, Migration, RebalancePolicy, ShardMap, WatchEvent,
+    Event, FullShardMap, Health, HealthStatus, MapShard, MigrateRequest, Migration, RebalancePolicy,
+    ShardMap, WatchEvent,
 };
 use ruvector_cluster_security::Credentials;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 /// Timeout for each wait.
@@ -46,6 +47,19 @@ impl Cluster {
         vector_nodes: u16,
         credentials: Option<&Credentials>,
     ) -> Result<Self> {
+        let cluster = Self::start_control_nodes(processes, credentials).await?;
+        for n in 1..=vector_nodes {
+            processes.start_vector(n, &format!("r{n}"))?;
+        }
+        cluster.wait_until_healthy(processes, vector_nodes).await?;
+        Ok(cluster)
+    }
+
+    /// Starts only the control nodes, and waits for their quorum.
+    pub(crate) async fn start_control_nodes(
+        processes: &mut Processes,
+        credentials: Option<&Credentials>,
+    ) -> Result<Self> {
         for n in 1..=CONTROL_NODES {
             processes.start_control(n)?;
         }
@@ -56,10 +70,6 @@ impl Cluster {
         };
         let cluster = Self { control };
         cluster.wait_for_quorum().await?;
-        for n in 1..=vector_nodes {
-            processes.start_vector(n, &format!("r{n}"))?;
-        }
-        cluster.wait_until_healthy(processes, vector_nodes).await?;
         Ok(cluster)
     }
 
@@ -67,7 +77,7 @@ impl Cluster {
     pub(crate) async fn disable_balancing(&self) -> Result<()> {
         let policy = RebalancePolicy { enabled: false, ..self.get("/v1/rebalance/policy").await? };
         let call = Call::write(Method::PUT, "/v1/rebalance/policy", &policy)?;
-        self.control.send::<serde_json::Value>(&call).await?;
+        self.control.send::<Value>(&call).await?;
         Ok(())
     }
 
@@ -120,6 +130,19 @@ impl Cluster {
     /// Reads the map linearizably.
     pub(crate) async fn map(&self) -> Result<ShardMap> {
         self.get("/v1/map").await
+    }
+
+    /// Returns the rows of all shards, including the split-off ones.
+    pub(crate) async fn shards(&self) -> Result<Vec<MapShard>> {
+        let full: FullShardMap = self.get("/v1/map").await?;
+        Ok(full.map.shards.into_iter().chain(full.split_off.into_iter().map(|off| off.shard)).collect())
+    }
+
+    /// Sends `settings` to `PATCH /v1/settings`.
+    pub(crate) async fn change_settings(&self, settings: &Value) -> Result<()> {
+        let call = Call::write(Method::PATCH, "/v1/settings", settings)?;
+        self.control.send::<Value>(&call).await.with_context(|| format!("setting {settings}"))?;
+        Ok(())
     }
 
     /// Waits until `nodes` nodes are healthy, all copies are in sync, and no shard is migrating.

@@ -22,10 +22,23 @@ const LIVE_IN: usize = 10;
 /// The index of a key.
 pub(crate) type KeyIndex = usize;
 
+/// The number of independent directions that dominate a vector of [`Shape::Correlated`].
+const LATENT_DIMENSIONS: u64 = 16;
+
+/// The distribution of the vectors.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Shape {
+    /// All components are independent. No index has a useful recall on such vectors.
+    Uniform,
+    /// The vectors lie near a subspace of [`LATENT_DIMENSIONS`] dimensions.
+    Correlated,
+}
+
 /// All keys.
 pub(crate) struct Keys {
     names: Vec<String>,
     per_shard: usize,
+    shape: Shape,
     pub(crate) ledger: Ledger<KeyIndex>,
 }
 
@@ -46,7 +59,27 @@ impl Keys {
             }
         }
         let names: Vec<String> = by_shard.into_iter().flatten().collect();
-        Self { names, per_shard, ledger: Ledger::default() }
+        Self { names, per_shard, shape: Shape::Uniform, ledger: Ledger::default() }
+    }
+
+    pub(crate) fn with_shape(self, shape: Shape) -> Self {
+        Self { shape, ..self }
+    }
+
+    /// Returns the vector for a version of a key.
+    pub(crate) fn vector(&self, key: KeyIndex, version: u32) -> Vec<f32> {
+        vector_of(self.name(key), version, self.shape)
+    }
+
+    /// Returns the version in a vector, if the vector belongs to this key.
+    pub(crate) fn version_of(&self, key: KeyIndex, vector: &[f32]) -> Option<u32> {
+        let version = *vector.first()? as u32;
+        (self.vector(key, version) == vector).then_some(version)
+    }
+
+    /// A point as `POST /v1/vectors` takes it.
+    pub(crate) fn point(&self, key: KeyIndex, version: u32) -> Value {
+        json!({"id": self.name(key), "vector": self.vector(key, version), "metadata": {"version": version}})
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -93,7 +126,7 @@ impl Keys {
 }
 
 /// Returns the vector for a version of a key. Its components are small exact numbers, and the first one is the version.
-pub(crate) fn vector_of(name: &str, version: u32) -> Vec<f32> {
+pub(crate) fn vector_of(name: &str, version: u32, shape: Shape) -> Vec<f32> {
     // Seed with FNV-1a, then take one splitmix64 step per component.
     let seed = name
         .bytes()
@@ -105,21 +138,14 @@ pub(crate) fn vector_of(name: &str, version: u32) -> Vec<f32> {
         // Ten bits: exact as a float and as a decimal.
         ((mixed >> 54) as f32 - 512.0) / 64.0
     };
-    let mut vector: Vec<f32> = (0..DIMENSIONS as u64).map(component).collect();
+    let shaped = |index| match shape {
+        Shape::Uniform => component(index),
+        Shape::Correlated => component(index % LATENT_DIMENSIONS) + component(index).round() / 8.0,
+    };
+    let mut vector: Vec<f32> = (0..DIMENSIONS as u64).map(shaped).collect();
     // Exact below 2^24.
     vector[0] = version as f32;
     vector
-}
-
-/// Returns the version in a vector, if the vector belongs to this key.
-pub(crate) fn version_of(name: &str, vector: &[f32]) -> Option<u32> {
-    let version = *vector.first()? as u32;
-    (vector_of(name, version) == vector).then_some(version)
-}
-
-/// A point as `POST /v1/vectors` takes it.
-pub(crate) fn point(name: &str, version: u32) -> Value {
-    json!({"id": name, "vector": vector_of(name, version), "metadata": {"version": version}})
 }
 
 #[cfg(test)]
@@ -146,9 +172,12 @@ mod tests {
 
     #[test]
     fn vector_encodes_its_key_and_version() {
-        let vector = vector_of("v7", 77);
-        assert_eq!((version_of("v7", &vector), version_of("v8", &vector)), (Some(77), None));
-        let through_json: Vec<f32> = serde_json::from_value(json!(vector)).unwrap();
-        assert_eq!(through_json, vector);
+        for shape in [Shape::Uniform, Shape::Correlated] {
+            let keys = Keys::new(1, 100).with_shape(shape);
+            let vector = keys.vector(7, 77);
+            assert_eq!((keys.version_of(7, &vector), keys.version_of(8, &vector)), (Some(77), None));
+            let through_json: Vec<f32> = serde_json::from_value(json!(vector)).unwrap();
+            assert_eq!(through_json, vector);
+        }
     }
 }

@@ -1,9 +1,10 @@
-//! The benchmarks of data nodes: `scripts/bench.sh migration` and `scripts/bench.sh availability`. Both run clusters of processes
-//! on loopback, and always stop all processes before they exit. They exit with 1 if a requirement is not met.
+//! The benchmarks of data nodes: `migration`, `availability` and `split` of scripts/bench.sh. They run clusters of processes on
+//! loopback, and always stop all processes before they exit. They exit with 1 if a requirement is not met.
 
 mod availability;
 mod client;
 mod cluster;
+mod finding;
 mod keys;
 mod load;
 mod machine;
@@ -11,6 +12,7 @@ mod migration;
 mod moves;
 mod phases;
 mod record;
+mod split;
 mod testbed;
 
 use std::path::PathBuf;
@@ -33,9 +35,11 @@ enum Benchmark {
         #[command(flatten)]
         options: availability::Options,
     },
+    /// Splits shards and changes the replication factor under load, and compares the results with the requirements.
+    Split(split::Options),
 }
 
-/// The options that both benchmarks accept.
+/// The options that `migration` and `availability` share.
 #[derive(Debug, Args)]
 struct Common {
     /// The directory that contains `ruvector-cluster` and `vector-node`.
@@ -70,13 +74,18 @@ async fn main() -> ExitCode {
 
 async fn bench(benchmark: Benchmark) -> Result<ExitCode> {
     raise_descriptor_limit()?;
-    let (Benchmark::Migration(common) | Benchmark::Availability { common, .. }) = &benchmark;
-    let setup =
-        Setup { vector_nodes: testbed::VECTOR_NODES, dimensions: keys::DIMENSIONS, control_args: Vec::new() };
-    let processes = Processes::new(&common.bin_dir, &common.work_dir, setup)?;
+    let (bin_dir, work_dir, vector_nodes) = match &benchmark {
+        Benchmark::Migration(common) | Benchmark::Availability { common, .. } => {
+            (&common.bin_dir, &common.work_dir, testbed::VECTOR_NODES)
+        }
+        Benchmark::Split(options) => (&options.bin_dir, &options.work_dir, split::MAX_VECTOR_NODES),
+    };
+    let setup = Setup { vector_nodes, dimensions: keys::DIMENSIONS, control_args: Vec::new() };
+    let processes = Processes::new(bin_dir, work_dir, setup)?;
     let work = async |processes: &mut Processes| match &benchmark {
-        Benchmark::Migration(_) => Ok(migration::run(common, processes).await?.print()),
-        Benchmark::Availability { options, .. } => availability::run(common, options, processes).await,
+        Benchmark::Migration(common) => Ok(migration::run(common, processes).await?.print()),
+        Benchmark::Split(options) => split::run(options, processes).await,
+        Benchmark::Availability { common, options } => availability::run(common, options, processes).await,
     };
     run_and_stop(processes, work, |holds| if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }).await
 }

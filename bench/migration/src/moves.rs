@@ -9,17 +9,18 @@ use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Migration, MigrationKind, Phase, Shard};
 use ruvector_cluster_witness::ledger::Written;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::DataClient;
 use crate::cluster::{Cluster, holds};
+use crate::keys::KeyIndex;
 use crate::phases::{Entered, PhaseWatch};
-use crate::record::{Micros, Records};
+use crate::record::{Micros, Records, Spread};
 
 /// One in this many migrations promotes an existing copy. The others transfer the shard.
 const PROMOTE_IN: usize = 5;
 /// How long the writer runs before and after the migration.
-const AFTER: Duration = Duration::from_millis(150);
+pub(crate) const AFTER: Duration = Duration::from_millis(150);
 
 /// One migration.
 #[derive(Clone, Debug)]
@@ -49,24 +50,24 @@ impl Moved {
 
 /// A write that was acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Acknowledged {
+pub(crate) struct Acknowledged {
     called: Micros,
     returned: Micros,
     epoch: Option<Epoch>,
 }
 
-/// The writer of a moving shard.
-struct Writer {
+/// A closed-loop writer of one key in a shard that moves or splits.
+pub(crate) struct Writer {
     stop: Arc<AtomicBool>,
-    task: JoinHandle<Vec<Acknowledged>>,
+    task: AbortOnDropHandle<Vec<Acknowledged>>,
 }
 
 impl Writer {
-    fn start(client: DataClient, addr: String, shard: ShardId) -> Self {
+    pub(crate) fn start(client: DataClient, addr: String, key: KeyIndex) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let (key, mut acknowledged) = (client.keys().moving(shard), Vec::new());
+            let mut acknowledged = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
                 let Some(version) = client.keys().ledger.attempt_exclusive(&key) else { break };
                 let called = client.records().now();
@@ -77,10 +78,10 @@ impl Writer {
             }
             acknowledged
         });
-        Self { stop, task }
+        Self { stop, task: AbortOnDropHandle::new(task) }
     }
 
-    async fn stop(self) -> Result<Vec<Acknowledged>> {
+    pub(crate) async fn stop(self) -> Result<Vec<Acknowledged>> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.context("the shard's writer panicked")
     }
@@ -119,7 +120,7 @@ impl Mover<'_> {
         let kind = if is_move { "moves" } else { "is promoted" };
         self.records.set_activity(format!("shard {shard} {kind} from {from} to {to}"));
         let bytes = self.cluster.get::<Shard>(&format!("/v1/shards/{shard}")).await?.size_bytes.unwrap_or(0);
-        let writer = Writer::start(self.client.clone(), addr.clone(), shard);
+        let writer = Writer::start(self.client.clone(), addr.clone(), self.client.keys().moving(shard));
         tokio::time::sleep(AFTER).await;
         let began = self.records.now();
         let started = self.cluster.migrate(shard, to).await?;
@@ -129,8 +130,6 @@ impl Mover<'_> {
         tokio::time::sleep(AFTER).await;
         let acknowledged = writer.stop().await?;
         tracing::debug!(%shard, %from, %to, %via, ?entered, "a migration ended");
-        let times: Vec<f64> =
-            acknowledged.iter().map(|write| (write.returned - write.called) as f64 / 1e3).collect();
         let pause = pause(&acknowledged).context("no write was acknowledged under the new epoch")?;
         let is_kind = started.kind == if is_move { MigrationKind::Move } else { MigrationKind::Promote };
         anyhow::ensure!(is_kind, "the migration is not of the requested kind: {started:?}");
@@ -139,7 +138,7 @@ impl Mover<'_> {
             is_move,
             span: (began, end),
             pause_ms: pause as f64 / 1e3,
-            usual_ms: crate::record::Spread::of(times).p50,
+            usual_ms: median_ms(&acknowledged),
             bytes,
             transfer_ms: transfer_ms(&entered),
         })
@@ -151,12 +150,17 @@ fn find_phase(entered: &[Entered], phase: Phase) -> Option<&Entered> {
 }
 
 /// The time between the last acknowledgement under one epoch and the first under the next.
-fn pause(acknowledged: &[Acknowledged]) -> Option<Micros> {
+pub(crate) fn pause(acknowledged: &[Acknowledged]) -> Option<Micros> {
     let rises = |(one, next): &(Acknowledged, Acknowledged)| {
         one.epoch.zip(next.epoch).is_some_and(|(one, next)| one < next)
     };
     let (before, after) = acknowledged.windows(2).map(|pair| (pair[0], pair[1])).find(rises)?;
     Some(after.returned - before.returned)
+}
+
+/// The median latency of the writes, in milliseconds.
+pub(crate) fn median_ms(acknowledged: &[Acknowledged]) -> f64 {
+    Spread::of(acknowledged.iter().map(|write| (write.returned - write.called) as f64 / 1e3).collect()).p50
 }
 
 fn transfer_ms(entered: &[Entered]) -> Option<u64> {

@@ -23,9 +23,9 @@ use crate::record::{Records, Sample};
 /// The number of data nodes. With the default of 3 copies, each shard has one node without a copy.
 pub(crate) const VECTOR_NODES: u16 = 4;
 /// Points per request while loading.
-const BATCH: usize = 500;
+pub(crate) const BATCH: usize = 500;
 /// Concurrent requests while loading.
-const BATCHES: usize = 4;
+pub(crate) const BATCHES: usize = 4;
 /// The duration of the capacity trial.
 const TRIAL: Duration = Duration::from_secs(5);
 /// Migrations per progress line.
@@ -83,10 +83,7 @@ impl<'a> Testbed<'a> {
         let map = cluster.map().await?;
         let keys = Arc::new(Keys::new(map.num_shards, layout.vectors));
         let client = DataClient::new(keys, Records::start(), credentials.as_ref())?;
-        let node = |n: u16| Ok((NodeId::new(&format!("d{n}"))?, processes.vector_addr(n)));
-        let nodes: Vec<(NodeId, String)> = (1..=VECTOR_NODES).map(node).collect::<Result<_>>()?;
-        let targets = Targets::new(nodes.iter().map(|(_, addr)| addr.clone()).collect());
-        let testbed = Self { progress, processes, cluster, client, targets, nodes };
+        let testbed = Self::new(processes, progress, cluster, client)?;
         testbed.load_vectors().await.context("loading the vectors")?;
         testbed.cluster.wait_until_settled(testbed.processes, VECTOR_NODES).await?;
         progress.print(format!(
@@ -99,7 +96,21 @@ impl<'a> Testbed<'a> {
         Ok(testbed)
     }
 
-    async fn load_vectors(&self) -> Result<()> {
+    /// Wraps a running cluster with [`VECTOR_NODES`] data nodes.
+    pub(crate) fn new(
+        processes: &'a mut Processes,
+        progress: ProgressLog,
+        cluster: Cluster,
+        client: DataClient,
+    ) -> Result<Self> {
+        let node = |n: u16| Ok((NodeId::new(&format!("d{n}"))?, processes.vector_addr(n)));
+        let nodes: Vec<(NodeId, String)> = (1..=VECTOR_NODES).map(node).collect::<Result<_>>()?;
+        let targets = Targets::new(nodes.iter().map(|(_, addr)| addr.clone()).collect());
+        Ok(Self { progress, processes, cluster, client, targets, nodes })
+    }
+
+    /// Writes the first version of every key.
+    pub(crate) async fn load_vectors(&self) -> Result<()> {
         let all: Vec<usize> = (0..self.client.keys().count()).collect();
         futures::stream::iter(all.chunks(BATCH))
             .map(async |batch| self.client.load(&self.targets.any(), batch).await)

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Run;
-use super::finding::Finding;
 use crate::cluster::led_by;
+use crate::finding::Finding;
 use crate::load::{Load, Mix, Rate};
 use crate::record::Spread;
 use crate::testbed::Testbed;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::Run;
-use super::finding::Finding;
+use crate::finding::Finding;
 use crate::migration::start_testbed;
 use crate::record::Spread;
 

@@ -9,9 +9,9 @@ use ruvector_cluster_local::processes::CONTROL_NODES;
 use ruvector_cluster_local::progress::format_duration;
 use ruvector_cluster_witness::vectors::Kind;
 
-use super::finding::Finding;
 use super::{Run, TWO_LEASES};
 use crate::cluster::epoch_changes;
+use crate::finding::Finding;
 use crate::record::{Micros, Records, Sample, Spread};
 use crate::testbed::VECTOR_NODES;
 

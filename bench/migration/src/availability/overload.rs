@@ -12,10 +12,10 @@ use ruvector_cluster_protocol::wire::{ShardMap, WatchChange, WatchEvent};
 use ruvector_cluster_witness::vectors::Kind;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::finding::Finding;
 use super::{Run, TWO_LEASES};
 use crate::client::DataClient;
 use crate::cluster::{Cluster, follow_watch};
+use crate::finding::Finding;
 use crate::load::{Mix, closed_loop};
 use crate::record::{Micros, Records, Spread};
 

@@ -9,10 +9,10 @@ use ruvector_cluster_local::progress::format_count;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use tokio::time::Instant;
 
-use super::finding::{Finding, Verdict};
 use super::{Run, VECTORS};
 use crate::client::Consistency;
 use crate::cluster::holds;
+use crate::finding::{Finding, Verdict};
 use crate::keys::KeyIndex;
 use crate::load::closed_loop;
 use crate::record::Spread;

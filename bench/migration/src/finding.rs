@@ -5,14 +5,13 @@ use crate::testbed::Tls;
 use ruvector_cluster_local::progress::format_count;
 
 /// The first two lines of the Markdown table.
-pub(super) const TABLE_HEAD: &str =
-    "| Measurement | TLS | Measured | Required | Holds |\n|---|---|---|---|---|";
+const TABLE_HEAD: &str = "| Measurement | TLS | Measured | Required | Holds |\n|---|---|---|---|---|";
 /// The number of failed requests that are printed.
 const MAX_PRINTED: usize = 5;
 
 /// Whether a requirement is met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Holds,
     Missed,
     /// The run lacks an input that the check needs.
@@ -27,7 +26,7 @@ impl From<bool> for Verdict {
 
 /// A measured value.
 #[derive(Debug)]
-pub(super) struct Finding {
+pub(crate) struct Finding {
     what: String,
     measured: String,
     /// `None` if the value is only for information.
@@ -36,21 +35,21 @@ pub(super) struct Finding {
 
 impl Finding {
     /// Creates a finding without a requirement.
-    pub(super) fn new(what: impl Into<String>, measured: impl ToString) -> Self {
+    pub(crate) fn new(what: impl Into<String>, measured: impl ToString) -> Self {
         Self { what: what.into(), measured: measured.to_string(), requirement: None }
     }
 
-    pub(super) fn require(self, required: impl Into<String>, verdict: impl Into<Verdict>) -> Self {
+    pub(crate) fn require(self, required: impl Into<String>, verdict: impl Into<Verdict>) -> Self {
         Self { requirement: Some((required.into(), verdict.into())), ..self }
     }
 
     /// Creates a finding for a count that must be 0.
-    pub(super) fn zero(what: impl Into<String>, count: usize) -> Self {
+    pub(crate) fn zero(what: impl Into<String>, count: usize) -> Self {
         Self::new(what, format_count(count)).require("0", count == 0)
     }
 
     /// Requires that no recorded request failed or returned a wrong result. Prints the first few that did.
-    pub(super) fn no_bad_requests(event: &str, records: &Records) -> Self {
+    pub(crate) fn no_bad_requests(event: &str, records: &Records) -> Self {
         let failures = records.failures(0, Micros::MAX);
         let total = records.samples(0, Micros::MAX).len() + failures.len();
         let (stale, wrong_searches) = records.wrong_results();
@@ -65,12 +64,12 @@ impl Finding {
             .require("0", bad.is_empty() && total > 0)
     }
 
-    pub(super) fn verdict(&self) -> Option<Verdict> {
+    fn verdict(&self) -> Option<Verdict> {
         self.requirement.as_ref().map(|(_, verdict)| *verdict)
     }
 
     /// Formats the finding as a row of the Markdown table.
-    pub(super) fn row(&self, tls: Tls) -> String {
+    pub(crate) fn row(&self, tls: Tls) -> String {
         let tls = match tls {
             Tls::Off => "off",
             Tls::On => "on",
@@ -85,4 +84,16 @@ impl Finding {
         let measured = self.measured.replace(['|', '\n'], " ");
         format!("| {} | {tls} | {measured} | {required} | {holds} |", self.what)
     }
+}
+
+/// Prints the result table. Returns whether no requirement was missed.
+pub(crate) fn print_table(title: &str, rows: &[(Tls, Finding)]) -> bool {
+    println!("\n{title}\n\n{TABLE_HEAD}");
+    rows.iter().for_each(|(tls, finding)| println!("{}", finding.row(*tls)));
+    let count = |verdict| rows.iter().filter(|(_, finding)| finding.verdict() == Some(verdict)).count();
+    let (holds, missed, unchecked) =
+        (count(Verdict::Holds), count(Verdict::Missed), count(Verdict::Unchecked));
+    let result = if missed == 0 { "OK" } else { "FAILED" };
+    println!("\n{result}: {holds} met, {missed} missed, {unchecked} not checked");
+    missed == 0
 }
