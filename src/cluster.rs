@@ -37,7 +37,7 @@ mod stable;
 mod types;
 mod watch;
 
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -70,8 +70,8 @@ pub struct Cluster {
     checked: Arc<Checked>,
     stage: Mutex<Stage>,
     live: RwLock<Option<Arc<Live>>>,
-    /// Fixed at bootstrap, so it is looked up only once.
-    routing: OnceLock<tokio::sync::watch::Receiver<Arc<Metadata>>>,
+    /// The state of the latest run, which routes keys even after a stop.
+    routing: RwLock<Option<tokio::sync::watch::Receiver<Arc<Metadata>>>>,
 }
 
 enum Stage {
@@ -124,7 +124,7 @@ impl Cluster {
             checked: Arc::new(checked),
             stage: Mutex::new(Stage::Idle(Some(listener))),
             live: RwLock::new(None),
-            routing: OnceLock::new(),
+            routing: RwLock::default(),
         })
     }
 
@@ -156,6 +156,7 @@ impl Cluster {
                 if let Stage::Starting(task) = std::mem::replace(&mut *stage, Stage::Idle(None)) {
                     *stage = Stage::Running(task);
                 }
+                *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Some(live.state.clone());
                 *self.live.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(live));
                 stop_guard.disarm();
                 Ok(())
@@ -236,14 +237,9 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::NotFounded`] until this node knows the cluster's number of shards.
     pub fn get_shard_for_key(&self, key: &str) -> Result<ShardId> {
-        let state = match self.routing.get() {
-            Some(state) => state,
-            None => {
-                let live = self.live()?;
-                self.routing.get_or_init(|| live.state.clone())
-            }
-        };
-        state.borrow().shard_of_key(key).ok_or(ClusterError::NotFounded)
+        let routing = self.routing.read().unwrap_or_else(PoisonError::into_inner);
+        let shard = routing.as_ref().and_then(|state| state.borrow().shard_of_key(key));
+        shard.map_or_else(|| self.live().and(Err(ClusterError::NotFounded)), Ok)
     }
 
     /// Returns the nodes with a full copy of `shard`, primary first. Empty while the shard is unassigned. The read is

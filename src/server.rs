@@ -146,11 +146,9 @@ pub async fn start_with(
     let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
     let bootstrapping =
         bootstrap::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
+    let logging = event_log::run(node.clone(), state.clone(), metrics.clone(), ending.clone());
     let mut tasks = vec![
-        (
-            node.spawn(event_log::run(node.clone(), state.clone(), metrics.clone(), ending.clone())),
-            "event log",
-        ),
+        (node.spawn(logging), "event log"),
         (node.spawn(coordinating), "coordinator"),
         (node.spawn(checkpoints::run(node.clone(), coordinator.clone(), ending.clone())), "checkpoints"),
         (node.spawn(splits::run(node.clone(), coordinator.clone(), state.clone(), ending.clone())), "splits"),

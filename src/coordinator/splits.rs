@@ -24,10 +24,13 @@ pub(crate) fn is_dividing(state: &Metadata, shard: ShardId) -> bool {
     state.split_of(shard).is_some_and(|split| split.phase == SplitPhase::Dividing)
 }
 
-/// Returns the nodes that are up, and have not reported that they can split their copies.
+/// Returns the nodes that have not reported that they can split their copies. A down node counts only before the first split,
+/// which could lock out its copies.
 pub(crate) fn unable_nodes<'a>(state: &'a Metadata, view: &LeaderView) -> Vec<&'a NodeId> {
-    let up = state.nodes().filter(|row| !row.is_down()).map(|row| &row.id);
-    up.filter(|node| view.liveness.splits_of(node).is_none()).collect()
+    let counted = state
+        .nodes()
+        .filter(|row| !row.is_down() || (!state.requires_splits() && state.copies_of(&row.id) > 0));
+    counted.map(|row| &row.id).filter(|node| view.liveness.splits_of(node).is_none()).collect()
 }
 
 /// Returns a node of the shard that lacks the disk space for the halves.

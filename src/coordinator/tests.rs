@@ -7,6 +7,7 @@ mod load;
 mod only_copy;
 mod replication_factor;
 mod resume;
+mod splits;
 mod stale_plans;
 mod suspicion;
 mod throttle;

@@ -6,7 +6,7 @@ use crate::metadata::check::check;
 #[test]
 fn copies_follow_the_factor_and_end_balanced() {
     let mut world = settled();
-    for factor in [2, 3, 5, 1, 3] {
+    for factor in [2, 3, 5, 3, 1, 3] {
         let is_higher = factor > world.metadata.replication_setting();
         world.set_replication_factor(factor);
         assert_eq!(check(&world.metadata), []);

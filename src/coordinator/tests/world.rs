@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{
     FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, PatchNodeRequest, Phase,
     RebalancePolicy, Report, Role, Trouble,
@@ -49,6 +50,9 @@ pub(super) struct World {
     pub(super) decided: Vec<Change>,
     /// The rejected changes. There should be none, since `decide` and `apply` should agree.
     pub(super) refused: Vec<String>,
+    /// The number of vectors in every copy.
+    pub(super) vectors: u64,
+    pub(super) splits: BTreeMap<NodeId, SplitReport>,
 }
 
 pub(super) fn id(name: &str) -> NodeId {
@@ -68,6 +72,8 @@ impl World {
             index: 0,
             decided: Vec::new(),
             refused: Vec::new(),
+            vectors: 0,
+            splits: BTreeMap::new(),
         };
         let settings = Settings {
             num_shards,
@@ -117,7 +123,11 @@ impl World {
             splits: Default::default(),
             if_match: None,
         };
-        let entry = Entry::new("test", None, Extension::Settings(set));
+        self.extend(Extension::Settings(set));
+    }
+
+    pub(super) fn extend(&mut self, extension: Extension) {
+        let entry = Entry::new("test", None, extension);
         self.index += 1;
         apply_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result.unwrap();
     }
@@ -270,12 +280,14 @@ impl World {
             id: *shard,
             position: data.position,
             size_bytes: size_bytes(shard),
+            vectors: self.vectors,
             reads_per_s: Thousandths(load(*shard).0),
             writes_per_s: Thousandths(load(*shard).1),
             ..HeldShard::default()
         });
         let mut request = FullHeartbeat::new(data.incarnation, self.metadata.revision(), held.collect());
         request.partial = self.reports_no_sizes;
+        request.splits = Some(self.splits.get(node).cloned().unwrap_or_default());
         let now = self.now();
         let (answer, grant) =
             record_heartbeat(&self.metadata, &mut self.leader_view, node, &request, now).unwrap();

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard, WithoutQuorum};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -27,6 +28,8 @@ struct Acknowledged {
     full_at: Option<Instant>,
     /// The control nodes asked for a full list.
     want_all: bool,
+    /// The cuts of the copies. Only a full heartbeat lists them.
+    cuts: Vec<(ShardId, Cuts)>,
 }
 
 impl Session<'_> {
@@ -124,7 +127,10 @@ impl Session<'_> {
         // Read the revision first, so that the state of the copies reflects at least these assignments.
         let installed = self.installer.revision();
         let now = self.agent.host.held();
-        acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed);
+        let mut request = self.describe_node(FullHeartbeat::new(self.incarnation, installed, Vec::new()));
+        let cuts = request.splits.as_ref().map(|splits| splits.cuts.clone()).unwrap_or_default();
+        acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed) || cuts != acknowledged.cuts;
+        acknowledged.cuts = cuts;
         let full = acknowledged.want_all
             || acknowledged.full_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(FULL_EVERY_MS))
             || acknowledged
@@ -139,8 +145,7 @@ impl Session<'_> {
         // Until a response arrives, the listed state counts as unknown. So it is listed again, even if it reverts to the last
         // acknowledged state.
         shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
-        let mut request = self.describe_node(FullHeartbeat::new(self.incarnation, installed, shards));
-        request.partial = !full;
+        (request.shards, request.partial) = (Some(shards), !full);
         request.splits.iter_mut().filter(|_| !full).for_each(|splits| splits.cuts.clear());
         // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();

@@ -220,7 +220,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
                 reads_per_s: rate(reads, before.0),
                 writes_per_s: rate(writes, before.1),
                 filling: status.filling,
-                begins: status.begins || unpoison(&self.splits.held_back).contains(&shard),
+                begins: status.begins || unpoison(&self.splits.held_back).contains_key(&shard),
             });
         }
         counted.at_ms = now_ms;
@@ -237,8 +237,12 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             handle.health.set_store_failing(handle.store.failing());
             handle.health.failing_copy()
         };
-        let mut trouble =
-            Trouble::from_failing(self.all().into_iter().filter_map(|(_, handle)| failing(handle)).collect());
+        let mut trouble = Trouble::from_failing(
+            self.all()
+                .into_iter()
+                .filter_map(|(shard, handle)| failing(handle).or_else(|| self.overdue_cut(shard)))
+                .collect(),
+        );
         trouble.suspected = self.suspects().reports();
         trouble
     }

@@ -12,9 +12,11 @@ use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, HalvesReport, Role, SplitReport};
+use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use super::Failing;
 use super::host::Round;
 use super::task::{CutStep, Input};
 use super::{Copies, CopyStore, Halves, Idle, NodeStore, unpoison};
@@ -26,6 +28,9 @@ const POLL: Duration = Duration::from_millis(25);
 /// How often the splitter checks again after an error, or while it waits.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// A copy counts as failing once its assignment has waited this long. Closing a copy takes at most 3 s.
+const OVERDUE_MS: u64 = 4_000;
+
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Default)]
@@ -33,8 +38,8 @@ pub(super) struct Splits {
     /// Locked to deliver assignments, to start a shard's task, and to make a cut.
     pub(super) assignments: tokio::sync::Mutex<Assignments>,
     pub(super) changed: Arc<Notify>,
-    /// The shards whose assignment is not in effect yet, for heartbeats.
-    pub(super) held_back: Mutex<BTreeSet<ShardId>>,
+    /// The shards whose assignment is not in effect yet, and since when.
+    pub(super) held_back: Mutex<BTreeMap<ShardId, u64>>,
     progress: Mutex<Option<HalvesReport>>,
 }
 
@@ -45,6 +50,8 @@ pub(super) struct Assignments {
     splits: SplitsByShard,
     /// The shards whose assignment has to be delivered.
     pending: BTreeSet<ShardId>,
+    /// When each committed cut last failed, by its new shard. Failed cuts take turns, after all others.
+    failed_ms: BTreeMap<ShardId, u64>,
 }
 
 impl Assignments {
@@ -92,6 +99,25 @@ impl<N: NodeStore> Copies<N> {
         report
     }
 
+    /// Reports a shard whose cut is slow or fails, so that another copy takes over as primary.
+    pub(super) fn overdue_cut(&self, shard: ShardId) -> Option<FailingCopy> {
+        let since_ms = *unpoison(&self.splits.held_back).get(&shard)?;
+        let error = unpoison(&self.splits.progress).as_ref().and_then(|progress| progress.error.clone());
+        let cause = CopyFault::Store;
+        let failing = Failing::new(
+            cause,
+            format!(
+                "the copy is not split yet: {}",
+                error.as_deref().unwrap_or("the node is building its halves")
+            ),
+        );
+        (self.parts.clock.boot_ms() >= since_ms.saturating_add(OVERDUE_MS)).then(|| FailingCopy {
+            shard,
+            cause,
+            detail: failing.detail().to_owned(),
+        })
+    }
+
     /// Sends `round`, together with the pending assignments that nothing holds back.
     pub(super) async fn deliver(
         &self,
@@ -120,7 +146,9 @@ impl<N: NodeStore> Copies<N> {
             .send()
             .await
             .map_err(|shards| HostError(format!("the tasks of shards {shards:?} have exited")))?;
-        unpoison(&self.splits.held_back).clone_from(&held_back);
+        let (mut since, now_ms) = (unpoison(&self.splits.held_back), self.parts.clock.boot_ms());
+        *since =
+            held_back.iter().map(|shard| (*shard, since.get(shard).copied().unwrap_or(now_ms))).collect();
         assignments.pending = held_back;
         Ok(())
     }
@@ -133,9 +161,13 @@ impl<N: NodeStore> Copies<N> {
                 Obstacle::Unread => None,
             }
         });
-        if let Some((assignment, cut)) =
-            cuts.min_by_key(|(assignment, cut)| (Some(cut.into) != current, assignment.role != Role::Primary))
-        {
+        if let Some((assignment, cut)) = cuts.min_by_key(|(assignment, cut)| {
+            (
+                Some(cut.into) != current,
+                assignments.failed_ms.get(&cut.into),
+                assignment.role != Role::Primary,
+            )
+        }) {
             return Some(Job { from: cut.from, into: cut.into, cut: Some((cut, assignment.epoch)) });
         }
         assignments.splits.values().find_map(|splits| {
@@ -172,6 +204,7 @@ impl<N: NodeStore> Copies<N> {
         if let Some(ended) = division.take_if(|division| job.is_none_or(|job| job.into != division.into)) {
             self.set_progress(None);
             ended.halves.release().await;
+            self.stop_if_unused(ended.into).await;
         }
         let Some(job) = job else {
             self.set_progress(None);
@@ -180,12 +213,32 @@ impl<N: NodeStore> Copies<N> {
         let stepped = self.advance_job(job, division).await.map_err(|error| with_causes(&*error));
         let mut report = HalvesReport::default();
         (report.into, report.error) = (job.into, stepped.clone().err());
-        if let Some(failed) = division.take_if(|_| stepped.is_err()) {
-            failed.halves.release().await;
+        if stepped.is_err() {
+            if let Some(failed) = division.take() {
+                failed.halves.release().await;
+            }
+            self.stop_if_unused(job.into).await;
+            self.splits
+                .assignments
+                .lock()
+                .await
+                .failed_ms
+                .extend(job.cut.map(|_| (job.into, self.parts.clock.boot_ms())));
         }
         report.rows_left = division.as_ref().map_or(1, |division| division.rows_left);
         self.set_progress(Some(report));
         stepped.unwrap_or(RETRY)
+    }
+
+    /// Ends the tasks of a shard whose split did not happen.
+    async fn stop_if_unused(&self, shard: ShardId) {
+        let _assignments = self.splits.assignments.lock().await;
+        let Some(handle) = self.get(shard).filter(|_| !unpoison(&self.assigned).contains(&shard)) else {
+            return;
+        };
+        if handle.published.status().epoch == Epoch(0) && matches!(handle.store.found().await, Ok(None)) {
+            unpoison(&self.all).remove(&shard);
+        }
     }
 
     /// Publishes the progress. Sends a heartbeat at once if the halves have become ready, or have failed.

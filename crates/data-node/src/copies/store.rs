@@ -203,7 +203,8 @@ pub trait NodeStore: Send + Sync + 'static {
     /// If they can't be listed. The node must not start as if it held nothing.
     async fn shards(&self) -> Result<Vec<ShardId>, HostError>;
 
-    /// Opens the store of a shard's copy, whether there is a copy or not. Called once for each shard.
+    /// Opens the store of a shard's copy, whether there is a copy or not. Called once for each shard, or again after a
+    /// failed split has left the shard without a copy.
     ///
     /// # Errors
     /// If it is unknown whether there is a copy. For a copy that can't be read, [`CopyStore::found`] returns the error instead.

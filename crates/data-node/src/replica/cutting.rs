@@ -21,13 +21,13 @@ use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, Role};
 
-use super::Replica;
 use super::copy::CopyState;
 use super::event::{Effect, Event, Operation};
 use super::fencing::Fencing;
 use super::rollback::Age;
-use super::store::StoreState;
+use super::store::{StoreAction, StoreState};
 use super::wire::Request;
+use super::{Replica, Then};
 
 /// How long a primary waits for its writes in flight. This is the timeout of a write.
 const PRIMARY_WAIT_MS: u64 = 2_000;
@@ -59,11 +59,11 @@ pub enum Obstacle {
 
 /// Returns what holds back the assignment of `shard`, which has `cuts`.
 pub fn obstacle(shard: ShardId, cuts: &Cuts, local: impl Fn(ShardId) -> Local) -> Option<Obstacle> {
-    let is_absent = local(shard) == Local::Absent;
-    let mut candidates = cuts.iter().enumerate().rev().filter(|(_, cut)| is_absent || cut.from == shard);
+    let has_copy = matches!(local(shard), Local::Copy(_));
+    let mut candidates = cuts.iter().enumerate().rev().filter(|(_, cut)| !has_copy || cut.from == shard);
     candidates.find_map(|(made, cut)| match local(cut.from) {
         Local::Copy(own) if *own == cuts[..made] => Some(Obstacle::Cut(*cut)),
-        Local::Unread if is_absent => Some(Obstacle::Unread),
+        Local::Unread if cut.from != shard => Some(Obstacle::Unread),
         Local::Copy(_) | Local::Unread | Local::Absent => None,
     })
 }
@@ -84,6 +84,8 @@ pub(super) struct Cutting {
     stage: Stage,
     /// The epoch of the latest cut that another copy has closed for.
     seen: Epoch,
+    /// The store may have a copy that counts as lost, because its shard lacks one of its cuts.
+    has_void_copy: bool,
     /// A checkpoint that arrived without a copy. It applies to a copy that a cut creates before the first assignment.
     pub(super) checkpoint: Option<Position>,
 }
@@ -130,8 +132,15 @@ impl Replica {
             }
             // A restored cluster has resumed without this node, and without one of the copy's cuts. So the copy lacks keys.
             self.on_copy_lost();
+            self.cutting.has_void_copy = true;
         }
-        self.cutting = Cutting { cuts, seen: self.cutting.seen, ..Cutting::default() };
+        if assignment.role == Role::Retiring
+            && std::mem::take(&mut self.cutting.has_void_copy)
+            && self.copy.is_none()
+        {
+            self.store(StoreAction::Delete, Then::Nothing);
+        }
+        (self.cutting.cuts, self.cutting.stage) = (cuts, Stage::Open);
         self.step(now_ms, Event::Assigned(assignment))
     }
 
@@ -175,9 +184,10 @@ impl Replica {
         if self.local() != Local::Absent || !self.ops.is_empty() || self.lost_upto > Epoch(0) {
             return;
         }
-        (self.copy, self.cutting.cuts, self.age) =
-            (Some(CopyState::new(state)), from.cuts, from.age.of_half());
+        (self.copy, self.cutting.cuts, self.age) = (Some(CopyState::new(state)), from.cuts, from.age);
+        // A node that registered before the cut has only the undivided shard's checkpoint.
         if let Some(checkpoint) = self.cutting.checkpoint.take() {
+            self.forget_checkpoint();
             self.require(checkpoint);
         }
     }
@@ -239,4 +249,47 @@ impl Replica {
 /// Whether a copy of `shard` that has made `cuts` may serve `key`. The sender of a request may not know all cuts.
 pub fn has_key(shard: ShardId, cuts: &Cuts, key: &str) -> bool {
     cuts.leave_key_in(shard, key) || is_on(Mutant::KeysUnchecked)
+}
+
+#[cfg(test)]
+mod tests {
+    use ruvector_cluster_protocol::ids::NodeId;
+
+    use super::*;
+    use crate::replica::Limits;
+
+    fn cut() -> Cut {
+        Cut::new(ShardId(8), ShardId(64), Epoch(2))
+    }
+
+    #[test]
+    fn a_split_off_shard_waits_for_any_store_that_may_contain_it() {
+        let cuts = Cuts::default().with(cut());
+        let (whole, half) = (Local::Copy(Cuts::default()), Local::Copy(cuts.clone()));
+        for (of_8, of_64, expected) in [
+            (&whole, &Local::Absent, Some(Obstacle::Cut(cut()))),
+            (&whole, &Local::Unread, Some(Obstacle::Cut(cut()))),
+            (&Local::Unread, &Local::Unread, Some(Obstacle::Unread)),
+            (&whole, &half, None),
+            (&half, &Local::Absent, None),
+        ] {
+            let local = |shard: ShardId| if shard.0 == 8 { of_8.clone() } else { of_64.clone() };
+            assert_eq!(obstacle(ShardId(64), &cuts, local), expected, "{of_8:?} {of_64:?}");
+        }
+    }
+
+    #[test]
+    fn a_half_is_rolled_back_by_either_shards_checkpoint() {
+        let state = StoreState { full: true, ..StoreState::default() };
+        for checked in [0, 1] {
+            let new = |(shard, found)| {
+                Replica::new(NodeId::new("a").unwrap(), ShardId(shard), Limits::default(), found)
+            };
+            let mut replicas = [(8, Some(state.clone())), (64, None)].map(new);
+            replicas[checked].require(Position { epoch: Epoch(1), n: 5 });
+            let [whole, half] = &mut replicas;
+            half.inherit(whole.cut_made(cut()), state.clone());
+            assert!(half.is_set_back());
+        }
+    }
 }

@@ -41,13 +41,6 @@ pub(super) struct Age {
     yielded_to: Vec<InSyncMember>,
 }
 
-impl Age {
-    /// Returns the age of a split-off half. Its shard has a checkpoint of its own.
-    pub(super) fn of_half(self) -> Self {
-        Self { found_at: self.found_at, ..Self::default() }
-    }
-}
-
 /// A primary's state for yielding, in one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Yielding {

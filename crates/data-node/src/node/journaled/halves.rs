@@ -84,6 +84,9 @@ impl<S: ShardStore> Kept<S> {
 impl<S: ShardStore> Division<S> {
     pub(super) fn start(from: Arc<Kept<S>>, into: Arc<Kept<S>>) -> Result<Self, StoreError> {
         let whole = from.copy()?;
+        if from.available_bytes()? < whole.size().bytes.saturating_add(MIN_FREE_BYTES) {
+            return Err(StoreError::Full);
+        }
         let lower = Copy::make_half(&from.dir, &from.options)?;
         let upper = into.reset_if_absent(|| {
             std::fs::create_dir(&into.dir)?;

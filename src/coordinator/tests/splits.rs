@@ -1,0 +1,146 @@
+//! The leader's decisions about splits.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::hashing::{Cut, Cuts};
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase};
+
+use super::{World, id};
+use crate::coordinator::splits::{plan_automatic_splits, wanted_splits};
+use crate::coordinator::{cuts_to_restore, plan_split_steps};
+use crate::load::LONG_MS;
+use crate::metadata::check::check;
+use crate::metadata::{Command, Extension, Metadata, SettingsCommand, SplitCommand, SplitPolicyChange};
+
+const NODES: [&str; 3] = ["d1", "d2", "d3"];
+
+fn world() -> World {
+    let mut world = World::founded(3, 3);
+    world.vectors = 5_000;
+    NODES.into_iter().for_each(|node| world.join(node, node));
+    world.settle();
+    world
+}
+
+fn queue(world: &mut World, shard: u32) {
+    world.extend(Extension::Split(SplitCommand::Queue {
+        shard: ShardId(shard),
+        if_epoch: None,
+        reason: "test".to_owned(),
+    }));
+}
+
+/// Lets the nodes report, and applies the leader's steps. Returns the phases of the splits that remain.
+fn step(world: &mut World) -> Vec<SplitPhase> {
+    world.run_ms(1_000);
+    for command in plan_split_steps(&world.metadata, &world.leader_view, world.now()) {
+        world.extend(Extension::Split(command));
+    }
+    let loaded = Metadata::from_rows(world.metadata.to_rows()).unwrap();
+    assert!(check(&loaded).is_empty() && loaded.to_rows().eq(world.metadata.to_rows()));
+    loaded.active_splits().map(|(_, split)| split.phase).collect()
+}
+
+fn report(world: &mut World, nodes: &[&str], into: u32, error: Option<&str>) {
+    let mut halves = HalvesReport::default();
+    (halves.into, halves.error) = (ShardId(into), error.map(str::to_owned));
+    nodes.iter().for_each(|node| world.splits.entry(id(node)).or_default().halves = Some(halves.clone()));
+}
+
+fn split_first(world: &mut World) {
+    queue(world, 0);
+    report(world, &NODES, 3, None);
+    step(world);
+    assert_eq!(step(world), []);
+    world.nodes.values_mut().for_each(|node| node.held.extend([ShardId(3)]));
+}
+
+fn set(world: &mut World, splits: SplitPolicyChange) {
+    world.extend(Extension::Settings(SettingsCommand::Set {
+        without_quorum: None,
+        replication_factor: None,
+        splits,
+        if_match: None,
+    }));
+}
+
+#[test]
+fn nodes_divide_one_shard_at_a_time_and_the_cut_waits_for_all() {
+    let mut world = world();
+    [1, 0, 1].into_iter().for_each(|shard| queue(&mut world, shard));
+    assert_eq!(step(&mut world), [SplitPhase::Queued, SplitPhase::Dividing]);
+    report(&mut world, &NODES[..2], 3, None);
+    assert_eq!(step(&mut world), [SplitPhase::Queued, SplitPhase::Dividing]);
+    report(&mut world, &NODES, 3, None);
+    assert_eq!(step(&mut world), [SplitPhase::Queued]);
+    assert_eq!(world.metadata.cuts_of(ShardId(3)).parent_of(ShardId(3)), Some(ShardId(1)));
+    assert_eq!(step(&mut world), [SplitPhase::Dividing]);
+    world.kill("d3");
+    world.run_ms(10_000);
+    assert_eq!(step(&mut world), [SplitPhase::Queued]);
+}
+
+#[test]
+fn an_error_or_a_timeout_cancels_the_split() {
+    let mut world = world();
+    queue(&mut world, 0);
+    step(&mut world);
+    report(&mut world, &["d2"], 3, Some("the disk is full"));
+    assert_eq!(step(&mut world), []);
+    queue(&mut world, 0);
+    step(&mut world);
+    assert_eq!(step(&mut world), [SplitPhase::Dividing]);
+    world.run_ms(world.metadata.policy().phase_timeout_ms);
+    assert_eq!(step(&mut world), []);
+    assert_eq!(world.metadata.shard_counts().total, 3);
+}
+
+#[test]
+fn the_largest_shard_splits_unless_it_just_did_or_migrations_are_paused() {
+    let mut world = world();
+    let next = |world: &World| match plan_automatic_splits(&world.metadata, &world.leader_view, world.now())[..]
+    {
+        [SplitCommand::Queue { shard, .. }] => Some(shard.0),
+        _ => None,
+    };
+    world.sizes = [(ShardId(0), 300), (ShardId(2), 200)].into();
+    world.run_ms(1_000);
+    assert_eq!(next(&world), None);
+    set(&mut world, SplitPolicyChange { bytes: Some(100), hot: None, interval_ms: Some(30_000) });
+    assert_eq!(next(&world), Some(0));
+    split_first(&mut world);
+    world.run_ms(10_000);
+    assert_eq!(next(&world), Some(2));
+    world.run_ms(20_000);
+    assert_eq!(next(&world), Some(0));
+    world.apply(Command::SetPaused { paused: true });
+    assert_eq!(next(&world), None);
+}
+
+#[test]
+fn a_hot_shard_splits_unless_its_last_cut_did_not_divide_the_load() {
+    let mut world = world();
+    set(&mut world, SplitPolicyChange { hot: Some(true), ..SplitPolicyChange::default() });
+    split_first(&mut world);
+    for (of_other_half, expected) in [(10_000, 0), (300_000, 1)] {
+        world.load = [(ShardId(0), (1_000_000, 0)), (ShardId(3), (of_other_half, 0))].into();
+        world.run_ms(3 * LONG_MS);
+        assert_eq!(wanted_splits(&world.metadata, &world.leader_view, world.now()).len(), expected);
+    }
+}
+
+#[test]
+fn a_later_write_to_the_undivided_shard_voids_a_reported_cut() {
+    let (mut world, cut) = (world(), Cut::new(ShardId(0), ShardId(3), Epoch(5)));
+    world.splits.entry(id("d1")).or_default().cuts = vec![(ShardId(0), Cuts::default().with(cut))];
+    world.run_ms(1_000);
+    for (epoch, expected) in [(4, vec![cut]), (9, Vec::new())] {
+        Arc::make_mut(world.leader_view.nodes.get_mut(&id("d2")).unwrap())
+            .held
+            .get_mut(&ShardId(0))
+            .unwrap()
+            .epoch = Epoch(epoch);
+        assert_eq!(cuts_to_restore(&world.metadata, &world.leader_view), expected);
+    }
+}
