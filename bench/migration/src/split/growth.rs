@@ -66,7 +66,7 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
             .require(format!("at least {MIN_SHARDS}"), shards >= MIN_SHARDS),
         Finding::new("growth: balance of the nodes", balance.unwrap_or_else(|error| format!("{error:#}")))
             .require(
-                format!("copies and primaries within 1 or {TOLERANCE_PERCENT}% of the mean"),
+                format!("copies and primaries within {TOLERANCE_PERCENT}% of the mean, rounded"),
                 is_balanced,
             ),
     ]);
@@ -110,10 +110,13 @@ async fn check_balance(testbed: &Testbed<'_>) -> Result<String> {
     Ok(format!("{counts}, vectors {:?}", check_copies(testbed, COPIES).await?))
 }
 
-/// Whether each count is within 1 or [`TOLERANCE_PERCENT`] of the mean.
+/// Whether each count is within [`TOLERANCE_PERCENT`] of the mean. Like the planner, this rounds both bounds down, but always allows
+/// the mean rounded up.
 fn is_even(counts: &[u64]) -> bool {
     let (sum, nodes) = (counts.iter().sum::<u64>(), counts.len() as u64);
-    counts.iter().all(|count| (count * nodes).abs_diff(sum) <= nodes.max(sum * TOLERANCE_PERCENT / 100))
+    let [low, high] =
+        [100 - TOLERANCE_PERCENT, 100 + TOLERANCE_PERCENT].map(|percent| sum * percent / 100 / nodes);
+    counts.iter().all(|count| (low..=high.max(sum.div_ceil(nodes))).contains(count))
 }
 
 #[cfg(test)]
@@ -122,7 +125,7 @@ mod tests {
 
     #[test]
     fn node_far_from_the_mean_is_uneven() {
-        assert!(is_even(&[5, 5, 5, 5, 6, 6]) && is_even(&[90, 110]));
-        assert!(!is_even(&[17, 17, 16, 16, 16, 14]) && !is_even(&[8, 8, 8, 8, 0, 0]));
+        assert!(is_even(&[6, 6, 4, 4, 6, 6]) && is_even(&[90, 110]));
+        assert!(!is_even(&[17, 17, 17, 16, 16, 13]) && !is_even(&[7, 5, 5, 5, 5, 5]));
     }
 }
