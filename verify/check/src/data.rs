@@ -12,15 +12,20 @@
 //! No rule depends on leases: a replaced primary may still respond to a call that began before its successor's first response.
 //! Stale reads are not part of these histories. [`check_stale_reads`] checks them.
 //!
+//! After a split, each half continues the undivided shard's log with positions and epochs of its own. So the rules apply to each
+//! shard together with everything that its ancestors served before their cuts ([`check_with_cuts`]).
+//!
 //! Caveat: the rules assume that no operator accepted data loss (`force-primary`, `accept_data_loss`) or restored a backup. Those
 //! actions lose writes by design. Check the histories before and after them separately.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 
 use super::Violation;
 use super::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Event};
+use super::key_set::KeySet;
 use super::zones::Register;
 
 /// Rule 1.
@@ -44,15 +49,17 @@ pub const MALFORMED: &str = "each data write has a unique value";
 /// An acknowledged write was never checked by a later read.
 pub const NOT_READ_BACK: &str = "every key is read after its last acknowledged write";
 
-/// Returns every violation of the module's rules.
+/// Returns every violation of the module's rules, in a cluster without splits.
 #[must_use]
 pub fn check(ops: &[DataOp]) -> Vec<Violation> {
+    check_with_cuts(ops, &BTreeMap::new())
+}
+
+/// Returns every violation of the module's rules. `cuts` has the final cuts of every shard that has any.
+#[must_use]
+pub fn check_with_cuts(ops: &[DataOp], cuts: &BTreeMap<ShardId, Cuts>) -> Vec<Violation> {
     let mut found = Vec::new();
-    let mut shards: BTreeMap<ShardId, Shard<'_>> = BTreeMap::new();
-    for op in ops {
-        shards.entry(op.shard).or_default().ops.push(op);
-    }
-    for shard in shards.values_mut() {
+    for mut shard in shards(ops, cuts) {
         shard.note_writes(&mut found);
         shard.note_reads(&mut found);
         shard.check_positions(&mut found);
@@ -60,7 +67,28 @@ pub fn check(ops: &[DataOp]) -> Vec<Violation> {
         shard.check_real_time(&mut found);
         shard.check_keys(&mut found);
     }
+    // Both halves report a violation from before their cut.
+    let mut reported = BTreeSet::new();
+    found.retain(|violation| reported.insert(violation.to_string()));
     found
+}
+
+/// Returns each shard's operations, including those that its ancestors may have served.
+fn shards<'a>(ops: &'a [DataOp], cuts: &BTreeMap<ShardId, Cuts>) -> Vec<Shard<'a>> {
+    let ids: BTreeSet<ShardId> = ops.iter().map(|op| op.shard).chain(cuts.keys().copied()).collect();
+    let shard = |id| {
+        let cuts = cuts.get(&id).cloned().unwrap_or_default();
+        let (origin, keys) = (cuts.first().map_or(id, |cut| cut.from), KeySet::of_shard(id, &cuts));
+        let is_in_log = |op: &&DataOp| {
+            let separated = keys.separating_cut(KeySet::of_key(origin, &op.key));
+            separated.zip(answered(op)).is_none_or(|(cut, (_, epoch))| epoch < cuts[cut].epoch)
+        };
+        Shard {
+            ops: ops.iter().filter(|op| op.shard == origin).filter(is_in_log).collect(),
+            ..Shard::default()
+        }
+    };
+    ids.into_iter().map(shard).collect()
 }
 
 /// Reports each key with no successful read after its last acknowledged write, since nothing shows that the write survived.

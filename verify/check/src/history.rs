@@ -116,7 +116,7 @@ pub struct DataOp {
     pub process: u32,
     /// When the operation ran.
     pub span: Span,
-    /// The key's shard.
+    /// The key's shard at bootstrap, so that a split does not divide the key's history.
     pub shard: ShardId,
     /// The key.
     pub key: String,

@@ -18,6 +18,7 @@ use std::fmt;
 pub mod consensus;
 pub mod data;
 pub mod history;
+pub mod key_set;
 pub mod linearizable;
 pub mod racks;
 pub mod watch;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    Intent, MapNode, Node, NodeStatus, Shard, ShardMap, WatchChange, WatchEvent,
+    FullShardMap, Intent, MapNode, Node, NodeStatus, Shard, ShardMap, WatchChange, WatchEvent,
 };
 
 use crate::Violation;
@@ -134,7 +134,7 @@ fn suffice(sites: &Sites, level: Level, replication_factor: usize) -> bool {
 }
 
 /// Checks every change that a watch reports. Assumes that no operator explicitly moves a copy into a rack that already has its
-/// share.
+/// share, and that the replication factor does not change.
 #[derive(Clone, Debug, Default)]
 pub struct RackWatch {
     replication_factor: usize,
@@ -165,6 +165,15 @@ impl RackWatch {
         self.advance(map.revision);
     }
 
+    /// Like [`RackWatch::begin`], including the split-off shards.
+    pub fn begin_full(&mut self, full: &FullShardMap) {
+        self.begin(&full.map);
+        for off in &full.split_off {
+            self.copies
+                .insert(off.id, off.shard.primary.iter().chain(&off.shard.replicas).cloned().collect());
+        }
+    }
+
     /// Applies and checks the changes of one revision.
     pub fn take(&mut self, event: &WatchEvent) {
         for change in &event.changes {
@@ -191,7 +200,8 @@ impl RackWatch {
 
     fn take_shard(&mut self, revision: Revision, shard: &Shard) {
         let after: Vec<NodeId> = shard.primary.iter().chain(&shard.replicas).cloned().collect();
-        let was = self.copies.insert(shard.id, after.clone()).unwrap_or_default();
+        // A split-off shard starts with its parent's copies, which no plan has changed.
+        let Some(was) = self.copies.insert(shard.id, after.clone()) else { return };
         // A copy that became a learner again was lost, not removed by a plan.
         let before: Vec<NodeId> = was.iter().filter(|node| !shard.learners.contains(node)).cloned().collect();
         if before.is_empty() && !was.is_empty() {

@@ -1,13 +1,14 @@
 //! Violates each rule of the data checker once.
 
+use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 
 use super::super::data::{
     LOST, MALFORMED, NOT_READ_BACK, OLD_EPOCH, ORDER, PHANTOM, POSITIONS, STALE_PHANTOM, TWO_PRIMARIES,
-    WRITE_ORDER, check, check_read_back, check_stale_reads,
+    WRITE_ORDER, check, check_read_back, check_stale_reads, check_with_cuts,
 };
 use super::super::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Span};
-use super::super::wgl;
+use super::super::{Violation, wgl};
 use super::{assert_broken, assert_kept};
 
 fn at(epoch: u64, n: u64) -> Position {
@@ -192,4 +193,51 @@ fn stale_read_returns_only_values_written_to_its_key() {
     }
     assert_kept(&check_stale_reads(&writes, &[placed(stale(Some("old")), at(1, 1))]));
     assert_broken(&check_stale_reads(&writes, &[placed(stale(Some("old")), at(1, 2))]), &[STALE_PHANTOM]);
+}
+
+/// Keys of the shards 0, 1 and 2 of [`check_split`].
+const STAYS: &str = "vector-74";
+const MOVES: &str = "vector-297";
+const MOVES_TWICE: &str = "vector-123";
+
+/// Checks a history in which shard 1 is split off from shard 0 at epoch 2, and shard 2 from shard 1 at epoch 5.
+fn check_split(ops: &[DataOp]) -> Vec<Violation> {
+    let first = Cuts::default().with(Cut::new(ShardId(0), ShardId(1), Epoch(2)));
+    let second = first.with(Cut::new(ShardId(1), ShardId(2), Epoch(5)));
+    check_with_cuts(ops, &(0..).map(ShardId).zip([first, second.clone(), second]).collect())
+}
+
+#[test]
+fn halves_have_their_own_positions_and_epochs() {
+    let ops = [
+        acked(1, 2, MOVES, "a", at(1, 1)),
+        acked(3, 4, MOVES_TWICE, "b", at(7, 2)),
+        acked(5, 6, MOVES, "c", at(6, 2)),
+        acked(7, 8, STAYS, "d", at(3, 2)),
+    ];
+    assert_kept(&check_split(&ops));
+    assert_broken(&check(&ops), &[POSITIONS, OLD_EPOCH, WRITE_ORDER]);
+}
+
+#[test]
+fn write_that_a_cut_loses_is_refused() {
+    assert_broken(
+        &check_split(&[acked(1, 2, MOVES, "a", at(1, 1)), read(3, 4, MOVES, None, 6)]),
+        &[LOST, ORDER],
+    );
+}
+
+#[test]
+fn halves_share_the_log_before_their_cut() {
+    let reused = [acked(1, 3, MOVES, "a", at(4, 1)), acked(2, 4, MOVES_TWICE, "b", at(6, 1))];
+    assert_broken(&check_split(&reused), &[POSITIONS]);
+    let undivided = [acked(1, 3, STAYS, "a", at(1, 1)), acked(2, 4, MOVES, "b", at(1, 1))];
+    assert_eq!(check_split(&undivided).len(), 1);
+}
+
+#[test]
+fn undivided_shard_must_not_serve_after_either_half() {
+    for half in [STAYS, MOVES] {
+        assert_broken(&check_split(&[read(1, 2, half, None, 3), read(3, 4, MOVES, None, 1)]), &[OLD_EPOCH]);
+    }
 }

@@ -145,3 +145,13 @@ fn lost_copy_only_violates_the_final_check() {
     watch.check_final_placement();
     assert_broken(&watch.violations, &["racks"]);
 }
+
+#[test]
+fn inherited_placement_of_split_off_shard_only_violates_the_final_check() {
+    let (mut watch, mut split_off) = (watch(), shard(&["a", "b", "d"], &[]));
+    split_off["id"] = json!(7);
+    watch.take(&event(3, &[split_off]));
+    assert_kept(&watch.violations);
+    watch.check_final_placement();
+    assert_broken(&watch.violations, &["racks"]);
+}
