@@ -24,6 +24,7 @@ mod security;
 mod settings;
 mod shards;
 mod snapshot;
+mod splits;
 mod status;
 mod target;
 mod terminal;
@@ -48,7 +49,7 @@ enum Group {
     Events(Single<events::Events>),
     /// Manage data nodes: list, update, drain, put into maintenance, remove
     Nodes(Invocation<nodes::Verb>),
-    /// List shards, explain their placement, or force a primary
+    /// List or split shards, explain their placement, or force a primary
     Shards(Invocation<shards::Verb>),
     /// Manage migrations of shard copies between data nodes: list, start, cancel, watch
     Migrations(Invocation<migrations::Verb>),
@@ -62,7 +63,7 @@ enum Group {
     Members(Invocation<members::Verb>),
     /// Transfer leadership to another control node
     Leader(Invocation<members::Leader>),
-    /// Show or change the cluster's settings, such as whether data nodes serve without a quorum of control nodes
+    /// Show or change the cluster's settings: the replication factor, automatic splits, and serving without a quorum
     Settings(Invocation<settings::Verb>),
     /// Resume the cluster after a restore
     Cluster(Invocation<cluster::Verb>),

@@ -18,6 +18,7 @@ pub(crate) mod must_stop;
 mod remedy;
 mod rolled_back;
 pub(crate) mod safe_to_stop;
+pub(crate) mod splits;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;

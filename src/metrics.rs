@@ -115,6 +115,8 @@ pub(crate) struct Work {
     failovers: Counter,
     migrations_done: Counter,
     migrations_aborted: Counter,
+    splits_done: Counter,
+    splits_cancelled: Counter,
     last_backup_s: Count,
 }
 
@@ -122,12 +124,15 @@ impl Work {
     fn registered(registry: &mut Registry) -> Self {
         let ended = Family::<[(&str, &str); 1], Counter>::default();
         let ending = |end| ended.get_or_create_owned(&[("end", end)]);
+        let splits = Family::<[(&str, &str); 1], Counter>::default();
         let work = Self {
             sync_seconds: latencies(),
             commit_seconds: latencies(),
             failovers: Counter::default(),
             migrations_done: ending("done"),
             migrations_aborted: ending("aborted"),
+            splits_done: splits.get_or_create_owned(&[("end", "done")]),
+            splits_cancelled: splits.get_or_create_owned(&[("end", "cancelled")]),
             last_backup_s: Count::default(),
         };
         let help = "Time to write and sync one frame of the Raft log";
@@ -145,6 +150,11 @@ impl Work {
             "migrations_ended",
             "Migrations that ended while this control node was the leader, by outcome",
             ended,
+        );
+        registry.register(
+            "splits_ended",
+            "Splits that ended while this control node was the leader, by outcome",
+            splits,
         );
         work
     }
@@ -298,6 +308,8 @@ impl Metrics {
             "failover" => &self.work.failovers,
             "migration_done" => &self.work.migrations_done,
             "migration_aborted" => &self.work.migrations_aborted,
+            "split" => &self.work.splits_done,
+            "split_cancelled" => &self.work.splits_cancelled,
             _ => return,
         };
         counter.inc();

@@ -29,8 +29,8 @@ pub(super) struct Events {
     /// Keep printing new events until Ctrl-C; with -o json, one event per line
     #[arg(long, short, conflicts_with = "until")]
     follow: bool,
-    /// Only events whose kind contains one of these words: policy, paused, drain, maintenance, down, failover, migration, token,
-    /// ...; -WORD excludes a kind
+    /// Only events whose kind contains one of these words: policy, paused, drain, maintenance, down, failover, migration, split,
+    /// token, ...; -WORD excludes a kind
     #[arg(long, value_name = "WORD,...", allow_hyphen_values = true)]
     kind: Vec<String>,
     /// Only events about this data node

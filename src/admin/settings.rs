@@ -1,45 +1,65 @@
 //! `settings`: shows and changes the cluster settings that are not fixed at bootstrap.
 
 use http::Method;
-use ruvector_cluster_protocol::wire::{PatchSettingsRequest, RuntimeSettings, WithoutQuorum};
+use ruvector_cluster_process::arguments::{duration_ms, size_bytes, switch};
+use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
+use serde_json::{Value, json};
 
 use super::connected::typed;
 use super::failure::Failure;
 use super::output::View;
 use super::rebalance::pair;
 use super::target::Target;
+use crate::text::{bytes, duration};
 
 const PATH: &str = "/v1/settings";
 const WITHOUT_QUORUM: &str = "without_quorum";
 const REPLICATION_FACTOR: &str = "replication_factor";
+const SPLIT_BYTES: &str = "split_bytes";
+const SPLIT_HOT: &str = "split_hot";
+const SPLIT_INTERVAL_MS: &str = "split_interval_ms";
+const KEYS: [&str; 5] = [WITHOUT_QUORUM, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS];
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
     /// Show the settings; `events --kind settings` shows who changed them
     Show,
-    /// Change a setting
+    /// Change settings
+    #[command(after_help = "\
+Settings:
+  replication_factor=3       add or remove copies until each shard has this many (1 to 7)
+  split_bytes=1GiB|off       split the shards that are larger; a split can't be undone
+  split_hot=on|off           split the shards that have more load than any node's share
+  split_interval_ms=10m      wait this long before splitting a shard again automatically
+  without_quorum=serve|stop  what data nodes do while the control cluster has no quorum")]
     Set {
-        /// replication_factor=N adds or removes copies until each shard has N (1 to 7);
-        /// without_quorum=serve lets data nodes keep serving while the control cluster has no quorum; without_quorum=stop makes them stop
-        #[arg(value_name = "KEY=VALUE", value_parser = patch)]
-        setting: PatchSettingsRequest,
+        /// The settings to change, all at once
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = setting)]
+        settings: Vec<(&'static str, Value)>,
     },
 }
 
-/// Parses `KEY=VALUE`. Like `rebalance policy set`, it ignores case and accepts `-` for `_`.
-fn patch(text: &str) -> Result<PatchSettingsRequest, String> {
+/// Parses `KEY=VALUE` into a field of the request. Like `rebalance policy set`, it ignores case and accepts `-` for `_`.
+fn setting(text: &str) -> Result<(&'static str, Value), String> {
     let (key, value) = pair(&text.to_lowercase())?;
-    match key.trim().replace('-', "_").as_str() {
+    let value = value.trim();
+    Ok(match key.trim().replace('-', "_").as_str() {
         WITHOUT_QUORUM => {
-            let parsed = serde_json::from_value::<WithoutQuorum>(value.trim().into());
-            parsed.map(Into::into).map_err(|_| format!("{value:?} is neither serve nor stop"))
+            let parsed = serde_json::from_value::<WithoutQuorum>(value.into());
+            (WITHOUT_QUORUM, json!(parsed.map_err(|_| format!("{value:?} is neither serve nor stop"))?))
         }
         REPLICATION_FACTOR => {
-            let factor = value.trim().parse().map_err(|_| format!("{value:?} is not a number of copies"))?;
-            Ok(PatchSettingsRequest::default().with_replication_factor(factor))
+            let factor: u32 = value.parse().map_err(|_| format!("{value:?} is not a number of copies"))?;
+            (REPLICATION_FACTOR, factor.into())
         }
-        _ => Err(format!("unknown key; the keys are {WITHOUT_QUORUM} and {REPLICATION_FACTOR}")),
-    }
+        SPLIT_BYTES if matches!(value, "off" | "none" | "null" | "never") => (SPLIT_BYTES, Value::Null),
+        SPLIT_BYTES => (SPLIT_BYTES, size_bytes(value).map_err(|why| format!("{why}, or off"))?.into()),
+        SPLIT_HOT => (SPLIT_HOT, switch(value)?.into()),
+        SPLIT_INTERVAL_MS | "split_interval" => {
+            (SPLIT_INTERVAL_MS, value.parse().or_else(|_| duration_ms(value))?.into())
+        }
+        _ => return Err(format!("unknown key; the keys are {}", KEYS.join(", "))),
+    })
 }
 
 impl Verb {
@@ -47,16 +67,41 @@ impl Verb {
         let cluster = target.connect().await?;
         let json = match self {
             Self::Show => cluster.get::<RuntimeSettings>(PATH).await?.0,
-            Self::Set { setting } => cluster.write(Method::PATCH, PATH, &setting).await?,
+            Self::Set { settings } => cluster.write(Method::PATCH, PATH, &Value::from_iter(settings)).await?,
         };
-        let RuntimeSettings { without_quorum, replication_factor, .. } = typed(&json)?;
-        let row = |key: &str, value: String, meaning: &str| vec![key.to_owned(), value, meaning.to_owned()];
-        let mut rows = vec![row(WITHOUT_QUORUM, without_quorum.to_string(), meaning(without_quorum))];
-        let copies =
-            "copies of each shard; after a change, `status` shows the migrations that add or remove them";
-        rows.extend(replication_factor.map(|factor| row(REPLICATION_FACTOR, factor.to_string(), copies)));
+        let rows = rows(&typed(&json)?);
         target.output.print(&json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })
     }
+}
+
+/// Omits the settings that an older control node lacks.
+fn rows(settings: &RuntimeSettings) -> Vec<Vec<String>> {
+    let row = |key: &str, value: String, meaning: &str| vec![key.to_owned(), value, meaning.to_owned()];
+    let mut rows =
+        vec![row(WITHOUT_QUORUM, settings.without_quorum.to_string(), meaning(settings.without_quorum))];
+    let copies =
+        "copies of each shard; after a change, `status` shows the migrations that add or remove them";
+    rows.extend(
+        settings.replication_factor.map(|factor| row(REPLICATION_FACTOR, factor.to_string(), copies)),
+    );
+    if let Some(interval_ms) = settings.split_interval_ms {
+        let interval = format!("a shard splits automatically at most once in {}", duration(interval_ms));
+        rows.extend([
+            match settings.split_bytes {
+                Some(limit) => {
+                    row(SPLIT_BYTES, limit.to_string(), &format!("shards larger than {} split", bytes(limit)))
+                }
+                None => row(SPLIT_BYTES, "off".to_owned(), "no shard splits because of its size"),
+            },
+            row(
+                SPLIT_HOT,
+                settings.split_hot.to_string(),
+                "whether shards with more load than any node's share split",
+            ),
+            row(SPLIT_INTERVAL_MS, interval_ms.to_string(), &interval),
+        ]);
+    }
+    rows
 }
 
 fn meaning(value: WithoutQuorum) -> &'static str {

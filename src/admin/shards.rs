@@ -6,15 +6,15 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
     AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, NodeStatus, Route,
-    RouteRequest, RouteResponse, Shard, ShardDetails,
+    RouteRequest, RouteResponse, ShardDetails,
 };
 
 use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
-use super::repeated;
 use super::target::Target;
 use super::terminal::Consent;
+use super::{repeated, splits};
 use crate::health::must_stop;
 use crate::text::bytes;
 
@@ -34,6 +34,9 @@ pub(super) enum Verb {
         /// Only shards with this status
         #[arg(long, value_parser = ["active", "migrating", "degraded", "unavailable", "unassigned"])]
         status: Option<String>,
+        /// Only shards with a split in progress
+        #[arg(long)]
+        splitting: bool,
     },
     /// Show one shard
     Show {
@@ -48,6 +51,8 @@ pub(super) enum Verb {
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
     },
+    /// Split a shard in two while it serves; `settings set split_bytes=SIZE` does that automatically
+    Split(splits::Split),
     /// Promote an out-of-sync copy of an unavailable shard; use only if all in-sync copies are permanently lost
     ForcePrimary {
         /// The shard
@@ -67,18 +72,23 @@ impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let cluster = target.connect().await?;
         match self {
-            Self::List { node, rack, zone, status } => {
-                let filters =
-                    [("node", node.map(String::from)), ("rack", rack), ("zone", zone), ("status", status)];
+            Self::List { node, rack, zone, status, splitting } => {
+                let filters = [
+                    ("node", node.map(String::from)),
+                    ("rack", rack),
+                    ("zone", zone),
+                    ("status", status),
+                    ("splitting", splitting.then(|| "true".to_owned())),
+                ];
                 let (json, shards) = cluster.list("shards", &filtered("/v1/shards", &filters)).await?;
                 target.output.print(&json, &view(&shards))
             }
             Self::Show { id } => {
-                let (json, ShardDetails { shard, waiting_for, .. }) =
-                    cluster.get(&format!("/v1/shards/{id}")).await?;
-                let below = waiting_for.iter().map(waiting_line).collect();
+                let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
+                let below = shard.waiting_for.iter().map(waiting_line).chain(splits::line(&shard)).collect();
                 target.output.print(&json, &View { below, ..view(&[shard]).upright() })
             }
+            Self::Split(split) => split.run(target, &cluster).await,
             Self::Explain { id, node } => {
                 let (json, explanation) = cluster.get(&format!("/v1/shards/{id}/explain")).await?;
                 target.output.print_all(&json, &explained(&explanation, node.as_ref())?)
@@ -140,8 +150,8 @@ pub(super) fn waiting_line(awaited: &AwaitedReport) -> String {
     format!("Waiting: {}.", awaited.detail)
 }
 
-fn view(shards: &[Shard]) -> View {
-    let row = |shard: &Shard| {
+fn view(shards: &[ShardDetails]) -> View {
+    let row = |ShardDetails { shard, from, into, .. }: &ShardDetails| {
         vec![
             shard.id.to_string(),
             word(&shard.status),
@@ -152,12 +162,15 @@ fn view(shards: &[Shard]) -> View {
             maybe(shard.size_bytes.map(bytes)),
             list(&shard.learners),
             shard.epoch.to_string(),
+            maybe(*from),
+            list(into),
         ]
     };
     View {
         columns: &["SHARD", "STATUS", "PRIMARY", "REPLICAS", "IN-SYNC", "VECTORS", "SIZE"],
-        wide_columns: &["FILLING", "EPOCH"],
+        wide_columns: &["FILLING", "EPOCH", "PARENT", "SPLIT-OFF"],
         rows: shards.iter().map(row).collect(),
+        below: shards.iter().filter_map(splits::line).collect(),
         ..View::default()
     }
 }

@@ -3,12 +3,13 @@
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails, VectorCount};
-use ruvector_cluster_protocol::wire::{Intent, NodeStatus};
+use ruvector_cluster_protocol::wire::{Intent, NodeStatus, ShardDetails};
 
 use super::failure::{Exit, Failure};
 use super::output::{Mode, View, counted, maybe, time, time_left};
 use super::target::Target;
-use super::{drain, health, members, nodes};
+use super::{drain, health, members, nodes, splits};
+use crate::health::splits::SHARDS_SPLITTING;
 use crate::text::{MAX_NAMED, bytes, some};
 
 /// The maximum number of data nodes shown. Those that need attention come first.
@@ -35,7 +36,13 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
     for one in nodes.iter_mut().filter(|one| !status.from_leader && one.node.status == NodeStatus::Suspect) {
         one.node.status = NodeStatus::Alive;
     }
-    let summary = summary(&status, &nodes);
+    let mut summary = summary(&status, &nodes);
+    if status.health.reasons.iter().any(|reason| reason.code == SHARDS_SPLITTING) {
+        // If this request fails, the health notice still names the shards.
+        let call = Call::get("/v1/shards").query("splitting", true);
+        let (_, shards) = cluster.list::<ShardDetails>("shards", &call).await.unwrap_or_default();
+        summary.below.extend(shards.iter().filter_map(splits::line).take(MAX_NAMED));
+    }
     let views = [
         health::view(target, &status.health),
         members::view(&status),
@@ -89,7 +96,9 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
         nodes.iter().filter_map(drain::progress).take(MAX_NAMED).map(|(step, figures)| step + &figures),
     );
     lines.push(format!("Control nodes that may still fail: {}", status.health.failures_tolerated));
-    lines.extend(status.without_quorum.map(|value| format!("Settings: without_quorum={value}")));
+    lines.extend(status.without_quorum.map(|value| {
+        format!("Settings: without_quorum={value} replication_factor={}", status.replication_factor)
+    }));
     lines.push(format!(
         "Last backup: {}",
         status.last_backup_at.map_or("none since the control nodes started".to_owned(), time)

@@ -143,6 +143,7 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
     }});
     Some(match name {
         "active" => (switch, "Only migrations that have not ended"),
+        "splitting" => (switch, "Only shards with a split in progress"),
         "after" => (generator.subschema_for::<Time>().into(), "Only events at or after this time"),
         "before" => (generator.subschema_for::<Time>().into(), "Only events before this time"),
         "consistency" => (

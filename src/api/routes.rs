@@ -80,7 +80,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Returns the shards and nodes for up to 10,000 keys
     POST   "/v1/route",                     Routing,  Any,                  READ,    RouteRequest => RouteResponse, shards::route_many;
     /// Lists shards
-    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "node", "rack", "zone", "status", "consistency"]), () => Page<ShardDetails>, shards::list;
+    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "node", "rack", "zone", "status", "splitting", "consistency"]), () => Page<ShardDetails>, shards::list;
     /// Returns a shard
     GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => ShardDetails, shards::get;
     /// Explains the placement of a shard's copies

@@ -55,7 +55,12 @@ pub const OPTIONS: &[OptionSpec] = &[
         Some("on"),
         "Gossip over UDP on the peer port, to discover nodes from a single seed and to detect live nodes that can't reach the leader",
     ),
-    option("num-shards", "N", Some("64"), "Number of shards, 1 to 1048576; fixed at bootstrap"),
+    option(
+        "num-shards",
+        "N",
+        Some("64"),
+        "Number of shards at bootstrap, 1 to 1048576; splits add more later",
+    ),
     option(
         "replication-factor",
         "N",

@@ -4,12 +4,15 @@
 //! [`decide`](super::decide) itself determines whether a move starts. This module only names the obstacles, such as an operator's
 //! pause of rebalancing, or the limit on concurrent migrations.
 
+mod splits;
+
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
     CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, ShardStatus,
 };
 
 use super::decide::{is_settled, is_swap, migrations, plan_options};
+use super::splits::is_dividing;
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::view::{awaited, time};
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow};
@@ -158,6 +161,9 @@ impl Case<'_> {
         let planned = &self.explained.planned;
         let others = planned.plan.moves.iter().take_while(|other| *other != first).count();
         let is_forced = others < planned.forced;
+        if !is_forced && is_dividing(self.metadata, self.row.id) {
+            waits.push(reason("dividing", "balancing skips the shard while its nodes divide it for a split"));
+        }
         let cooling = migration::cooling(self.metadata).until_ms(self.row.id, first.kind, self.now_ms);
         if let Some(until_ms) = cooling.filter(|_| !is_forced) {
             let until = at(self.metadata, until_ms);
@@ -234,14 +240,18 @@ impl Case<'_> {
             [] => {}
             nodes => parts.push(format!("The plan puts its first copies on {}.", names(nodes.iter()))),
         }
-        let is_idle = parts.len() == 1;
+        let (is_idle, splits) = (parts.len() == 1, self.splits());
         if !waits.is_empty() {
             let details: Vec<&str> = waits.iter().map(|wait| wait.detail.as_str()).collect();
             let lead = if is_idle { "Nothing moves" } else { "Waiting" };
             parts.push(format!("{lead}: {}", sentence(&details.join("; "))));
         } else if is_idle {
-            parts.push("Nothing is planned for it: its copies satisfy the placement rules, and no node has too many.".to_owned());
+            let what = if splits.is_empty() { "Nothing" } else { "No move" };
+            parts.push(format!(
+                "{what} is planned for it: its copies satisfy the placement rules, and no node has too many."
+            ));
         }
+        parts.extend(splits);
         parts.join(" ")
     }
 

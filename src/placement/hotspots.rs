@@ -3,11 +3,10 @@
 //!
 //! The prediction comes from the plan that load balancing would make now, so it can't contradict the real moves.
 
-use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{HotNode, HotShard, Hotspots, MigrationKind};
 
-use super::build::{Built, Source};
+use super::build::{Built, Source, place_of};
 use super::layout::Layout;
 use super::loads::{COOL_DOWN_MS, Loads, NodeLoads, counts};
 use super::plan::by_policy;
@@ -22,9 +21,6 @@ const MAX_REPORTED: usize = 1_000;
 
 /// A shard with less than one request per second is never hot, whatever the load of the others.
 const LEAST_LOAD: u64 = 1_000;
-
-const MORE_THAN_A_NODE: &str = "has more load than any node's share: spread its keys over more shards, serve reads from \
-    replicas, or give its node more capacity";
 
 /// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
@@ -56,8 +52,7 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
     Hotspots { shards: view.shards(policy.hot_factor.0), nodes: view.nodes(by.start) }
 }
 
-/// Returns the shards that alone have more load than any node's share. Omits a shard that has 9/10 of the load of both halves of its
-/// last cut: that load is probably on one key, which no split divides.
+/// Returns the shards that alone have more load than any node's share, unless their last split did not divide the load.
 pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<ShardId> {
     let (policy, now_ms) = (metadata.policy(), now.wall_ms.max(metadata.log_time_ms()));
     let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None });
@@ -73,22 +68,10 @@ pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView
         steps: Vec::new(),
         waits: String::new(),
     };
-    let load = |id| {
-        super::build::place_of(&built.shards, id).map_or(0, |place| u128::from(loads.of_copy(place, true)))
-    };
-    let has_kept_its_load = |id: ShardId| {
-        let cuts = metadata.cuts_of(id);
-        cuts.last().is_some_and(|cut| {
-            load(id) * 10
-                >= 9 * metadata.parts_of(cut.from, cuts.len() - 1).into_iter().map(load).sum::<u128>()
-        })
-    };
-    let hot = built
-        .shards
-        .iter()
-        .enumerate()
-        .filter(|(place, id)| load(**id) >= LEAST_LOAD.into() && view.is_more_than_a_node(*place));
-    hot.map(|(_, id)| *id).filter(|id| !has_kept_its_load(*id)).collect()
+    let is_hot =
+        |place: &usize| loads.of_copy(*place, true) >= LEAST_LOAD && view.is_more_than_a_node(*place);
+    let hot = (0..built.shards.len()).filter(is_hot).map(|place| built.shards[place]);
+    hot.filter(|id| !view.has_kept_its_load(*id)).collect()
 }
 
 /// Returns a clause on what currently delays load balancing, to append to a planned move.
@@ -163,8 +146,11 @@ impl View<'_> {
         {
             return in_flight(migration);
         }
+        if let Some(split) = self.metadata.split_of(id) {
+            return format!("it is splitting off shard {}, because {}", split.into, split.reason);
+        }
         if self.is_more_than_a_node(place) {
-            return format!("this shard alone {MORE_THAN_A_NODE}");
+            return format!("this shard alone {}", self.overload_advice(id));
         }
         let waits = &self.waits;
         if let Some(step) = self.steps.iter().find(|step| step.shard == place) {
@@ -211,9 +197,40 @@ impl View<'_> {
         let led = specs.filter(|(_, spec)| spec.copies.first().is_some_and(|copy| copy.node == node));
         let hottest = led.map(|(place, _)| place).max_by_key(|place| self.loads.of_copy(*place, true));
         match hottest.filter(|place| self.is_more_than_a_node(*place)) {
-            Some(place) => format!("shard {} alone {MORE_THAN_A_NODE}", self.built.shards[place]),
+            Some(place) => format!(
+                "shard {} alone {}",
+                self.built.shards[place],
+                self.overload_advice(self.built.shards[place])
+            ),
             None => NO_MOVE.to_owned(),
         }
+    }
+
+    /// Describes a shard that no move can relieve, as a phrase without a subject.
+    fn overload_advice(&self, id: ShardId) -> String {
+        let otherwise = "serve reads from replicas, or give its node more capacity";
+        let advice = if self.metadata.split_of(id).is_some() {
+            "it is splitting".to_owned()
+        } else if self.has_kept_its_load(id) {
+            format!("its last split did not divide the load, so one key is probably hot; {otherwise}")
+        } else if self.metadata.split_policy().hot {
+            format!("split_hot splits it if it has enough keys; `shards explain {id}` shows what delays that")
+        } else {
+            format!("split it with `shards split {id}` or `settings set split_hot=on`, {otherwise}")
+        };
+        format!("has more load than any node's share: {advice}")
+    }
+
+    /// Whether the shard has 9/10 of the load of both halves of its last cut. That load is probably on one key.
+    fn has_kept_its_load(&self, id: ShardId) -> bool {
+        let load = |id| {
+            place_of(&self.built.shards, id).map_or(0, |place| u128::from(self.loads.of_copy(place, true)))
+        };
+        let cuts = self.metadata.cuts_of(id);
+        cuts.last().is_some_and(|cut| {
+            let both: u128 = self.metadata.parts_of(cut.from, cuts.len() - 1).into_iter().map(load).sum();
+            load(id) * 10 >= both * 9
+        })
     }
 
     /// Returns the steps in which `node` is the source.

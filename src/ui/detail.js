@@ -28,7 +28,7 @@ class Subject {
   constructor() {
     const fragment = new URLSearchParams(this.hash.slice(1));
     const shard = fragment.get("shard") ?? "";
-    this.shard = /^\d{1,9}$/.test(shard) ? Number(shard) : null;
+    this.shard = /^\d{1,10}$/.test(shard) ? Number(shard) : null;
     this.node = fragment.get("node") ?? "";
   }
 
@@ -43,7 +43,7 @@ class Subject {
    */
   needsExplanation(model, shard) {
     if (this.error || !this.explanation || model.shards[shard] !== this.requested.row) return true;
-    return model.revision !== this.requested.revision && performance.now() - this.explainedAt > model.shards.length * 0.6;
+    return model.revision !== this.requested.revision && performance.now() - this.explainedAt > model.shardCount * 0.6;
   }
 
   /** @param {Model} model */
@@ -85,7 +85,7 @@ let subject = new Subject();
 /** Opens, updates or closes the panel. @param {Model} model @param {() => void} onResponse */
 export function drawDetail(model, onResponse) {
   const navigated = subject.hash !== location.hash;
-  const hidden = model.shards.length === 0;
+  const hidden = model.shardCount === 0;
   if (navigated || hidden) {
     subject.end.abort();
     subject = new Subject();

@@ -11,6 +11,7 @@ const MIN_PERIOD_MS = 2_000;
 /** Rows of draining or suspect nodes that one round reads between two full lists. */
 const SINGLE_ROWS = 8;
 const MIGRATIONS = 200;
+const SPLITS = 200;
 const EVENTS = 50;
 
 /** @typedef {{changed: () => void, refused: (refusal: Refusal) => void, eventKind: () => string}} Page */
@@ -30,7 +31,7 @@ export class Follower {
 
   /** The node list grows with the copies. The period is 2 s up to 10,000 copies and 33 nodes, and 60 s from 300,000 or 1,000. */
   get #listPeriodMs() {
-    const copies = this.model.shards.length * (this.model.status?.replication_factor ?? 1);
+    const copies = this.model.shardCount * (this.model.status?.replication_factor ?? 1);
     return Math.min(60_000, Math.max(MIN_PERIOD_MS, copies / 5, this.model.nodes.size * 60));
   }
 
@@ -48,6 +49,8 @@ export class Follower {
     this.#poll("drains", (ageMs) => regularly(ageMs) && this.#listPeriodMs > MIN_PERIOD_MS, () => this.#singleRows());
     this.#poll("migrations", (ageMs) => regularly(ageMs) && (model.migrations.size > 0 || model.status?.moving.migrations !== 0),
       () => this.#migrations());
+    const hasSplits = () => model.status?.health.reasons.some(({ code }) => code === "shards_splitting") === true;
+    this.#poll("splits", (ageMs) => regularly(ageMs) && (model.splitting.length > 0 || hasSplits()), () => this.#splits());
     this.#poll("shards", (ageMs) => ageMs >= this.#listPeriodMs && model.revision !== null, () => this.#unserved());
     this.#poll("hotspots", (ageMs) => ageMs >= Math.max(10_000, this.#listPeriodMs), () => this.#hotspots());
     this.#poll("events",
@@ -122,6 +125,10 @@ export class Follower {
     /** @type {{migrations: import("./types.js").Migration[]}} */
     const { migrations } = await this.#get("migrations", { active: "true", limit: MIGRATIONS });
     this.model.migrations = new Map(migrations.map((migration) => [migration.shard, migration]));
+  }
+
+  async #splits() {
+    this.model.splitting = (await this.#get("shards", { splitting: "true", limit: SPLITS })).shards;
   }
 
   async #hotspots() {

@@ -12,7 +12,7 @@ import { Follower } from "./follow.js";
 import { bannerView, healthView, sourceView } from "./health.js";
 import { loadView } from "./load.js";
 import { Model } from "./model.js";
-import { movingView } from "./moving.js";
+import { movingView, splitsView } from "./moving.js";
 import { nodeCount, nodesView, searchTarget } from "./nodes.js";
 import { aimCommands, copy } from "./parts.js";
 import { signIn } from "./sign-in.js";
@@ -49,6 +49,8 @@ function redraw() {
   draw("node-count", nodeCount(model));
   draw("nodes", nodesView(model, search.value.trim()));
   draw("moving", status && movingView(model, status));
+  element("splits").hidden = model.splitting.length === 0;
+  draw("splits", splitsView(model));
   draw("load", loadView(model));
   draw("events", eventsView(model));
   drawDetail(model, redraw);

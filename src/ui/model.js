@@ -3,7 +3,7 @@
 // The map and the watch decide which nodes and shards exist. Polled rows only add to nodes that exist,
 // so that a late response can't bring a removed node back.
 
-/** @import {Change, ClusterEvent, ClusterMap, DataNode, Hotspots, Migration, Shard, Status} from "./types.js" */
+/** @import {Change, ClusterEvent, ClusterMap, DataNode, Hotspots, Migration, Shard, Splitting, Status} from "./types.js" */
 
 const collator = new Intl.Collator("en", { numeric: true });
 /** Puts d2 before d10. @param {string} a @param {string} b */
@@ -23,8 +23,11 @@ export class Model {
   failures = new Map();
   /** The revision of the map; null while the map has to be read. @type {number | null} */
   revision = null;
-  /** @type {Shard[]} */
+  /** The shards by id. The array is sparse, since the ids of split-off shards have gaps. @type {Shard[]} */
   shards = [];
+  shardCount = 0;
+  /** The first shards with a split in progress. @type {Splitting[]} */
+  splitting = [];
   /** @type {Map<string, DataNode>} */
   nodes = new Map();
   /** When the list of nodes arrived, by the browser's clock. */
@@ -73,8 +76,10 @@ export class Model {
     this.nodes = new Map(rows.map(([id, row]) => [id, { ...this.nodes.get(id), ...row, id, revision: 0 }]));
     this.nodesAt = 0;
     this.shards = [];
+    this.shardCount = 0;
     this.held.clear();
     map.shards.forEach((shard, id) => this.#setShard(id, shard));
+    for (const shard of map.split_off ?? []) this.#setShard(shard.id, shard);
     this.revision = map.revision;
   }
 
@@ -102,6 +107,7 @@ export class Model {
   /** @param {number} id @param {Shard} shard */
   #setShard(id, shard) {
     if (this.shards[id]) for (const node of holders(this.shards[id])) this.held.get(node)?.delete(id);
+    else this.shardCount += 1;
     this.shards[id] = shard;
     this.unserved.delete(id);
     for (const node of holders(shard)) this.held.set(node, (this.held.get(node) ?? new Set()).add(id));

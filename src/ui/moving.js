@@ -1,7 +1,7 @@
-// Drains and migrations, with their progress.
+// Drains, migrations and splits, with their progress.
 
 /** @import {Model} from "./model.js" */
-/** @import {DataNode, Migration, Move, Status} from "./types.js" */
+/** @import {DataNode, Migration, Move, Splitting, Status} from "./types.js" */
 import { h } from "./dom.js";
 import { bytes, count, nodeCommand, number, timeLeft, words } from "./format.js";
 import { badge, bar, command, empty, heading, nodeLink, shardLink } from "./parts.js";
@@ -45,6 +45,23 @@ function migrationRow(migration) {
     h("div", "line spread muted small", h("span", "", `#${id}: ${migration.reason}`),
       total ? `${bytes(done ?? 0)} of ${bytes(total)} · ${timeLeft(migration.eta_ms)}` : null),
     migration.error && badge("warn", migration.error));
+}
+
+/** @param {Splitting} shard */
+function splitRow({ id, replicas, split }) {
+  return h("div", { key: id, class: "row migration" },
+    h("div", "line spread", h("span", "", shardLink(id), ` is splitting off shard ${split.into}`), words(split.phase)),
+    split.phase === "dividing" && split.ready && bar(split.ready.length, replicas.length + 1, `Divided copies of shard ${id}`),
+    h("div", "line spread muted small", h("span", "", split.reason), split.waits_for && `waiting for ${split.waits_for}`));
+}
+
+/** @param {Model} model */
+export function splitsView({ splitting }) {
+  const shards = [...splitting].sort((a, b) => Number(a.split.phase === "queued") - Number(b.split.phase === "queued"));
+  return [
+    heading("Splits", shards.length > ROWS && `the first ${ROWS}`),
+    h("div", "panel", shards.slice(0, ROWS).map(splitRow)),
+  ];
 }
 
 /** @param {Model} model @param {Status} status */

@@ -32,7 +32,7 @@ export function nodeState(model, node) {
 /** The shard that a search names: "7" or "shard 7". @param {Model} model @param {string} query */
 function shardOf(model, query) {
   const id = Number(/^(?:shard\s*)?(\d+)$/i.exec(query)?.[1]);
-  return id < model.shards.length ? id : null;
+  return model.shards[id] ? id : null;
 }
 
 /** @param {Model} model @param {string} query */
@@ -61,7 +61,7 @@ export function searchTarget(model, query) {
 function card(model, node, found) {
   const { tone, text } = nodeState(model, node);
   const copies = model.held.get(node.id)?.size ?? 0;
-  const limit = model.shards.length > 1_000 ? 15 : 64;
+  const limit = model.shardCount > 1_000 ? 15 : 64;
   const { disk_total_bytes: total, disk_free_bytes: free } = node;
   return h("article", { key: node.id, class: `node ${tone}`, "aria-label": node.id },
     h("div", "line spread", h("b", "", nodeLink(node.id)), badge(tone, text)),
@@ -122,7 +122,7 @@ export function nodeCount(model) {
 
 /** @param {Model} model @param {string} query */
 export function nodesView(model, query) {
-  if (model.shards.length === 0 && model.status?.cluster_id) return h("div", "panel", empty("Loading the shard map…"));
+  if (model.shardCount === 0 && model.status?.cluster_id) return h("div", "panel", empty("Loading the shard map…"));
   if (model.nodes.size === 0) return h("div", "panel", empty("No data node has registered yet."));
   const nodes = matching(model, query);
   const shard = shardOf(model, query);

@@ -26,7 +26,11 @@
  *
  * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard
  *
- * @typedef {{cluster_id: string, revision: number, nodes: Record<string, MapNode>, shards: Shard[]}} ClusterMap
+ * @typedef {{cluster_id: string, revision: number, nodes: Record<string, MapNode>, shards: Shard[],
+ *   split_off?: (Shard & {id: number})[]}} ClusterMap
+ *
+ * @typedef {Shard & {id: number,
+ *   split: {phase: string, into: number, reason: string, ready: string[] | null, waits_for: string | null}}} Splitting
  *
  * @typedef {({type: "shard", id: number} & Shard) | ({type: "node"} & DataNode) | {type: "node_removed", id: string}} Change
  *

@@ -50,7 +50,7 @@ async fn a_skewed_load_is_shown_and_spread() {
     }
     // One of the two is more load than any node's share of 135; balancing is paused, and an operator may ask.
     let advice = hot["shards"][0]["advice"].as_str().unwrap();
-    assert!(advice.contains("more load than any node's share"), "{advice}");
+    assert!(advice.contains("more load than any node's share: split it with `shards split "), "{advice}");
     let advice = hot["nodes"][0]["advice"].as_str().unwrap();
     assert!(advice.contains("will move to other nodes") && advice.contains("`rebalance resume`"), "{advice}");
 

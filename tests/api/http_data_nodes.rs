@@ -1,12 +1,14 @@
 //! Data nodes that speak HTTP without the library, and make the mistakes of a first version.
 
+mod splits;
+
 use serde_json::{Value, json};
 
 use crate::call;
 use crate::support::process::program;
 use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
 
-/// One control node with one shard of one copy. No lease ends during a test, and no wait of `failure_timeout_ms` does either.
+/// A cluster with one shard of one copy. No lease ends during a test, and no wait of `failure_timeout_ms` does either.
 struct World {
     cluster: ControlCluster,
     api: Api,
@@ -15,8 +17,12 @@ struct World {
 impl World {
     /// Shard 0 is founding on `a`.
     async fn start() -> Self {
+        Self::with_control_nodes(1).await
+    }
+
+    async fn with_control_nodes(count: usize) -> Self {
         let flags = ["--replication-factor", "1", "--failure-timeout", "1h", "--heartbeat-interval", "100ms"];
-        let options = Options { count: 1, flags: Vec::new(), ..Options::default() }.shards(1).flags(&flags);
+        let options = Options { count, flags: Vec::new(), ..Options::default() }.shards(1).flags(&flags);
         let cluster = ControlCluster::start_with(options).await;
         let world = Self { api: cluster.api(0), cluster };
         world.register("a").await;

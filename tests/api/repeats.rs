@@ -142,6 +142,8 @@ async fn a_used_key_is_refused_on_every_write(served: &Served) {
         ("DELETE", "/v1/nodes/d1/maintenance", json!({})),
         ("POST", "/v1/nodes/d1/reports", lost.clone()),
         ("POST", "/v1/nodes/nobody/reports", lost),
+        ("POST", "/v1/shards/0/split", json!({})),
+        ("DELETE", "/v1/shards/0/split", json!({})),
         ("POST", "/v1/shards/0/force-primary", json!({"node": "d1", "accept_data_loss": true})),
         ("POST", "/v1/migrations", json!({"shard": 0, "to": "d1"})),
         ("DELETE", "/v1/migrations/1", json!({})),

@@ -10,8 +10,14 @@ use tokio::net::TcpStream;
 use crate::{Served, call};
 
 /// Bodies of data nodes: what a newer one adds to them is passed over (docs/reference/api.md, "Conventions").
-const LENIENT: [&str; 6] =
-    ["CertificateRequest", "SecurityReport", "RegisterRequest", "Heartbeat", "ReportsRequest", "NodeHistory"];
+const LENIENT: [&str; 6] = [
+    "CertificateRequest",
+    "SecurityReport",
+    "FullRegistration",
+    "Heartbeat",
+    "ReportsRequest",
+    "NodeHistory",
+];
 
 /// The route's path with a name that nothing bears.
 fn path(route: &Route) -> String {

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 import urllib.request
 from contextlib import closing
 from pathlib import Path
@@ -20,7 +21,8 @@ def read_with_a_generated_client(url):
     subprocess.run([*generate, "--fail-on-warning"], check=True)
     sys.path.append(os.getcwd())
     from generated import Client
-    from generated.api.default import events_list, map_get, nodes_list, status_status
+    from generated.api.default import events_list, map_get, nodes_list, shards_list, splits_start, status_status
+    from generated.models import SplitRequest
 
     with Client(base_url=url) as client:
         shard_map = map_get.sync(client=client)
@@ -29,6 +31,12 @@ def read_with_a_generated_client(url):
         assert [node.id for node in nodes_list.sync(client=client, rack="r2").nodes] == ["d2"]
         assert status_status.sync(client=client).control_nodes[0].leads
         assert events_list.sync(client=client, kind="founded").events
+        assert splits_start.sync(0, client=client, body=SplitRequest()).id == 0
+        deadline = time.monotonic() + 30
+        while shards_list.sync(client=client, splitting=True).shards:
+            assert time.monotonic() < deadline, "the split did not end"
+            time.sleep(0.1)
+        assert [(shard.id, shard.from_) for shard in map_get.sync(client=client).split_off] == [(6, 0)]
     print("a generated client reads the map", flush=True)
 
 

@@ -55,6 +55,8 @@ const CONTROL_NODE: &str = "
     DELETE /v1/nodes/{id}/drain           operator admin control
     POST   /v1/nodes/{id}/maintenance     operator admin control
     DELETE /v1/nodes/{id}/maintenance     operator admin control
+    POST   /v1/shards/{id}/split          operator admin control
+    DELETE /v1/shards/{id}/split          operator admin control
     POST   /v1/migrations                 operator admin control
     DELETE /v1/migrations/{id}            operator admin control
     POST   /v1/rebalance                  operator admin control

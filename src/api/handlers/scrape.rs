@@ -36,6 +36,11 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         "1 while automatic migrations are paused",
         app.published().paused().into(),
     );
+    scrape.gauge(
+        "splits_active",
+        "Splits that are queued or dividing",
+        app.published().active_splits().count() as u64,
+    );
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
         let (_, health) = health::assess_locally(&app).await;

@@ -28,15 +28,18 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let after: Option<u32> = page.after_parsed()?;
     let node = params.given("node").map(node_id).transpose()?;
     let status = params.given("status").map(status_of).transpose()?;
+    let only_splitting = params.switch("splitting")?;
     let state = app.read(&params).await?;
     let leader_view = app.leader_view();
     let after = after.map(ShardId);
     let ids: Box<dyn Iterator<Item = ShardId> + Send + '_> = match &node {
         Some(node) => Box::new(shards_of(&state, node)?),
+        None if only_splitting => Box::new(state.active_splits().map(|(id, _)| id)),
         None => Box::new(state.shards().map(|row| row.id)),
     };
     let rows = ids.filter(|id| after.is_none_or(|after| *id > after)).filter_map(|id| state.shard(id));
     let rows = rows.filter(|row| status.is_none_or(|status| state.shard_status(row) == status));
+    let rows = rows.filter(|row| !only_splitting || state.split_of(row.id).is_some());
     let is_anywhere = params.given("zone").or(params.given("rack")).is_none();
     let is_in_location = |copy| state.node(copy).is_some_and(|node| rows::is_in_location(node, &params));
     let rows = rows.filter(|row| is_anywhere || row.copies().any(is_in_location));

@@ -43,9 +43,12 @@ impl Row {
         path.strip_prefix("/v1/nodes/").and_then(|id| node_id(id).ok()).map(Self::Node)
     }
 
-    /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain.
+    /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain or a split.
     pub(crate) fn is_covered_by_view(&self, state: &Metadata) -> bool {
-        !matches!(self, Self::Node(id) if state.node(id).is_some_and(|row| row.intent == Intent::Draining))
+        match self {
+            Self::Node(id) => state.node(id).is_none_or(|row| row.intent != Intent::Draining),
+            Self::Shard(id) => state.split_of(*id).is_none(),
+        }
     }
 }
 

@@ -81,6 +81,10 @@ export class Cluster {
     closeSync(log);
   }
 
+  signal(id, name) {
+    this.#running.get(id).kill(name);
+  }
+
   async kill(id) {
     const child = this.#running.get(id);
     this.#running.delete(id);

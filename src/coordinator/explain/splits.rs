@@ -1,0 +1,89 @@
+//! Explains a shard's splits: the past ones, the one in progress, and why the settings start none.
+
+use ruvector_cluster_protocol::hashing::MAX_CUTS;
+use ruvector_cluster_protocol::wire::SplitPhase;
+
+use super::{Case, at};
+use crate::coordinator::splits::{unable_nodes, waits_for, wanted_splits};
+use crate::metadata::ActiveSplit;
+use crate::text::{bytes, bytes_needed, some};
+
+impl Case<'_> {
+    /// Returns sentences for the summary.
+    pub(super) fn splits(&self) -> Vec<String> {
+        let (id, cuts) = (self.row.id, self.metadata.cuts_of(self.row.id));
+        let mut sentences =
+            Vec::from_iter(cuts.parent_of(id).map(|from| format!("It was split off from shard {from}.")));
+        match &cuts.iter().filter(|cut| cut.from == id).map(|cut| cut.into).collect::<Vec<_>>()[..] {
+            [] => {}
+            [one] => sentences.push(format!("Shard {one} was split off from it.")),
+            many => sentences.push(format!("Shards {} were split off from it.", some(many))),
+        }
+        sentences.extend(match self.metadata.split_of(id) {
+            Some(split) => Some(self.split_in_progress(split)),
+            None => self.automatic_split(),
+        });
+        sentences
+    }
+
+    fn split_in_progress(&self, split: &ActiveSplit) -> String {
+        let sentence = format!("It is splitting off shard {}, because {}.", split.into, split.reason);
+        // Without heartbeats, as on a follower, the progress is unknown.
+        if self.view.nodes.is_empty() {
+            return sentence;
+        }
+        let awaited = waits_for(self.metadata, self.view, self.row, split);
+        format!("{sentence} The split waits for {}.", awaited.as_deref().unwrap_or("its turn"))
+    }
+
+    /// Returns `None` unless the shard is large or hot enough to split.
+    fn automatic_split(&self) -> Option<String> {
+        let Self { metadata, view, row, .. } = self;
+        if let Some((_, why)) =
+            wanted_splits(metadata, view, self.now).iter().find(|(shard, _)| shard.id == row.id)
+        {
+            return Some(match self.split_obstacle() {
+                Some(obstacle) => format!("It should split ({why}), but {obstacle}."),
+                None => format!("It will split once its nodes divide no other shard: {why}."),
+            });
+        }
+        let held = view.held(row.primary.as_ref()?, row.id)?;
+        let limit = metadata.split_policy().bytes.filter(|limit| held.size_bytes > *limit)?;
+        let obstacle = if view.has_heard_primary(metadata, row, 0) {
+            format!("it has too few keys ({}) for an automatic split", held.vectors)
+        } else {
+            "its primary has not reported a size since the shard's last change".to_owned()
+        };
+        Some(format!(
+            "It has {}, and split_bytes is {}, but {obstacle}.",
+            bytes_needed(held.size_bytes),
+            bytes(limit)
+        ))
+    }
+
+    fn split_obstacle(&self) -> Option<String> {
+        let Self { metadata, view, row, .. } = self;
+        let Some(into) = metadata.next_shard_id() else {
+            return Some("the cluster has used all its shard ids".to_owned());
+        };
+        let (unable, due_ms) = (unable_nodes(metadata, view), metadata.next_automatic_split_ms(row.id));
+        Some(if metadata.cuts_of(row.id).len() >= MAX_CUTS {
+            format!("it results from {MAX_CUTS} splits, which is the limit")
+        } else if metadata.is_suspended() {
+            "the cluster is suspended".to_owned()
+        } else if metadata.paused() {
+            "automatic splits are paused until `rebalance resume`".to_owned()
+        } else if !unable.is_empty() {
+            format!("these data nodes have not reported that they can split: {}", some(unable))
+        } else if self.now_ms < due_ms {
+            format!(
+                "its last split ended recently, so it waits until {} (split_interval_ms)",
+                at(metadata, due_ms)
+            )
+        } else {
+            let queued =
+                ActiveSplit { into, phase: SplitPhase::Queued, since_ms: self.now_ms, reason: String::new() };
+            format!("it waits for {}", waits_for(metadata, view, row, &queued)?)
+        })
+    }
+}
