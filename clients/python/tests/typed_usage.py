@@ -8,8 +8,8 @@ from typing import AsyncIterator, Optional
 from typing_extensions import assert_type
 
 from ruvector_cluster import (
-    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Page, Point, Route, Search, SearchResult, Settings, Strategy,
-    WatchEvent, WithoutQuorum,
+    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Page, Point, Route, Search, SearchResult, Settings, Shard,
+    SplitPhase, Strategy, WatchEvent, WithoutQuorum,
 )
 
 
@@ -27,6 +27,8 @@ def fields_are_literals(client: Client) -> bool:
     assert_type(client.migration(1).phase, MigrationPhase)
     assert_type(client.policy().strategy, Strategy)
     assert_type(client.settings().without_quorum, WithoutQuorum)
+    if split := client.shard(1).split:
+        assert_type(split.phase, SplitPhase)
     return client.migration(1).phase == "finished"  # type: ignore[comparison-overlap]
 
 
@@ -40,6 +42,9 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(await client.vectors.delete_many(node.id async for node in client.nodes()), int)
         assert_type(await client.vectors.get("a", consistency="stale"), Optional[Point])
         assert_type(await client.set_settings(without_quorum="serve"), Settings)
+        assert_type(await client.set_settings(split_bytes=None, split_hot=True), Settings)
+        assert_type(await client.split_shard(1, if_epoch=3), Shard)
+        await client.set_settings(split_bytes="1GiB")  # type: ignore[arg-type]
         assert_type(await client.vectors.put_array(["a"], [[1.0]], [{"n": 1}]), int)
         assert_type(await client.vectors.search_partial([1], 1, filter={"n": {"$gt": 0}}), SearchResult)
         assert_type(await client.vectors.search_many([Search([1], 1, exact=True)]), tuple[SearchResult, ...])

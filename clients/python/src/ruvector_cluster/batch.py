@@ -5,7 +5,7 @@ stay in flight while the next buffer is read, so that the client and the nodes w
 
 Invariants:
 - Requests start in order, and none starts while another with one of its ids is in flight. So writes to one id stay in order, also when
-  its shard moves.
+  its shard moves or splits.
 - After a failure no request starts, and reading stops with the current item. The requests in flight finish before the error is raised,
   so its progress is final.
 """
@@ -243,7 +243,7 @@ class Batch:
         return max(1.0, _FILL * min(len(self._router.held.alive_nodes()), _MAX_BUFFERED_REQUESTS))
 
     def _split(self) -> Iterator[list[int]]:
-        """Yields the input positions for each request. If a shard moves meanwhile, the node forwards its rows."""
+        """Yields the input positions for each request. If a shard moves or splits meanwhile, the node forwards its rows."""
         for group in self._unsent_by_primary():
             request, size = list[int](), 0
             for index in group:

@@ -13,7 +13,7 @@ from .sse import StreamEvent
 
 @dataclass(frozen=True)
 class ShardChanged:
-    """A shard changed; `shard` is its new state. Fields that are not replicated are None."""
+    """A shard changed or was split off; `shard` is its new state. Fields that are not replicated are None."""
 
     shard: Shard
 

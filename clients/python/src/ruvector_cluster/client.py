@@ -13,7 +13,7 @@ from .access import Access
 from .backup import save_snapshot
 from .caller import Caller, bound
 from .data_caller import DataCaller
-from .errors import ClientClosed, ConfigError
+from .errors import ClientClosed, ClusterError, ConfigError
 from .forks import notice_fork, register
 from .held import Freshness
 from .model import Route
@@ -93,10 +93,17 @@ class Client(Reads, Writes):
         return self._router.routes(list(keys))
 
     def shard_of(self, key: str) -> int:
-        """Returns the shard of `key`, which never changes. Loads the map once, for the shard count. Raises as `route` does."""
-        notice_fork()
-        shard = self._router.held.shard_of(key)
-        return self.route(key).shard if shard is None else shard
+        """Returns the shard of `key`, which changes only in a split. Keeps the map fresh as `route` does.
+
+        Raises as `route` does, but no ClusterError once a map has been loaded.
+        """
+        try:
+            return self.route(key).shard
+        except ClusterError:
+            cached = self._router.held.routes([key])
+            if cached is None:
+                raise
+            return cached[0].shard
 
     def refresh(self) -> bool:
         """Reloads the map with a linearizable read, and returns whether it is newer than the cached one.

@@ -1,4 +1,4 @@
-"""Maps a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
+"""Maps a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash, then one bit for each cut.
 
 docs/reference/hashing.md in the repository is the specification. All clients and nodes must compute the same shard for a key, so the
 results must never change. The functions are pure.
@@ -7,6 +7,7 @@ results must never change. The functions are pure.
 from __future__ import annotations
 
 import struct
+from typing import Mapping, Optional, Sequence
 
 _MASK = 0xFFFF_FFFF_FFFF_FFFF
 _P1 = 0x9E37_79B1_85EB_CA87
@@ -94,9 +95,21 @@ def hash_of_key(key: str) -> int:
     return xxh64(key.encode("utf-8"))
 
 
-def shard_of_key(key: str, num_shards: int) -> int:
-    """Returns the shard of `key`: an integer from 0 to `num_shards` - 1.
+def shard_of_key(key: str, num_shards: int, cuts: Optional[Mapping[int, Sequence[int]]] = None) -> int:
+    """Returns the shard of `key`. `cuts` is the result of `ShardMap.cuts`.
+
+    Without `cuts`, the result is the key's shard before any split: an integer from 0 to `num_shards` - 1.
 
     Raises UnicodeEncodeError as `hash_of_key` does, and ValueError if `num_shards` is below 1.
     """
-    return jump_hash(hash_of_key(key), num_shards)
+    bits = hash_of_key(key)
+    shard = jump_hash(bits, num_shards)
+    while cuts and shard in cuts:
+        for into in cuts[shard]:
+            moves, bits = bits & 1, bits >> 1
+            if moves:
+                shard = into
+                break
+        else:
+            break
+    return shard

@@ -8,13 +8,13 @@ from __future__ import annotations
 import threading
 import time
 from dataclasses import dataclass
-from typing import Iterable, Optional
+from typing import Iterable, Mapping, Optional
 
 from .changes import Bookmark, Changes, NodeChanged, NodeRemoved, ShardChanged, Snapshot, WatchEvent
 from .errors import BadAnswer, UnknownHash
-from .hashing import KEY_HASH, SHARD_HASH, hash_of_key, jump_hash
+from .hashing import KEY_HASH, SHARD_HASH, shard_of_key
 from .identity import is_later_restore
-from .model import MapNode, MapShard, NodeAddr, Route, ShardMap
+from .model import MapNode, MapShard, NodeAddr, Route, Shard, ShardMap
 
 
 @dataclass(frozen=True)
@@ -30,6 +30,21 @@ class Freshness:
     last_error: Optional[str]
 
 
+@dataclass(frozen=True)
+class _KeySpace:
+    """The division of keys into shards. It is immutable, so that keys can be hashed without the lock."""
+
+    num_shards: int
+    cuts: Mapping[int, tuple[int, ...]]
+
+    def shards_of(self, keys: Iterable[str]) -> list[int]:
+        return [shard_of_key(key, self.num_shards, self.cuts) for key in keys]
+
+    def with_cut(self, from_: int, into: int) -> _KeySpace:
+        # One event may add several shards in any order. A shard's later cuts have higher ids.
+        return _KeySpace(self.num_shards, {**self.cuts, from_: tuple(sorted((*self.cuts.get(from_, ()), into)))})
+
+
 class HeldMap:
     """The cached shard map. Thread-safe; a lookup holds the lock only to read a few rows."""
 
@@ -40,9 +55,9 @@ class HeldMap:
     def _forget(self) -> None:
         self._version: Optional[tuple[int, int]] = None
         self._cluster_id = ""
-        self._num_shards = 0
+        self._key_space = _KeySpace(1, {})
         self._nodes: dict[str, MapNode] = {}
-        self._rows: list[MapShard] = []
+        self._rows: dict[int, MapShard] = {}
         self._current_at: Optional[float] = None
         self._last_error: Optional[str] = None
 
@@ -91,6 +106,12 @@ class HeldMap:
             )
         if whole.num_shards < 1 or len(whole.shards) != whole.num_shards:
             raise BadAnswer(said_by, f"the map has num_shards={whole.num_shards}, but its list of shards has length {len(whole.shards)}")
+        rows, key_space = whole.shards_by_id(), _KeySpace(whole.num_shards, whole.cuts())
+        last = whole.num_shards - 1
+        for shard in whole.split_off:
+            if shard.id <= max(last, shard.from_) or shard.from_ not in rows:
+                raise BadAnswer(said_by, f"field `split_off`: shard {shard.id} is out of order, or its parent {shard.from_} is missing")
+            last = shard.id
         version = (whole.generation, whole.revision)
         with self._lock:
             is_of_another = self._version is not None and whole.cluster_id != self._cluster_id
@@ -100,8 +121,8 @@ class HeldMap:
                 raise BadAnswer(said_by, f"the map is from cluster {whole.cluster_id}, but the cached one is from {self._cluster_id}")
             if self._version is not None and version < self._version:
                 return
-            self._version, self._cluster_id, self._num_shards = version, whole.cluster_id, whole.num_shards
-            self._nodes, self._rows = dict(whole.nodes), list(whole.shards)
+            self._version, self._cluster_id, self._key_space = version, whole.cluster_id, key_space
+            self._nodes, self._rows = dict(whole.nodes), rows
             self._note_current()
 
     def take(self, event: WatchEvent, said_by: str) -> None:
@@ -121,9 +142,7 @@ class HeldMap:
     def _apply(self, event: Changes) -> None:
         for change in event.changes:
             if isinstance(change, ShardChanged):
-                shard = change.shard
-                if 0 <= shard.id < len(self._rows):
-                    self._rows[shard.id] = MapShard(shard.epoch, shard.primary, shard.replicas, shard.in_sync)
+                self._put_shard(change.shard)
             elif isinstance(change, NodeChanged):
                 node = change.node
                 # The map has only committed statuses, and `suspect` is never committed.
@@ -132,41 +151,46 @@ class HeldMap:
             elif isinstance(change, NodeRemoved):
                 self._nodes.pop(change.id, None)
 
-    def shard_of(self, key: str) -> Optional[int]:
-        """Returns the shard of `key`, or None until a map has been loaded."""
-        with self._lock:
-            num_shards = self._num_shards
-        return jump_hash(hash_of_key(key), num_shards) if num_shards else None
+    def _put_shard(self, shard: Shard) -> None:
+        if shard.id not in self._rows:
+            if shard.from_ is None:
+                return
+            self._key_space = self._key_space.with_cut(shard.from_, shard.id)
+        self._rows[shard.id] = MapShard(shard.epoch, shard.primary, shard.replicas, shard.in_sync)
 
     def shards_of(self, keys: Iterable[str]) -> list[int]:
         """Returns the shard of each key. Call it only after a map has been loaded."""
-        with self._lock:
-            num_shards = self._num_shards
-        return [jump_hash(hash_of_key(key), num_shards) for key in keys]
+        return self._key_space.shards_of(keys)
 
     def routes(self, keys: Iterable[str]) -> Optional[list[Route]]:
         """Returns the routes of `keys` from one revision, or None until a map has been loaded."""
-        shards = [(key, self.shard_of(key)) for key in keys]
+        keys, key_space = list(keys), self._key_space
+        shards = key_space.shards_of(keys)
         with self._lock:
             if self._version is None:
                 return None
+            if key_space is not self._key_space and key_space != self._key_space:
+                # A cut arrived meanwhile. That is rare, so the keys may be hashed again under the lock.
+                shards = self._key_space.shards_of(keys)
             generation, revision = self._version
-            rows = {shard: self._rows[shard] for _, shard in shards if shard is not None}
+            rows = {shard: self._rows[shard] for shard in shards}
             names = {name for row in rows.values() for name in (row.primary, *row.replicas) if name is not None}
             nodes = {name: NodeAddr(name, self._nodes[name].addr) for name in names if name in self._nodes}
         # Outside the lock, which an event loop may be waiting for.
         routes = []
-        for key, shard in shards:
-            if shard is not None:
-                row = rows[shard]
-                primary = None if row.primary is None else nodes.get(row.primary)
-                replicas = tuple(nodes[name] for name in row.replicas if name in nodes)
-                routes.append(Route(key, shard, row.epoch, primary, replicas, generation, revision))
+        for key, shard in zip(keys, shards):
+            row = rows[shard]
+            primary = None if row.primary is None else nodes.get(row.primary)
+            replicas = tuple(nodes[name] for name in row.replicas if name in nodes)
+            routes.append(Route(key, shard, row.epoch, primary, replicas, generation, revision))
         return routes
 
     def in_sync(self, shard: int) -> list[NodeAddr]:
         """The data nodes that have an in-sync copy of `shard`, and are not down."""
         with self._lock:
+            # The map of a restored cluster may lack a split-off shard that the caller has just routed to.
+            if shard not in self._rows:
+                return []
             nodes = ((name, self._nodes.get(name)) for name in self._rows[shard].in_sync)
             return [NodeAddr(name, node.addr) for name, node in nodes if node is not None and node.status != "down"]
 

@@ -34,15 +34,19 @@ class Reads:
         status: Union[ShardStatus, str, None] = None,
         rack: Optional[str] = None,
         zone: Optional[str] = None,
+        splitting: bool = False,
         page_size: int = 1_000,
         consistency: Optional[Consistency] = None,
     ) -> Iterator[Shard]:
         """Lists the shards, optionally only those with a `status`, or with a copy on `node`, in `rack` or in `zone`.
 
+        With `splitting`, lists only those with a split in progress.
+
         Pages of `page_size` shards (1 to 1,000) are fetched as the iterator is consumed.
         """
-        query = {"node": node, "status": status, "rack": rack, "zone": zone}
-        return self._pages("shards", Shard, query, page_size, consistency)
+        query = {"node": node, "status": status, "rack": rack, "zone": zone, "splitting": splitting or None}
+        # A control node before 0.1.7 doesn't know this filter.
+        return (shard for shard in self._pages("shards", Shard, query, page_size, consistency) if shard.split or not splitting)
 
     def shard(self, id: int, *, consistency: Optional[Consistency] = None) -> Shard:
         """Returns one shard."""

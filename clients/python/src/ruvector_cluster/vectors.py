@@ -26,7 +26,7 @@ _MAX_PAGE_SIZE = 10_000
 
 
 class Vectors:
-    """`Client.vectors`, for clusters whose data nodes run `vector-node`. Calls are retried across migrations and failovers.
+    """`Client.vectors`, for clusters whose data nodes run `vector-node`. Calls are retried across migrations, splits and failovers.
 
     All methods may raise Refused, Unavailable, BadAnswer, UnknownHash, ConfigError and ClientClosed. Writes may also raise
     DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all but plain searches and `put`, `put_many`,
@@ -171,7 +171,7 @@ class Vectors:
     ) -> Iterator[Point]:
         """Iterates over all points, or those that match `filter`, in ascending order of id. Requests pages as they are consumed.
 
-        A point that exists throughout appears exactly once, also across failovers and migrations. `page_size` is 1 to 10,000.
+        A point that exists throughout appears exactly once, also across failovers, migrations and splits. `page_size` is 1 to 10,000.
         `cursor` is the `next_cursor` of a `scroll_page` to continue from.
         """
         members = _scroll_members(filter, fields_of(with_metadata=with_metadata, with_vector=with_vector), page_size)

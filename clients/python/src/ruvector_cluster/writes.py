@@ -11,12 +11,20 @@ effect may be rejected (`conflict`, `not_found`). Check `members` in that case.
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, Iterable, Mapping, Optional, Union
+import enum
+from typing import Any, Iterable, Literal, Mapping, Optional, Union
 
 from .caller import Call, Caller, Success, checked_key
 from .model import Leader, Member, Migration, Node, Plan, Policy, ResumeReport, Settings, Shard, Strategy, WithoutQuorum
 from .paths import member_path, migration_path, node_path, number, shard_path
 from .reads import policy_of
+
+
+class _Marker(enum.Enum):
+    """Distinguishes an omitted field from a null."""
+
+    OMITTED = enum.auto()
+    NULL = enum.auto()
 
 
 class Writes:
@@ -46,6 +54,18 @@ class Writes:
         """Cancels a migration. Raises Conflict (`too_late`) once it has reached `handing_over`."""
         return self._write("DELETE", migration_path(id), {}, idempotency_key, if_revision).read(Migration)
 
+    def split_shard(self, shard: int, *, if_epoch: Optional[int] = None, idempotency_key: Optional[str] = None) -> Shard:
+        """Queues a split of a shard, unless one is in progress. `Shard.split` shows its progress, and is None once it has ended.
+
+        Raises Conflict if the shard's epoch is not `if_epoch`, or a node is too old to split. Raises Invalid if the shard is not
+        initialized, or one of its nodes lacks the disk space.
+        """
+        return self._write("POST", f"{shard_path(shard)}/split", {"if_epoch": if_epoch}, idempotency_key).read(Shard)
+
+    def cancel_split(self, shard: int, *, idempotency_key: Optional[str] = None) -> Shard:
+        """Cancels a shard's split. Raises Conflict (`too_late`) if none is in progress."""
+        return self._write("DELETE", f"{shard_path(shard)}/split", {}, idempotency_key).read(Shard)
+
     def rebalance(
         self,
         *,
@@ -73,6 +93,9 @@ class Writes:
         *,
         without_quorum: Union[WithoutQuorum, str, None] = None,
         replication_factor: Optional[int] = None,
+        split_bytes: Union[int, None, Literal[_Marker.OMITTED]] = _Marker.OMITTED,
+        split_hot: Optional[bool] = None,
+        split_interval_ms: Optional[int] = None,
         if_revision: Optional[int] = None,
         idempotency_key: Optional[str] = None,
     ) -> Settings:
@@ -80,8 +103,18 @@ class Writes:
 
         `without_quorum` says what a data node does once its lease has expired: "serve" keeps serving, and "stop" refuses requests.
         `replication_factor` is the number of copies per shard. Migrations add or remove them after this returns.
+
+        Shards with more than `split_bytes` are split, and `split_bytes=None` turns that off. With `split_hot`, a shard is split if it
+        has more load than any node's share. Neither applies within `split_interval_ms` of a shard's last split.
         """
-        body = {"without_quorum": without_quorum, "replication_factor": replication_factor}
+        body: dict[str, object] = {
+            "without_quorum": without_quorum,
+            "replication_factor": replication_factor,
+            "split_hot": split_hot,
+            "split_interval_ms": split_interval_ms,
+        }
+        if split_bytes is not _Marker.OMITTED:
+            body["split_bytes"] = _Marker.NULL if split_bytes is None else split_bytes
         return self._write("PATCH", "/v1/settings", body, idempotency_key, if_revision).read(Settings)
 
     def pause(self, *, idempotency_key: Optional[str] = None) -> int:
@@ -232,5 +265,5 @@ class Writes:
     ) -> Success:
         """Sends a write. Arguments that are None are omitted from the body."""
         headers = {} if if_revision is None else {"If-Match": f'"{number("if_revision", if_revision)}"'}
-        given = {name: value for name, value in body.items() if value is not None}
+        given = {name: None if value is _Marker.NULL else value for name, value in body.items() if value is not None}
         return self._caller.call(Call(method, path, body=given, key=checked_key(key), headers=headers))

@@ -125,6 +125,8 @@ class AsyncClient(Mirror):
 
     migrate = awaited(Client.migrate)
     cancel_migration = awaited(Client.cancel_migration)
+    split_shard = awaited(Client.split_shard)
+    cancel_split = awaited(Client.cancel_split)
     rebalance = awaited(Client.rebalance)
     put_policy = awaited(Client.put_policy)
     set_settings = awaited(Client.set_settings)

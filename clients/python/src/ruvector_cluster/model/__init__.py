@@ -17,6 +17,7 @@ from .enums import (
     NodeIntent,
     NodeStatus,
     ShardStatus,
+    SplitPhase,
     Strategy,
     WithoutQuorum,
 )
@@ -24,7 +25,7 @@ from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingM
 from .nodes import BlockedCopy, Drain, Node
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
-from .shards import AwaitedReport, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap
+from .shards import AwaitedReport, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap, Split, SplitOffShard
 
 __all__ = [
     "AwaitedReport",
@@ -78,6 +79,9 @@ __all__ = [
     "ShardCounts",
     "ShardMap",
     "ShardStatus",
+    "Split",
+    "SplitOffShard",
+    "SplitPhase",
     "Strategy",
     "WithoutQuorum",
 ]

@@ -47,6 +47,7 @@ class Cluster:
     term: int
     revision: int
     members: tuple[Member, ...]
+    #: The number of shards at bootstrap. `Health.shards.total` includes the split-off ones.
     num_shards: int
     replication_factor: int
     lease_ms: int
@@ -161,3 +162,9 @@ class Settings:
     extra: Extra = extra_field()
     #: The wanted number of copies per shard. None from control nodes before 0.1.7.
     replication_factor: Optional[int] = None
+    #: Shards with more bytes than this are split. If None, no shard is split for its size.
+    split_bytes: Optional[int] = None
+    #: Whether a shard is split if it has more load than any node's share.
+    split_hot: bool = False
+    #: How long after its last split a shard is not split automatically. None from control nodes before 0.1.7.
+    split_interval_ms: Optional[int] = None

@@ -17,6 +17,7 @@ MigrationPhase = Literal["queued", "preparing", "copying", "admitting", "handing
 NodeIntent = Literal["schedulable", "draining", "drained", "maintenance"]
 NodeStatus = Literal["alive", "suspect", "down"]
 ShardStatus = Literal["unassigned", "active", "degraded", "migrating", "unavailable"]
+SplitPhase = Literal["queued", "dividing"]
 Strategy = Literal["balanced", "ketama", "jump"]
 WithoutQuorum = Literal["serve", "stop"]
 

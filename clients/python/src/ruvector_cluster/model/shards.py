@@ -1,4 +1,4 @@
-"""Shards, routes, the map, migrations."""
+"""Shards, splits, routes, the map, migrations."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Mapping, Optional
 
 from ..decode import Extra, extra_field
-from .enums import MigrationKind, MigrationPhase, NodeStatus, Open, ShardStatus, open_dataclass
+from .enums import MigrationKind, MigrationPhase, NodeStatus, Open, ShardStatus, SplitPhase, open_dataclass
 
 
 @dataclass(frozen=True)
@@ -17,6 +17,23 @@ class AwaitedReport:
     node: str
     report: str
     detail: str
+
+
+@open_dataclass
+class Split:
+    """A split in progress. `phase`: queued or dividing."""
+
+    phase: Open[SplitPhase]
+    #: The id that the split-off shard will have.
+    into: int
+    reason: str
+    #: When the phase began.
+    since: datetime
+    #: The nodes that have built their halves. Not replicated.
+    ready: Optional[tuple[str, ...]]
+    #: What the split waits for, as text. Not replicated.
+    waits_for: Optional[str]
+    extra: Extra = extra_field()
 
 
 @open_dataclass
@@ -42,6 +59,12 @@ class Shard:
     extra: Extra = extra_field()
     #: The reports that it waits for, including those of its migration. Empty in watches.
     waiting_for: tuple[AwaitedReport, ...] = field(default=(), compare=False)
+    #: The shard that this one was split off from.
+    from_: Optional[int] = None
+    #: The shards that were split off from this one, oldest first. Empty in watches.
+    into: tuple[int, ...] = field(default=(), compare=False)
+    #: The split in progress. None in watches.
+    split: Optional[Split] = field(default=None, compare=False)
 
     @property
     def must_stop(self) -> tuple[str, ...]:
@@ -84,12 +107,20 @@ class MapNode:
 
 @dataclass(frozen=True)
 class MapShard:
-    """A shard in the map. Its id is its index in `ShardMap.shards`."""
+    """A shard in the map. In `ShardMap.shards`, its id is its index."""
 
     epoch: int
     primary: Optional[str]
     replicas: tuple[str, ...]
     in_sync: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class SplitOffShard(MapShard):
+    """A shard in the map that was split off from the shard `from_`."""
+
+    id: int
+    from_: int
 
 
 @dataclass(frozen=True)
@@ -101,11 +132,25 @@ class ShardMap:
     cluster_id: str
     key_hash: str
     shard_hash: str
+    #: The number of shards at bootstrap, and the length of `shards`. Splits don't change it.
     num_shards: int
     replication_factor: int
     nodes: Mapping[str, MapNode] = field(hash=False)
     shards: tuple[MapShard, ...]
     extra: Extra = extra_field()
+    #: The shards that were split off, in order of id. Their ids may have gaps.
+    split_off: tuple[SplitOffShard, ...] = ()
+
+    def shards_by_id(self) -> dict[int, MapShard]:
+        """Returns all shards, including the split-off ones."""
+        return {**dict(enumerate(self.shards)), **{shard.id: shard for shard in self.split_off}}
+
+    def cuts(self) -> dict[int, tuple[int, ...]]:
+        """Returns the ids that were split off from each shard, oldest first, for `hashing.shard_of_key`."""
+        cuts: dict[int, tuple[int, ...]] = {}
+        for shard in self.split_off:
+            cuts[shard.from_] = (*cuts.get(shard.from_, ()), shard.id)
+        return cuts
 
 
 @open_dataclass
