@@ -2,6 +2,7 @@
 # Tests upgrades from each release: its stored data must open, and no request may fail or stall during a rolling upgrade.
 #   scripts/test-upgrade.sh RELEASES [TEST...]
 # RELEASES has a directory for each release, with ruvector-cluster.xz, vector-node.xz and stored.tar.xz (CONTRIBUTING.md, "Release").
+# Each is named after its commit, from which the release's clients are built.
 # The test limits request latency, so run it on an idle machine.
 set -euo pipefail
 releases=${1:+$(realpath -m -- "$1")}
@@ -10,10 +11,13 @@ cd "$(dirname "$0")/.."
 . scripts/local-nodes.sh
 [ -d "$releases" ] || fail "usage: scripts/test-upgrade.sh RELEASES [TEST...]"
 need_toolchain
+need_python
 command -v xz >/dev/null || apt_install xz-utils
 
 begin_work upgrade
+commits=()
 for release in "$releases"/*/; do
+    commits+=("$(basename "$release")")
     unpacked=$work/$(basename "$release")
     mkdir -p "$unpacked/stored"
     for name in ruvector-cluster vector-node; do
@@ -22,6 +26,15 @@ for release in "$releases"/*/; do
     done
     tar -xJf "$release/stored.tar.xz" -C "$unpacked/stored"
 done
+
+RUVECTOR_CLUSTER_TEST_CLIENTS=$(realpath -m "${CARGO_TARGET_DIR:-target}")/released
+export RUVECTOR_CLUSTER_TEST_CLIENTS
+if git rev-list --quiet --no-walk "${commits[@]}" -- 2>/dev/null; then
+    scripts/released-clients.sh "${commits[@]}"
+else
+    say "== released clients: not tested, since the git history lacks one of these commits: ${commits[*]}"
+    set -- "$@" --skip clients::
+fi
 
 cargo build --quiet --locked --workspace --bin vector-node --test upgrade
 RUVECTOR_CLUSTER_TEST_RELEASES=$work run_program cargo test --locked --workspace --test upgrade -- --test-threads 1 --nocapture "${@:2}"

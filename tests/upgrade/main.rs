@@ -1,5 +1,5 @@
 //! Tests upgrades from each release. All data that the release stored is readable, and no request fails or stalls during a
-//! rolling upgrade under load.
+//! rolling upgrade under load. Released clients work across splits, and released data nodes are kept out of them.
 //!
 //! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
 
@@ -8,9 +8,11 @@
 #[path = "../support/harness.rs"]
 mod support;
 
+mod clients;
 mod load;
 mod mixed;
 mod rolling;
+mod splits;
 mod stored;
 
 use std::path::PathBuf;

@@ -9,6 +9,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::splits::split;
 use crate::support::ports::PortPair;
 use crate::support::process::{Process, program};
 use crate::support::{Api, DEADLINE, wait_for};
@@ -163,6 +164,30 @@ async fn the_directories_of_each_release_are_indexed_and_filtered() {
         .await;
         stored.assert_vectors().await;
         stored.assert_queries(Value::Null, 0).await;
+        stored.assert_queries(json!({"n": {"$gte": 40}, "t": "ä ☃"}), 40).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_shards_that_each_release_stored_split() {
+    for release in crate::releases() {
+        let stored = Stored::copy_of(&release);
+        let _control =
+            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let (api, index) = (Api::new(&stored.control.addr()), "--index hnsw --index-threshold 1");
+        let data = stored.spawn_data_node(index);
+        stored.assert_vectors().await;
+        let mut last = 0;
+        for shard in 0..stored.expected["map"]["num_shards"].as_u64().unwrap() {
+            last = split(&api, shard).await;
+        }
+        split(&api, last).await;
+        stored.assert_vectors().await;
+        stored.assert_queries(Value::Null, 0).await;
+
+        data.kill();
+        let _data = stored.spawn_data_node(index);
+        stored.assert_vectors().await;
         stored.assert_queries(json!({"n": {"$gte": 40}, "t": "ä ☃"}), 40).await;
     }
 }

@@ -1,0 +1,53 @@
+#!/usr/bin/env bash
+# Takes the clients of releases from the git history, for scripts/test-upgrade.sh.
+#   scripts/released-clients.sh COMMIT...
+# target/released/COMMIT gets the release's source, with its Python client, and `routing`: verify/released/src/routing.rs, built with
+# the release's Rust client.
+#
+# The programs are examples in a copy of this workspace. Cargo therefore selects the same features as for the tests, and reuses almost
+# all of their dependencies.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/toolchain.sh
+[ $# -ge 1 ] || fail "usage: scripts/released-clients.sh COMMIT..."
+need_toolchain
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+out=$target/released
+workspace=$out/workspace
+
+mkdir -p "$workspace"
+ln -sf "$PWD"/{bench,clients,crates,examples,raft,src,storage,tests,verify} "$workspace/"
+cp Cargo.lock "$workspace/"
+sed "s/^members = \[/&$(printf '"%s", ' "$@")/" Cargo.toml >"$workspace/Cargo.toml"
+# These are compiled again, and their speed doesn't matter here.
+printf '[profile.dev.package.%s]\nopt-level = 0\n' ruvector-cluster-{client,security} rustls "${@/#/routing-}" >>"$workspace/Cargo.toml"
+
+for commit in "$@"; do
+    mkdir -p "$out/$commit" "$workspace/$commit"
+    git archive "$commit" | tar -x -C "$out/$commit"
+    # Releases may have the same version, but the packages in one lock file must differ.
+    git show "$commit:Cargo.toml" | sed "s/^\(version = \".*\)\"/\1+$commit\"/" >"$out/$commit/Cargo.toml"
+    client=clients/rust
+    [ -d "$out/$commit/$client" ] || client=client
+    cat >"$workspace/$commit/Cargo.toml" <<END
+[package]
+name = "routing-$commit"
+edition = "2024"
+
+[[example]]
+name = "routing-$commit"
+path = "$PWD/verify/released/src/routing.rs"
+
+[dependencies]
+ruvector-cluster-client = { path = "../../$commit/$client", default-features = false }
+reqwest.workspace = true
+serde_json.workspace = true
+tokio.workspace = true
+tokio-util.workspace = true
+END
+done
+
+cargo build --quiet --manifest-path "$workspace/Cargo.toml" --target-dir "$target" --workspace --example 'routing-*'
+for commit in "$@"; do
+    cp "$target/debug/examples/routing-$commit" "$out/$commit/routing"
+done
