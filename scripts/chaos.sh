@@ -7,7 +7,8 @@
 #   scripts/chaos.sh --release ..            uses release builds; for runs longer than a few minutes, whose state grows large
 #   scripts/chaos.sh --built DIR ..          uses the binaries in DIR instead of building
 #   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too; adds
-#                                            long outages of all control nodes, during which the data nodes must serve
+#                                            long outages of all control nodes, during which the data nodes must serve;
+#                                            splits shards and cancels splits, except with --beside
 #   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
 #                                            in a directory of that name, plain or as .xz); with --vector-nodes, add
 #                                            --new-control-nodes to mix only the data nodes

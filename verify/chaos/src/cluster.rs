@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::api::{self, HttpTransport};
 use crate::disk::SmallDisk;
+use crate::keys::Depths;
 use crate::links::{End, Links};
 use crate::process::NodeProcess;
 use crate::record::{Recorder, Trace};
@@ -63,6 +64,8 @@ pub(crate) struct Cluster {
     pub(crate) disk: Option<SmallDisk>,
     /// The data nodes, if they run as processes.
     pub(crate) vectors: Option<VectorNodes>,
+    /// How far the requested splits may have divided the shards.
+    pub(crate) depths: Depths,
     trace: Trace,
 }
 
@@ -87,7 +90,18 @@ impl Cluster {
         let links = Links::listen(nodes.iter().map(end).collect(), recorder.trace()).await?;
         let (api, addrs) = (api::api()?, Arc::default());
         let trace = recorder.trace();
-        let cluster = Self { nodes, links, task, api, recorder, addrs, disk: None, vectors: None, trace };
+        let cluster = Self {
+            nodes,
+            links,
+            task,
+            api,
+            recorder,
+            addrs,
+            disk: None,
+            vectors: None,
+            depths: Depths::new(),
+            trace,
+        };
         cluster.publish();
         Ok(cluster)
     }

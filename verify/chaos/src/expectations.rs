@@ -6,9 +6,11 @@
 //!
 //! With `serve`, either result is allowed for:
 //!
-//! - a shard whose migration the outage interrupted, because its copies may have different assignments;
+//! - a shard whose migration or split the outage interrupted, because its copies may have different assignments;
 //! - a request that depends on a node of another build as its gateway, its primary or a restarted replica;
 //! - a request to a restarted data node, which has no shard map until the control nodes return.
+
+use std::collections::BTreeMap;
 
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_protocol::ids::ShardId;
@@ -60,8 +62,8 @@ pub(crate) struct Phase {
 pub(crate) struct Expectations {
     /// `None` if the control nodes disagree.
     pub(crate) setting: Option<WithoutQuorum>,
-    /// The shard map, indexed by shard id.
-    pub(crate) shards: Vec<MapShard>,
+    /// The shard map, including the split-off shards.
+    pub(crate) shards: BTreeMap<ShardId, MapShard>,
     /// The shards that may have been changing when the outage began.
     pub(crate) changing: Vec<ShardId>,
     /// The data nodes that run the build of `--beside`.
@@ -74,8 +76,7 @@ impl Expectations {
         if self.setting? == WithoutQuorum::Stop {
             return Some(Expected::NotServed);
         }
-        let shard =
-            self.shards.get(probe.shard.0 as usize).filter(|_| !self.changing.contains(&probe.shard))?;
+        let shard = self.shards.get(&probe.shard).filter(|_| !self.changing.contains(&probe.shard))?;
         let primary = shard.primary.as_ref()?.as_str();
         let is_in_sync = |node: &str| shard.in_sync.iter().any(|member| member.as_str() == node);
         let is_other_build = |node: &str| self.other_build.iter().any(|other| other == node);
@@ -96,7 +97,7 @@ impl Expectations {
                 Expected::Served => check_served(phase, probe)?,
                 Expected::NotServed => check_not_served(phase, probe)?,
             };
-            let (shard, data_plane) = (self.shards.get(probe.shard.0 as usize), &phase.data_plane);
+            let (shard, data_plane) = (self.shards.get(&probe.shard), &phase.data_plane);
             let detail =
                 format!("{probe} {what}; data nodes: {data_plane:?}; setting: {:?}; {shard:?}", self.setting);
             Some(Violation { rule, detail })

@@ -2,6 +2,7 @@
 
 mod members;
 mod outage;
+mod splits;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,10 +64,18 @@ pub(crate) enum Kind {
     KillData,
     /// Pause a data node. Requires --vector-nodes.
     PauseData,
+    /// Split a shard, and inject another fault meanwhile. Requires --vector-nodes.
+    Split,
+    /// Request a split, and cancel it. Requires --vector-nodes.
+    SplitCancel,
+    /// Split a shard, and kill a data node meanwhile. Requires --vector-nodes.
+    SplitKillData,
     /// Kill or pause all control nodes for longer than a lease, and check the data nodes meanwhile. Requires --vector-nodes.
     Outage,
     /// Like `outage`, but interrupt shard migrations with it.
     OutageMove,
+    /// Like `outage`, but interrupt a split with it.
+    OutageSplit,
     /// Like `outage`, but also kill and restart a data node during it.
     OutageKillData,
     /// Like `outage`, but also pause and resume a data node during it.
@@ -89,12 +98,24 @@ impl Kind {
 
     /// Whether this is a long outage of all control nodes. [`Faults::run_outage`] runs those, without a second fault.
     pub(crate) fn is_outage(self) -> bool {
-        matches!(self, Self::Outage | Self::OutageMove | Self::OutageKillData | Self::OutagePauseData)
+        matches!(
+            self,
+            Self::Outage
+                | Self::OutageMove
+                | Self::OutageSplit
+                | Self::OutageKillData
+                | Self::OutagePauseData
+        )
+    }
+
+    /// Whether the fault requests a split.
+    pub(crate) fn is_split(self) -> bool {
+        matches!(self, Self::Split | Self::SplitCancel | Self::SplitKillData | Self::OutageSplit)
     }
 
     /// Whether the fault requires data nodes that run as processes.
     pub(crate) fn needs_vector_nodes(self) -> bool {
-        matches!(self, Self::KillData | Self::PauseData) || self.is_outage()
+        matches!(self, Self::KillData | Self::PauseData) || self.is_outage() || self.is_split()
     }
 }
 
@@ -107,13 +128,26 @@ pub(crate) struct Faults {
     /// How many of those were killed before they had opened their files.
     pub(crate) killed_opening: u64,
     pub(crate) outages: OutageCounts,
+    /// The number of completed splits, if the run splits shards.
+    pub(crate) cuts: Option<usize>,
+    /// The shards that may be migrated, including those that a requested split will create.
+    shards: Vec<ShardId>,
     numbered: u64,
 }
 
 impl Faults {
     pub(crate) fn new(rng: Chance) -> Self {
         let outages = OutageCounts::default();
-        Self { rng, counts: BTreeMap::new(), reopened: 0, killed_opening: 0, outages, numbered: 0 }
+        Self {
+            rng,
+            counts: BTreeMap::new(),
+            reopened: 0,
+            killed_opening: 0,
+            outages,
+            cuts: None,
+            shards: (0..SHARDS).map(ShardId).collect(),
+            numbered: 0,
+        }
     }
 
     /// Starts a fault. Returns whether it took effect.
@@ -139,11 +173,16 @@ impl Faults {
             Kind::MemberAdded => self.add_member(cluster).await?,
             Kind::MemberRemoved => self.remove_member(cluster).await?,
             Kind::MemberReplaced => self.replace_member(cluster).await?,
-            Kind::KillData => cluster.vectors.as_mut().and_then(|nodes| nodes.kill(&self.rng)).is_some(),
+            Kind::Split => self.split_any(cluster).await.is_some(),
+            Kind::SplitCancel => self.cancel_split(cluster).await.is_some(),
+            Kind::SplitKillData => self.split_any(cluster).await.is_some() && self.kill_data(cluster),
+            Kind::KillData => self.kill_data(cluster),
             Kind::PauseData => cluster.vectors.as_ref().and_then(|nodes| nodes.pause(&self.rng)).is_some(),
-            Kind::Outage | Kind::OutageMove | Kind::OutageKillData | Kind::OutagePauseData => {
-                self.stop_control_nodes(cluster)
-            }
+            Kind::Outage
+            | Kind::OutageMove
+            | Kind::OutageSplit
+            | Kind::OutageKillData
+            | Kind::OutagePauseData => self.stop_control_nodes(cluster),
         };
         if took_effect {
             *self.counts.entry(kind).or_default() += 1;
@@ -165,6 +204,10 @@ impl Faults {
         }
         self.reopened += killed as u64;
         killed > 0
+    }
+
+    fn kill_data(&self, cluster: &mut Cluster) -> bool {
+        cluster.vectors.as_mut().and_then(|nodes| nodes.kill(&self.rng)).is_some()
     }
 
     async fn kill_leader(&mut self, cluster: &mut Cluster) -> bool {
@@ -306,8 +349,8 @@ impl Faults {
         let mut moved = false;
         for _ in 0..self.rng.between(1, 4) {
             self.numbered += 1;
-            let shard = self.rng.between(0, u64::from(SHARDS) - 1);
-            requested.push(ShardId(shard as u32));
+            let Some(&shard) = self.rng.pick(&self.shards) else { break };
+            requested.push(shard);
             let to = format!("d{}", self.rng.between(1, 4));
             let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
             let ask = Ask { key: Some(format!("move-{}", self.numbered)), ..ask };

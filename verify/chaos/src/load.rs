@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 use crate::api::{self, HttpTransport};
 use crate::cluster::{Cluster, SHARDS};
+use crate::cold::ColdPoints;
+use crate::keys::Depths;
 use crate::monitor::{self, MonitorStats};
 use crate::points::Points;
 use crate::record::Recorder;
@@ -50,6 +52,9 @@ pub(crate) struct Load {
     vectors: Option<Vec<String>>,
     rounds: u32,
     points: Option<Points>,
+    depths: Depths,
+    /// `None` unless the run splits shards.
+    cold: Option<ColdPoints>,
     round: JoinSet<()>,
     // Dropping this aborts the background tasks.
     _tasks: JoinSet<()>,
@@ -95,6 +100,12 @@ impl Load {
         let stats = MonitorStats::default();
         tasks.spawn(monitor::run(cluster.infos(), api::api()?, recorder, stats.clone()));
         let vectors = cluster.vectors.as_ref().map(VectorNodes::addrs);
+        let mut cold = None;
+        if let Some(addrs) = vectors.clone().filter(|_| cluster.task.splits_shards()) {
+            let points = ColdPoints::write(addrs, cluster.recorder.clone()).await?;
+            tasks.spawn(points.clone().run(rng.fork()));
+            cold = Some(points);
+        }
         let (numbered, rounds, round) = (0, 0, JoinSet::new());
         Ok(Self {
             registers,
@@ -106,6 +117,8 @@ impl Load {
             vectors,
             rounds,
             points: None,
+            depths: cluster.depths.clone(),
+            cold,
             round,
             _tasks: tasks,
         })
@@ -125,7 +138,8 @@ impl Load {
         }
         self.rounds += 1;
         if let Some(addrs) = &self.vectors {
-            let points = Points::new(addrs.clone(), SHARDS, self.rounds, &self.registers.recorder)?;
+            let points =
+                Points::new(addrs.clone(), self.depths.clone(), self.rounds, &self.registers.recorder)?;
             points.start(&self.rng, &self.registers.stop, &mut self.round);
             self.points = Some(points);
         }
@@ -148,6 +162,9 @@ impl Load {
         self.read_everything_back(cluster).await?;
         // Reading back writes too, and the checks below can take long.
         cluster.recorder.clients_paused();
+        if let Some(cold) = &self.cold {
+            cold.read_back().await;
+        }
         if let Some(points) = &self.points {
             points.read_everything_back().await;
             let ask = Ask::get("/v1/health");

@@ -7,7 +7,7 @@
 //! After the faults are healed, every control node must respond within a minute, and be a voter or learner as expected.
 //!
 //! With `--vector-nodes`, the faults include long outages of all control nodes. `expectations.rs` says which requests the data
-//! nodes must serve during an outage, and which they must not serve.
+//! nodes must serve during an outage, and which they must not serve. Shards also split, unless `--beside` adds another build.
 //!
 //! `--reopen N --nodes 1` kills a lone control node N times, and requires every acknowledged write to survive.
 //!
@@ -18,10 +18,12 @@
 mod api;
 mod checkers;
 mod cluster;
+mod cold;
 mod data;
 mod disk;
 mod expectations;
 mod faults;
+mod keys;
 mod links;
 mod load;
 mod monitor;

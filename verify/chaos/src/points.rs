@@ -4,7 +4,8 @@
 //! unique to the write.
 //!
 //! The clients also check the epoch of each response. An old primary may finish a request that it received before its successor
-//! served. But a request that starts after a newer epoch has served must not be served under an older epoch.
+//! served. But a request that starts after a newer epoch has served must not be served under an older epoch. The halves of
+//! a split have their own epochs, so this check only compares keys that are certainly in one shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -13,7 +14,6 @@ use std::time::Duration;
 use anyhow::Result;
 use ruvector_cluster_check::data::OLD_EPOCH;
 use ruvector_cluster_check::history::{DataAct, DataOp, Span};
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_witness::ledger::Written;
 use ruvector_cluster_witness::vectors::{Kind, VectorClient, read_result, write_act};
@@ -22,12 +22,11 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::keys::{Depths, KEYS, keys_of};
 use crate::record::Recorder;
 
 /// Components of a vector.
 pub(crate) const DIMENSIONS: usize = 4;
-/// Number of keys per round.
-const KEYS: usize = 48;
 /// Number of concurrent clients.
 const CLIENTS: u32 = 4;
 /// The longest pause between two operations.
@@ -43,8 +42,9 @@ pub(crate) struct Points {
     addrs: Arc<Vec<String>>,
     keys: Arc<Vec<(String, ShardId)>>,
     value: Arc<AtomicU32>,
-    /// The highest epoch in any response so far, by shard.
+    /// The highest epoch in any response so far, by key.
     epochs: Arc<Vec<AtomicU64>>,
+    depths: Depths,
     recorder: Recorder,
 }
 
@@ -53,13 +53,14 @@ impl Points {
     ///
     /// # Errors
     /// When the HTTP client can't be set up.
-    pub(crate) fn new(addrs: Vec<String>, shards: u32, round: u32, recorder: &Recorder) -> Result<Self> {
+    pub(crate) fn new(addrs: Vec<String>, depths: Depths, round: u32, recorder: &Recorder) -> Result<Self> {
         Ok(Self {
             client: VectorClient::new(crate::secure::credentials())?,
             addrs: Arc::new(addrs),
-            keys: Arc::new(keys_of(round, shards)),
+            keys: Arc::new(keys_of(round)),
             value: Arc::default(),
-            epochs: Arc::new((0..shards).map(|_| AtomicU64::new(0)).collect()),
+            epochs: Arc::new((0..KEYS).map(|_| AtomicU64::new(0)).collect()),
+            depths,
             recorder: recorder.clone(),
         })
     }
@@ -81,29 +82,23 @@ impl Points {
         }
     }
 
-    /// Returns the index of a random key in `shard`.
-    pub(crate) fn key_in(&self, shard: ShardId, rng: &Chance) -> usize {
-        let keys: Vec<usize> = (0..KEYS).filter(|key| self.keys[*key].1 == shard).collect();
-        *rng.pick(&keys).expect("every shard has a key")
-    }
-
     /// Writes a key if `kind` is a write, and otherwise reads it. Records the result.
     ///
     /// # Errors
     /// Why the request failed.
     pub(crate) async fn send(&self, process: u32, kind: Kind, addr: &str, key: usize) -> Result<(), String> {
         let (name, shard) = &self.keys[key];
-        let highest = &self.epochs[shard.0 as usize];
-        let before = highest.load(Ordering::SeqCst);
+        let before: Vec<u64> = self.epochs.iter().map(|epoch| epoch.load(Ordering::SeqCst)).collect();
         let epoch = if kind == Kind::Write {
             self.write(process, addr, key).await?
         } else {
             self.read(process, addr, key).await?
         };
         let Some(Epoch(epoch)) = epoch else { return Ok(()) };
-        highest.fetch_max(epoch, Ordering::SeqCst);
+        self.epochs[key].fetch_max(epoch, Ordering::SeqCst);
+        let before = self.depths.together_with(key).map(|other| before[other]).max().unwrap_or(0);
         if epoch < before {
-            let request = format!("{kind:?} of {name} in shard {shard} at {addr}");
+            let request = format!("{kind:?} of {name} in bootstrap shard {shard} at {addr}");
             let detail =
                 format!("{request} was served under epoch {epoch}, but epoch {before} had already served");
             self.recorder.violation(OLD_EPOCH, detail);
@@ -160,15 +155,6 @@ impl Points {
     }
 }
 
-/// Returns a round's keys with their shards. The keys are spread evenly, so that the clients reach every shard.
-fn keys_of(round: u32, shards: u32) -> Vec<(String, ShardId)> {
-    let mut candidates = (0_u64..).map(|n| format!("s{round}-{n}"));
-    let wanted = (0..shards).map(ShardId).cycle().take(KEYS);
-    wanted
-        .filter_map(|shard| Some((candidates.find(|key| shard_of_key(key, shards) == shard)?, shard)))
-        .collect()
-}
-
 fn vector_of(value: u32) -> Vec<u32> {
     // Exact as a float below 2^24.
     (0..DIMENSIONS).map(|index| if index == 0 { value } else { 1 }).collect()
@@ -188,14 +174,6 @@ fn value_of(vector: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn keys_are_spread_evenly_over_the_shards() {
-        let keys = keys_of(3, 8);
-        for shard in (0..8).map(ShardId) {
-            assert_eq!(keys.iter().filter(|(key, _)| shard_of_key(key, 8) == shard).count(), KEYS / 8);
-        }
-    }
 
     #[test]
     fn only_a_well_formed_vector_has_a_value() {

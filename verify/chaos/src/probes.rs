@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_witness::Chance;
 use ruvector_cluster_witness::vectors::Kind;
 use tokio::task::JoinSet;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::SHARDS;
+use crate::keys::keys_in;
 use crate::points::Points;
 use crate::vectors::VectorNodes;
 
@@ -60,34 +62,40 @@ impl fmt::Display for Probe {
     }
 }
 
-/// The running probes: a reader and a writer for each pair of a data node and a shard.
+/// The running probes: a reader and a writer for each pair of a data node and a probed shard.
 pub(crate) struct Probes {
+    /// One random part of each bootstrap shard, so that splits don't raise the load.
+    pub(crate) shards: Vec<ShardId>,
     probes: Arc<Mutex<Vec<Probe>>>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
 }
 
 impl Probes {
-    pub(crate) fn start(nodes: &VectorNodes, points: &Points, rng: &Chance) -> Self {
-        let mut this = Self { probes: Arc::default(), stop: CancellationToken::new(), tasks: JoinSet::new() };
-        for (gateway, addr) in nodes.names().into_iter().zip(nodes.addrs()) {
-            for shard in (0..SHARDS).map(ShardId) {
+    pub(crate) fn start(nodes: &VectorNodes, map: &CompactMap, points: &Points, rng: &Chance) -> Self {
+        let shards =
+            (0..SHARDS).filter_map(|shard| rng.pick(&map.parts_of(ShardId(shard), 0)).copied()).collect();
+        let mut this =
+            Self { shards, probes: Arc::default(), stop: CancellationToken::new(), tasks: JoinSet::new() };
+        for shard in this.shards.clone() {
+            let keys = keys_in(map, shard);
+            for (gateway, addr) in nodes.names().into_iter().zip(nodes.addrs()) {
                 for kind in [Kind::Read, Kind::Write] {
                     let probe = Probe { gateway: gateway.clone(), shard, kind, requests: Vec::new() };
-                    this.spawn(probe, addr.clone(), points.clone(), rng.fork());
+                    this.spawn(probe, addr.clone(), keys.clone(), points.clone(), rng.fork());
                 }
             }
         }
         this
     }
 
-    fn spawn(&mut self, probe: Probe, addr: String, points: Points, rng: Chance) {
-        let (index, shard, kind) = (self.tasks.len(), probe.shard, probe.kind);
+    fn spawn(&mut self, probe: Probe, addr: String, keys: Vec<usize>, points: Points, rng: Chance) {
+        let (index, kind) = (self.tasks.len(), probe.kind);
         lock(&self.probes).push(probe);
         let (probes, stop) = (self.probes.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             while stop.run_until_cancelled(rng.wait_ms(PAUSE_MS.0, PAUSE_MS.1)).await.is_some() {
-                let (key, sent) = (points.key_in(shard, &rng), Instant::now());
+                let (key, sent) = (*rng.pick(&keys).expect("every shard has a key"), Instant::now());
                 let result = points.send(FIRST_PROCESS + index as u32, kind, &addr, key).await;
                 lock(&probes)[index].requests.push(Request { sent, ended: Instant::now(), result });
             }

@@ -71,6 +71,11 @@ impl Task {
     pub(crate) fn has_mixed_control_nodes(&self) -> bool {
         self.programs.len() > 1
     }
+
+    /// Whether the faults include splits. They need data nodes that all run this build.
+    pub(crate) fn splits_shards(&self) -> bool {
+        self.vector_programs.len() == 1 && self.kinds.iter().any(|kind| kind.is_split())
+    }
 }
 
 /// Runs the task.
@@ -109,6 +114,10 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
             VectorNodes::prepare(DATA_NODES, &task.vector_programs, &coordinators, &task.work, &recorder);
         if let [_, other] = task.vector_programs.as_slice() {
             println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
+            let splits = kinds.extract_if(.., |kind| kind.is_split());
+            skipped.extend(
+                splits.map(|kind| format!("{}: builds before 0.1.7 can't split shards", kind.name())),
+            );
         }
         cluster.vectors = Some(nodes);
     }
@@ -157,6 +166,7 @@ impl Run {
             // The run has already failed, so return its violations without reading the registers back.
             return Ok(self.cluster.recorder.so_far().violations);
         }
+        self.faults.wait_for_splits(&self.cluster).await;
         self.load.end_round(&mut self.cluster).await
     }
 
@@ -172,7 +182,8 @@ impl Run {
         }
         for kind in first.into_iter().chain(self.second(first)) {
             self.faults.begin(&mut self.cluster, kind).await?;
-            if !kind.changes_membership() {
+            // The next fault, or the healing, should hit a split that is still in progress.
+            if !kind.changes_membership() && kind != Kind::Split {
                 self.rng.wait_ms(100, 2_500).await;
             }
             self.cluster.check_processes();
@@ -192,7 +203,8 @@ impl Run {
     }
 
     fn second(&self, first: Option<Kind>) -> Option<Kind> {
-        let alone = first.is_none_or(Kind::changes_membership) || self.rng.per_mille(500);
+        let alone = first.is_none_or(Kind::changes_membership)
+            || (first != Some(Kind::Split) && self.rng.per_mille(500));
         let second = self.rng.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.changes_membership());
         // `Partial` requires a connected majority, which another fault may remove.
         second.filter(|kind| *kind != Kind::Partial && !kind.is_outage())

@@ -20,6 +20,7 @@ pub(crate) struct Summary {
     reopened: u64,
     killed_opening: u64,
     outages: OutageCounts,
+    cuts: Option<usize>,
     elections: usize,
     compared: usize,
     watched: usize,
@@ -43,6 +44,7 @@ impl Summary {
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
             outages: faults.outages,
+            cuts: faults.cuts,
             elections: stats.elections(),
             compared: stats.compared(),
             watched: history.watches.iter().map(|watch| watch.items.len()).sum(),
@@ -77,6 +79,9 @@ impl fmt::Display for Summary {
         let OutageCounts { total, serving, served } = self.outages;
         row("outages of all control nodes", format!("{total}, {serving} of them with without_quorum=serve"))?;
         row("  requests served without a lease", served.to_string())?;
+        if let Some(cuts) = self.cuts {
+            row("completed splits", cuts.to_string())?;
+        }
         row("elections", self.elections.to_string())?;
         row("state hashes compared", self.compared.to_string())?;
         row("watch events", self.watched.to_string())?;

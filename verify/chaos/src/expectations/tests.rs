@@ -11,7 +11,8 @@ use crate::probes::Request;
 fn serving() -> Expectations {
     let nodes = ["d1", "d2", "d3"].map(|name| NodeId::new(name).unwrap());
     let (primary, replicas) = (Some(nodes[0].clone()), nodes[1..].to_vec());
-    let shards = vec![MapShard { epoch: Epoch(1), primary, replicas, in_sync: nodes.to_vec() }];
+    let shards =
+        [(ShardId(0), MapShard { epoch: Epoch(1), primary, replicas, in_sync: nodes.to_vec() })].into();
     Expectations {
         setting: Some(WithoutQuorum::Serve),
         shards,

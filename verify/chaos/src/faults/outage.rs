@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use ruvector_cluster_protocol::ids::Revision;
-use ruvector_cluster_protocol::wire::{ClusterView, Event, ShardMap};
+use ruvector_cluster_protocol::ids::{Revision, ShardId};
+use ruvector_cluster_protocol::map::CompactMap;
+use ruvector_cluster_protocol::wire::{ClusterView, Event, FullShardMap};
 use ruvector_cluster_witness::{Ask, TakesDown};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Faults, Kind};
-use crate::cluster::{Cluster, SHARDS};
+use crate::cluster::Cluster;
 use crate::expectations::{DataPlane, Expectations, Expected, Phase};
 use crate::points::Points;
 use crate::probes::{Probe, Probes};
@@ -51,6 +52,7 @@ pub(crate) struct OutageCounts {
 /// The state of a cluster whose copies are all in sync, and whose shard map has been stable for a lease.
 struct Baseline {
     expectations: Expectations,
+    map: CompactMap,
     /// The revision at which the stable period ended.
     revision: Revision,
     lease: Duration,
@@ -78,11 +80,18 @@ impl Faults {
             let value = if self.rng.per_mille(250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
             settings::write(cluster, value).await;
         }
+        self.wait_for_splits(cluster).await;
         let Some(mut baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
-        let probes = Probes::start(data_nodes(cluster)?, points, &self.rng);
+        let probes = Probes::start(data_nodes(cluster)?, &baseline.map, points, &self.rng);
         if kind == Kind::OutageMove {
             self.move_shards(cluster, &mut baseline.expectations.changing).await;
             self.rng.wait_ms(0, 300).await;
+        }
+        if kind == Kind::OutageSplit
+            && let Some(shard) = self.pick_divisible(&baseline.map, probes.shards.iter().copied())
+        {
+            baseline.expectations.changing.push(shard);
+            self.split(cluster, &baseline.map, shard).await;
         }
         self.begin(cluster, kind).await?;
         let mut outage = Outage { baseline, probes, began: Instant::now(), phases: Vec::new() };
@@ -252,30 +261,33 @@ async fn baseline(cluster: &Cluster) -> Result<Baseline, String> {
     let before = healthy_map(cluster).await?;
     sleep(lease).await;
     let after = healthy_map(cluster).await?;
-    if before.shards != after.shards {
+    if before.map.shards != after.map.shards || before.split_off != after.split_off {
         return Err(format!(
             "the shard map changed between revisions {} and {}",
-            before.revision, after.revision
+            before.map.revision, after.map.revision
         ));
     }
     let other_build = cluster.vectors.iter().flat_map(VectorNodes::of_other_build).collect();
-    let expectations = Expectations { setting, shards: after.shards, changing: Vec::new(), other_build };
-    Ok(Baseline { expectations, revision: after.revision, lease })
+    let split_off = after.split_off.iter().map(|off| (off.id, off.shard.clone()));
+    let shards = (0..).map(ShardId).zip(after.map.shards.clone()).chain(split_off).collect();
+    let expectations = Expectations { setting, shards, changing: Vec::new(), other_build };
+    Ok(Baseline { expectations, revision: after.map.revision, map: CompactMap::from_full(after), lease })
 }
 
 /// Returns the shard map, provided that all data nodes are alive, all copies are in sync, and no migration is active.
-async fn healthy_map(cluster: &Cluster) -> Result<ShardMap, String> {
-    let map = get(cluster, "/v1/map").await?;
+async fn healthy_map(cluster: &Cluster) -> Result<FullShardMap, String> {
+    let full: FullShardMap =
+        serde_json::from_value(get(cluster, "/v1/map").await?).map_err(|e| e.to_string())?;
     let health = get(cluster, "/v1/health").await?;
     let are_alive = health["healthy_nodes"] == health["total_nodes"];
-    if !are_alive || health["shards"]["active"] != SHARDS {
+    if !are_alive || health["shards"]["active"] != full.map.shards.len() + full.split_off.len() {
         return Err(format!("health: {health}"));
     }
     let active = get(cluster, "/v1/migrations?active=true").await?;
     if !active["migrations"].as_array().is_some_and(Vec::is_empty) {
         return Err(format!("active migrations: {active}"));
     }
-    serde_json::from_value(map).map_err(|e| e.to_string())
+    Ok(full)
 }
 
 async fn get(cluster: &Cluster, path: &str) -> Result<Value, String> {
