@@ -2,6 +2,7 @@
 //!
 //! The [`Tally`] counts every request, and every failure with its time, so a successful retry does not hide a failure.
 
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ pub(crate) struct DataClient {
     refreshing: Arc<tokio::sync::Mutex<()>>,
     tally: Tally,
     requests: Arc<ShardRequests>,
-    num_shards: u32,
+    /// The number of shards that a search must cover. It has two values during a split.
+    shards: Arc<Mutex<RangeInclusive<u32>>>,
 }
 
 impl DataClient {
@@ -57,13 +59,22 @@ impl DataClient {
             refreshing: Arc::default(),
             tally,
             requests: Arc::new(ShardRequests::new(num_shards)),
-            num_shards,
+            shards: Arc::new(Mutex::new(num_shards..=num_shards)),
         })
     }
 
     /// Returns the request counts per shard.
     pub(crate) fn requests(&self) -> &ShardRequests {
         &self.requests
+    }
+
+    /// Sets the number of shards that a search must cover.
+    pub(crate) fn expect_shards(&self, shards: RangeInclusive<u32>) {
+        *self.shards.lock().unwrap_or_else(PoisonError::into_inner) = shards;
+    }
+
+    fn expected_shards(&self) -> RangeInclusive<u32> {
+        self.shards.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Keeps the list of alive nodes fresh.
@@ -117,10 +128,15 @@ impl DataClient {
     /// Returns the `k` nearest neighbours over all shards. A response that covers fewer shards counts as a failure.
     pub(crate) async fn search(&self, turn: usize, vector: &[f32], k: usize) -> Result<Vec<Neighbour>> {
         let send = |target: String| async move {
+            let least = *self.expected_shards().start();
             let response = self.client.search(&target, vector, k).await.map_err(|failure| failure.reason)?;
             let found: SearchResults = serde_json::from_value(response.body).map_err(|e| e.to_string())?;
-            let (some, all) = (found.shards_searched, self.num_shards);
-            if some == all { Ok(found.results) } else { Err(format!("searched {some} of {all} shards")) }
+            let (some, all) = (found.shards_searched, *self.expected_shards().end());
+            if (least..=all).contains(&some) {
+                Ok(found.results)
+            } else {
+                Err(format!("searched {some} of {all} shards"))
+            }
         };
         let found = self.retry(Kind::Search, turn, send).await?;
         self.requests.searched();

@@ -1,6 +1,6 @@
 //! The demo behind scripts/demo.sh: a cluster of processes on loopback, with real vectors. A client continuously reads, writes
 //! and searches while nodes join, die, return, hand shards over and leave, and one becomes hot. For a while, all control nodes are
-//! dead.
+//! dead. Finally, a shard splits.
 //!
 //! The demo prints its progress, then its findings. It exits with 1 if anything was lost or wrong, or if a request failed for any
 //! reason other than the killed data node. It always stops all processes, unless `--keep` is given.

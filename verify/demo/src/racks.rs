@@ -75,7 +75,7 @@ async fn read_stream(control: &ControlClient, turn: usize, seen: &Mutex<RackWatc
 
 fn take(event: &Event, seen: &mut RackWatch) -> Result<()> {
     match event.name.as_str() {
-        "snapshot" => seen.begin(&serde_json::from_str(&event.data)?),
+        "snapshot" => seen.begin_full(&serde_json::from_str(&event.data)?),
         "change" => seen.take(&serde_json::from_str(&event.data)?),
         "bookmark" => {
             let bookmark: WatchBookmark = serde_json::from_str(&event.data)?;

@@ -30,6 +30,7 @@ use ruvector_cluster_local::progress::{ProgressLog, format_count, format_duratio
 
 mod balance;
 mod failures;
+mod split;
 
 /// The racks of d1 to d5, and of d6, which joins later. There is one more rack than copies, so that a node can leave any rack.
 const RACKS: [&str; 6] = ["r1", "r2", "r3", "r4", "r1", "r2"];
@@ -133,6 +134,7 @@ impl<'a> Demo<'a> {
         self.migrate_a_shard().await.context("migrating a shard")?;
         self.drain_a_node().await.context("draining a node")?;
         self.create_hotspot().await.context("rebalancing a skewed load")?;
+        self.split_a_shard().await.context("splitting a shard")?;
         self.finish().await.context("verifying the data")
     }
 
