@@ -20,8 +20,9 @@ pub(crate) fn findings(state: &Metadata, view: &LeaderView) -> impl Iterator<Ite
 
 fn in_progress(state: &Metadata) -> Option<Finding> {
     state.active_splits().next()?;
-    let detail = format!("shards that are splitting: {}", some(state.active_splits().map(|(id, _)| id)));
-    let advice = "They keep serving. To see why each one splits, and what it waits for";
+    let detail =
+        format!("splits in progress: {}", some(state.active_splits().map(|(id, _)| format!("shard {id}"))));
+    let advice = "The shards keep serving. To see why each one splits, and what it waits for";
     Some(Finding::new(Healthy, SHARDS_SPLITTING, detail).remedy(advice, "shards list --splitting"))
 }
 
@@ -53,7 +54,7 @@ fn blocked(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     let first = large.first()?.id;
     let remedy =
         if nodes.is_empty() { "rebalance resume".to_owned() } else { format!("shards explain {first}") };
-    let ids = some(large.iter().map(|row| row.id));
-    let detail = format!("shards over split_bytes ({}) that don't split: {ids}; {why}", bytes(limit));
+    let ids = some(large.iter().map(|row| format!("shard {}", row.id)));
+    let detail = format!("over split_bytes ({}), but not splitting: {ids}; {why}", bytes(limit));
     Some(Finding::new(Healthy, "splits_blocked", detail).about(nodes).remedy(advice, &remedy))
 }

@@ -52,9 +52,10 @@ with closing(VectorCluster()) as cluster:
     cluster.start()
     urllib.request.urlretrieve(f"http://{cluster.seeds[0]}/openapi.json", "openapi.json")
     subprocess.run(["openapi-spec-validator", "openapi.json"], check=True)
-    read_with_a_generated_client(f"http://{cluster.seeds[0]}")
     arguments = cluster.data["d1"].args
     data_node.check(arguments[arguments.index("--listen") + 1])
+    # This splits a shard, and the examples above count the shards.
+    read_with_a_generated_client(f"http://{cluster.seeds[0]}")
     # They would connect to the addresses of made-up nodes.
     for node in cluster.data.values():
         node.kill()
