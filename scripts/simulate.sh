@@ -35,6 +35,8 @@ results="$(mktemp)"
 trap 'rm -f "$results"' EXIT
 say "== simulation"
 "$built/ruvector-cluster-simulation" --mutant all "$@" | tee "$results" || true
+# This mutant needs a run that restores a backup from before a split.
+"$built/ruvector-cluster-simulation" --mutant restore-forgets-cuts --from 41 --seeds 20 | tee -a "$results" || true
 say "== model checker (mutants of the protocol)"
 while read -r mutant scenario states; do
     "$built/ruvector-cluster-model" --mutant "$mutant" --scenario "$scenario" --states "$states" | tee -a "$results" || true
@@ -64,6 +66,9 @@ promise-not-kept promises 100000
 proposes-despite-promise second-successor 100000
 restart-forgets-promises promises 100000
 any-disk-responds old-disk 100000
+adopt-before-cut split 100000
+keys-unchecked split-reads 100000
+promise-binds-one-half split-promises 100000
 MUTANTS
 grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
 # Only a test in raft/ detects this mutant: verify/README.md says why.

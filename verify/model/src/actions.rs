@@ -3,13 +3,14 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::Incarnation;
+use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
 
+use crate::copy::CopyId;
 use crate::ghost::Rule;
-use crate::node::{KEY, SHARD};
+use crate::key::Key;
 use crate::world::{Message, NODES, World};
 
-/// A transition of the model. Arguments are node numbers, or indices into the messages in flight.
+/// A transition of the model. A number is that of a node, or an index into the messages in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// All clocks advance by half a lease.
@@ -19,7 +20,7 @@ pub enum Action {
     /// A data node installs its latest assignments.
     Install(usize),
     /// A store executes its oldest queued action.
-    Store(usize),
+    Store(CopyId),
     /// The leader decides.
     Decide,
     /// The leader's next proposal is committed.
@@ -30,10 +31,10 @@ pub enum Action {
     Lose(usize),
     /// A message is delivered, and stays in flight to be delivered again.
     Repeat(usize),
-    /// A client writes at a node.
-    Write(usize),
-    /// A client reads at a node.
-    Read(usize),
+    /// A client writes a key at a copy.
+    Write(CopyId, Key),
+    /// A client reads a key at a copy.
+    Read(CopyId, Key),
     /// A data node crashes. The flag is whether its store's queued actions reach the disk.
     Crash(usize, bool),
     /// A data node registers. Its process starts first, unless it already runs.
@@ -47,20 +48,22 @@ pub enum Action {
     /// The leader changes. The flag is whether the old leader's pending proposal is committed.
     Lead(bool),
     /// An operator starts a migration to a node.
-    Migrate(usize),
+    Migrate(CopyId),
     /// A step that concerns fencing by copies.
     Fencing(FencingAction),
+    /// A step that concerns a split.
+    Split(SplitAction),
 }
 
-/// A transition that only the scenarios with fencing by copies enable. Arguments are node numbers, unless stated otherwise.
+/// A transition that only the scenarios with fencing by copies enable. Numbers are those of nodes, unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FencingAction {
     /// This node's clock advances by 1 ms less than a promise. All other clocks advance 5 % more.
     Drift(usize),
-    /// An admitted read takes its next step. The second argument is the read's index at the node.
-    ContinueRead(usize, usize),
+    /// An admitted read takes its next step. The second argument is the read's index at the copy.
+    ContinueRead(CopyId, usize),
     /// The leader proposes a failover to a node.
-    Promote(usize),
+    Promote(CopyId),
     /// The first node suspects the second.
     Suspect(usize, usize),
     /// A data node is partitioned from the other data nodes.
@@ -77,6 +80,17 @@ pub enum FencingAction {
     Upgrade(usize),
 }
 
+/// A transition that only the scenarios with splits enable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SplitAction {
+    /// The cut of a shard is committed.
+    CommitCut(ShardId),
+    /// A data node takes its next step of a cut: it starts to close the copy, or runs one of the two disk steps.
+    Splitter(usize),
+    /// An operator moves a copy to the node without one.
+    MoveAway(CopyId),
+}
+
 impl World {
     /// Appends the enabled actions, in a fixed order.
     pub(crate) fn actions(&self, actions: &mut Vec<Action>) {
@@ -88,6 +102,7 @@ impl World {
             self.node_actions(at, actions);
         }
         actions.extend(self.fencing_actions().into_iter().map(Action::Fencing));
+        actions.extend(self.split_actions().into_iter().map(Action::Split));
         if !self.at_once.proposals && !self.control.proposals.is_empty() {
             actions.push(Action::Commit);
         }
@@ -111,9 +126,9 @@ impl World {
                 continue;
             }
             let is_cut = match **message {
-                Message::Report { from: at, .. } | Message::Outcome { to: at, .. } => self.cut[at],
+                Message::Report { from: at, .. } | Message::Outcome { to: at, .. } => self.cut[at.node],
                 Message::Granted { to: at, .. } => self.cut[at],
-                Message::Request { .. } | Message::Answer { .. } => false,
+                Message::Request(_) | Message::Answer { .. } => false,
                 Message::Confirm { .. } | Message::Confirmed { .. } => false,
             };
             if !is_cut {
@@ -122,7 +137,7 @@ impl World {
             if self.left.losses > 0 {
                 actions.push(Action::Lose(place));
             }
-            let may_repeat = matches!(**message, Message::Report { .. } | Message::Request { .. });
+            let may_repeat = matches!(**message, Message::Report { .. } | Message::Request(_));
             if may_repeat && !is_cut && self.left.repeats > 0 {
                 actions.push(Action::Repeat(place));
             }
@@ -135,63 +150,88 @@ impl World {
             actions.push(Action::Start(at));
         }
         if !node.is_on() {
-            if self.left.wipes > 0 && node.disk.is_some() {
+            if self.left.wipes > 0 && node.has_data() {
                 actions.push(Action::Wipe(at));
             }
-            if self.left.set_backs > 0 && node.snapshot.is_some() && node.snapshot != node.disk {
+            if self.left.set_backs > 0 && node.snapshot.is_some() && node.snapshot != node.copies[0].disk {
                 actions.push(Action::SetBack(at));
             }
             return;
         }
-        if !node.queue.is_empty() {
-            actions.push(Action::Store(at));
-        }
+        actions.extend(self.copies_on(at).filter(|id| !self[*id].queue.is_empty()).map(Action::Store));
         if !self.at_once.installs && self.may_install(at) {
             actions.push(Action::Install(at));
         }
         if !self.at_once.beats && self.may_beat(at) {
             actions.push(Action::Beat(at));
         }
-        if node.leads() && self.left.writes > 0 {
-            actions.push(Action::Write(at));
-        }
-        if node.leads() && self.left.reads > 0 {
-            actions.push(Action::Read(at));
+        for id in self.copies_on(at).filter(|id| self[*id].leads()) {
+            for key in self.keys().filter(|key| self.ever_had(id.shard, *key)) {
+                actions.extend((self.left.writes > 0).then_some(Action::Write(id, key)));
+                actions.extend((self.left.reads > 0).then_some(Action::Read(id, key)));
+            }
         }
         if self.left.crashes > 0 {
             actions.push(Action::Crash(at, false));
-            if !node.queue.is_empty() {
+            if node.has_queued_actions() {
                 actions.push(Action::Crash(at, true));
             }
         }
         if self.left.cuts > 0 && !self.cut[at] {
             actions.push(Action::Cut(at));
         }
-        let is_spare = self.control.metadata.active_migrations().next().is_none() && !node.leads();
-        if self.left.migrations > 0 && is_spare && !self.is_outage {
-            actions.push(Action::Migrate(at));
+        let is_idle = self.control.metadata.active_migrations().next().is_none();
+        if self.left.migrations > 0 && is_idle && !self.is_outage {
+            actions.extend(self.copies_on(at).filter(|id| !self[*id].leads()).map(Action::Migrate));
         }
+    }
+
+    /// Whether the current map or an earlier one routes the key to `shard`.
+    fn ever_had(&self, shard: ShardId, key: Key) -> bool {
+        let owner = self.shard_of(key);
+        shard == owner || self.control.metadata.cuts_of(owner).iter().any(|cut| cut.from == shard)
+    }
+
+    fn split_actions(&self) -> Vec<SplitAction> {
+        let mut actions = Vec::new();
+        if !self.at_once.splitter {
+            actions.extend((0..NODES).map(SplitAction::Splitter));
+        }
+        for shard in self.control.metadata.shards().filter(|_| !self.is_outage) {
+            if self.left.splits > 0 {
+                actions.push(SplitAction::CommitCut(shard.id));
+            }
+            if self.left.moves > 0 {
+                let holders = shard.full_copies().filter_map(|name| self.number_of(name));
+                actions.extend(holders.map(|node| SplitAction::MoveAway(CopyId { node, shard: shard.id })));
+            }
+        }
+        actions
     }
 
     fn fencing_actions(&self) -> Vec<FencingAction> {
         let (left, mut actions) = (&self.left, Vec::new());
         let mut offer = |is_enabled: bool, action| actions.extend(is_enabled.then_some(action));
-        let shard = self.control.metadata.shard(SHARD);
         for (at, node) in self.nodes.iter().enumerate() {
-            let is_candidate = shard.is_some_and(|shard| {
-                shard.in_sync.contains(&node.name) && shard.primary.as_ref() != Some(&node.name)
-            });
-            offer(left.promotions > 0 && is_candidate && !self.is_outage, FencingAction::Promote(at));
-            offer(left.drifts > 0 && node.leads(), FencingAction::Drift(at));
-            (0..node.readings.len()).for_each(|index| offer(true, FencingAction::ContinueRead(at, index)));
-            let in_sync = node.assignment.iter().flat_map(|assignment| &assignment.in_sync);
-            for other in in_sync.filter_map(|name| self.number_of(name)).filter(|other| *other != at) {
-                offer(
-                    left.suspicions > 0 && node.is_fenced && node.leads(),
-                    FencingAction::Suspect(at, other),
-                );
+            for id in self.copies_on(at) {
+                let is_candidate = self.control.metadata.shard(id.shard).is_some_and(|shard| {
+                    shard.in_sync.contains(&node.name) && shard.primary.as_ref() != Some(&node.name)
+                });
+                offer(left.promotions > 0 && is_candidate && !self.is_outage, FencingAction::Promote(id));
             }
-            let may_partition = left.partitions > 0 && self.apart.is_none() && node.disk.is_some();
+            offer(left.drifts > 0 && node.leads(), FencingAction::Drift(at));
+            for id in self.copies_on(at) {
+                (0..self[id].readings.len())
+                    .for_each(|index| offer(true, FencingAction::ContinueRead(id, index)));
+                let in_sync = self[id].assigned.iter().flat_map(|assigned| &assigned.assignment.in_sync);
+                for other in in_sync.filter_map(|name| self.number_of(name)).filter(|other| *other != at) {
+                    offer(
+                        left.suspicions > 0 && node.is_fenced && self[id].leads(),
+                        FencingAction::Suspect(at, other),
+                    );
+                }
+            }
+            let may_partition = left.partitions > 0 && self.apart.is_none() && node.has_data();
             offer(may_partition, FencingAction::Partition(at));
             let may_start = !node.is_on() && (self.is_outage || left.unregistered_starts > 0);
             offer(may_start, FencingAction::StartUnregistered(at));
@@ -243,13 +283,13 @@ impl World {
                 let message = Arc::clone(&self.net[place]);
                 self.deliver(&message);
             }
-            Action::Write(at) => {
+            Action::Write(at, key) => {
                 self.left.writes -= 1;
-                self.write(at, KEY, format!("w{}", self.left.writes));
+                self.write(at, key, format!("w{}", self.left.writes));
             }
-            Action::Read(at) => {
+            Action::Read(at, key) => {
                 self.left.reads -= 1;
-                self.read(at);
+                self.read(at, key);
             }
             Action::Crash(at, is_stored) => {
                 self.left.crashes -= 1;
@@ -259,13 +299,13 @@ impl World {
             Action::Wipe(at) => {
                 self.left.wipes -= 1;
                 let node = self.node(at);
-                node.disk = None;
-                (node.store, node.stored_run) = (node.store + 1, Incarnation(0));
+                node.replace_disk(None, Incarnation(0));
+                node.store += 1;
             }
             Action::SetBack(at) => {
                 self.left.set_backs -= 1;
                 let node = self.node(at);
-                (node.disk, node.stored_run) = (node.snapshot.clone(), node.snapshot_run);
+                node.replace_disk(node.snapshot.clone(), node.snapshot_run);
             }
             Action::Cut(at) => {
                 self.left.cuts -= 1;
@@ -280,8 +320,23 @@ impl World {
                 return self.migrate(to);
             }
             Action::Fencing(action) => return self.act_on_fencing(action),
+            Action::Split(action) => return self.act_on_split(action),
         }
         true
+    }
+
+    fn act_on_split(&mut self, action: SplitAction) -> bool {
+        match action {
+            SplitAction::CommitCut(shard) => {
+                self.left.splits -= 1;
+                self.split(shard)
+            }
+            SplitAction::Splitter(at) => self.advance_splitter(at),
+            SplitAction::MoveAway(from) => {
+                self.left.moves -= 1;
+                self.move_away(from)
+            }
+        }
     }
 
     fn act_on_fencing(&mut self, action: FencingAction) -> bool {

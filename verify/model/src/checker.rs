@@ -7,7 +7,7 @@ use crate::ghost::Rule;
 use crate::scenario::Scenario;
 use crate::world::World;
 
-const GOOD: &str = "without further faults, the shard serves again and a hand-over ends";
+const GOOD: &str = "without further faults, each key is served again, and hand-overs and cuts end";
 const GOOD_IN_OUTAGE: &str = "the shard keeps serving if the control cluster never returns";
 
 /// The names of the liveness properties.
@@ -87,6 +87,15 @@ impl Model for Space {
             }),
             always("a command that is repeated changes nothing", |_, world| {
                 keeps(world, Rule::RepeatsChangeNothing)
+            }),
+            always("each key has one shard, and no copy stores another shard's key", |_, world| {
+                keeps(world, Rule::OneShardPerKey)
+            }),
+            always("a copy makes its shard's cuts in order, before it adopts a later epoch", |_, world| {
+                keeps(world, Rule::CutsBeforeEpoch)
+            }),
+            always("without faults, a split fails no request and drops no copy", |_, world| {
+                keeps(world, Rule::SplitFailsNothing)
             }),
             always(GOOD, |space, world| !space.is_asked(world) || world.can_do_good()),
             always(GOOD_IN_OUTAGE, |space, world| {

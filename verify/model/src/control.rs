@@ -11,9 +11,9 @@ use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::metadata::check::check;
 use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, Outcome, RaiseCheckpoints,
-    Settings, apply, apply_entry,
+    Settings, ShardRow, SplitCommand, SplitStep, apply, apply_entry,
 };
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, RebalancePolicy};
 
 use crate::ghost::{Ghost, Rule};
@@ -89,15 +89,48 @@ impl Control {
                 );
             }
         }
-        // The copy that a primary yields to enters the in-sync set with its promotion, and is checked as a member from then on.
-        if !is_yield(&envelope.command) {
-            check_promotion(&before, &self.metadata, ghost);
+        for (was, now) in before.shards().zip(self.metadata.shards()) {
+            // The copy that a primary yields to enters the in-sync set with its promotion, and is then checked as a member.
+            if !is_yield(&envelope.command) {
+                check_promotion(was, now, ghost);
+            }
+            check_failover((&before, &self.metadata), was.id, &envelope.command, ghost);
         }
-        check_failover(&before, &self.metadata, &envelope.command, ghost);
+        self.check_state(ghost);
+        outcome
+    }
+
+    fn check_state(&self, ghost: &mut Ghost) {
         if let Some(violation) = check(&self.metadata).first() {
             ghost.broke(Rule::StateHolds, violation.to_string());
         }
-        outcome
+    }
+
+    /// Commits all phases of a split, without waiting for any data node. Returns the new shard, unless a step was rejected.
+    pub(crate) fn split(&mut self, now_ms: u64, shard: ShardId, ghost: &mut Ghost) -> Option<ShardId> {
+        self.commit_split(
+            now_ms,
+            SplitCommand::Queue { shard, if_epoch: None, reason: "requested".to_owned() },
+            ghost,
+        );
+        let into = self.metadata.split_of(shard)?.into;
+        for step in [SplitStep::Start, SplitStep::Cut] {
+            self.commit_split(now_ms, SplitCommand::Step { shard, into, step }, ghost);
+        }
+        self.metadata.shard(into).map(|row| row.id)
+    }
+
+    fn commit_split(&mut self, now_ms: u64, command: SplitCommand, ghost: &mut Ghost) {
+        self.index += 1;
+        let entry = Entry::new("model", None, Extension::Split(command));
+        apply_entry(&mut self.metadata, self.index, now_ms, &entry);
+        let mut again = self.metadata.clone();
+        apply_entry(&mut again, self.index + 1, now_ms, &entry);
+        if !is_same(&self.metadata, &again) {
+            ghost
+                .broke(Rule::RepeatsChangeNothing, format!("applying {entry:?} a second time has an effect"));
+        }
+        self.check_state(ghost);
     }
 
     /// Commits a checkpoint of the shard.
@@ -154,8 +187,7 @@ fn is_yield(command: &Command) -> bool {
 }
 
 /// Checks that a new primary of an initialized shard was in sync. The model has no `force-primary`.
-fn check_promotion(before: &Metadata, after: &Metadata, ghost: &mut Ghost) {
-    let (Some(was), Some(now)) = (before.shard(SHARD), after.shard(SHARD)) else { return };
+fn check_promotion(was: &ShardRow, now: &ShardRow, ghost: &mut Ghost) {
     let is_named = now.primary != was.primary && was.primary.is_some() && !was.founding;
     if is_named && now.primary.as_ref().is_some_and(|primary| !was.in_sync.contains(primary)) {
         ghost.broke(Rule::PromotedInSync, format!("{:?} leads, of {:?} in sync", now.primary, was.in_sync));
@@ -163,10 +195,16 @@ fn check_promotion(before: &Metadata, after: &Metadata, ghost: &mut Ghost) {
 }
 
 /// Checks that a failover replaces only a primary whose node is down or fenced by copies.
-fn check_failover(before: &Metadata, after: &Metadata, command: &Command, ghost: &mut Ghost) {
+fn check_failover(
+    (before, after): (&Metadata, &Metadata),
+    id: ShardId,
+    command: &Command,
+    ghost: &mut Ghost,
+) {
     let Command::Coordinate { changes } = command else { return };
-    let fails_over = changes.iter().any(|change| matches!(change, Change::Failover { .. }));
-    let (Some(was), Some(now)) = (before.shard(SHARD), after.shard(SHARD)) else { return };
+    let fails_over =
+        changes.iter().any(|change| matches!(change, Change::Failover { shard, .. } if *shard == id));
+    let (Some(was), Some(now)) = (before.shard(id), after.shard(id)) else { return };
     let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !before.is_fenced_by_copies(primary);
     if fails_over && was.primary.as_ref().is_some_and(may_hold_lease) && was.primary != now.primary {
         let how = format!("{:?} is alive and not fenced by copies, but {command:?} replaced it", was.primary);

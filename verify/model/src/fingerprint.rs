@@ -12,7 +12,7 @@ fn hash_control(control: &Control, hasher: &mut impl Hasher) {
     let metadata = &control.metadata;
     metadata.revision().hash(hasher);
     metadata.nodes().for_each(|row| (row, metadata.is_fenced_by_copies(&row.id)).hash(hasher));
-    metadata.shards().for_each(|row| row.hash(hasher));
+    metadata.shards().for_each(|row| (row, metadata.cuts_of(row.id)).hash(hasher));
     metadata.migrations().for_each(|row| row.hash(hasher));
     metadata.retiring().for_each(|row| row.hash(hasher));
     control.leader_view.hash(hasher);

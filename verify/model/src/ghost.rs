@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
+use crate::copy::CopyId;
+use crate::key::Key;
+
 /// A safety property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rule {
@@ -19,6 +22,9 @@ pub(crate) enum Rule {
     LastCopyStays,
     StateHolds,
     RepeatsChangeNothing,
+    OneShardPerKey,
+    CutsBeforeEpoch,
+    SplitFailsNothing,
 }
 
 /// A violated property, with a description of the violation.
@@ -45,13 +51,20 @@ pub(crate) struct Began {
     pub(crate) epoch: Option<Epoch>,
 }
 
+/// The observer's records of one key. They continue across cuts, since both halves have higher epochs than the undivided shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct History {
+    /// The newest value that was acknowledged or read.
+    pub(crate) seen: Seen,
+    /// Each epoch under which a request was served, with the copy that served it.
+    pub(crate) answered: BTreeMap<Epoch, CopyId>,
+}
+
 /// The observer's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Ghost {
-    /// The newest value that was acknowledged or read.
-    pub(crate) seen: Seen,
-    /// Each epoch under which a request was served, with the node that served it.
-    pub(crate) answered: BTreeMap<Epoch, usize>,
+    /// The history of each of the scenario's keys.
+    pub(crate) keys: Vec<History>,
     /// Number of acknowledged writes.
     pub(crate) acknowledged: u32,
     /// Whether the shard has ever been initialized.
@@ -65,44 +78,45 @@ impl Ghost {
         self.broken.get_or_insert_with(|| Broken { rule, how: how.into() });
     }
 
-    /// Returns the highest epoch under which a request was served, or 0.
-    pub(crate) fn newest_epoch(&self) -> Epoch {
-        self.answered.keys().next_back().copied().unwrap_or_default()
+    /// Returns the highest epoch under which the key was served, or 0.
+    pub(crate) fn newest_epoch(&self, key: Key) -> Epoch {
+        self.keys[key.0].answered.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Records that node `at` served a request under `epoch`. No other node may serve under that epoch, and the epoch must not
+    /// Records that the copy `at` served `key` under `epoch`. No other copy may serve under that epoch, and the epoch must not
     /// be below `floor`.
-    pub(crate) fn answered_under(&mut self, epoch: Epoch, at: usize, floor: Epoch) {
-        let by = *self.answered.entry(epoch).or_insert(at);
+    pub(crate) fn answered_under(&mut self, key: Key, epoch: Epoch, at: CopyId, floor: Epoch) {
+        let by = *self.keys[key.0].answered.entry(epoch).or_insert(at);
         if epoch < floor {
-            let how = format!("node {at} serves at epoch {epoch}, after a node served at epoch {floor}");
+            let how = format!("{at:?} serves {key:?} at epoch {epoch}, after a node served at epoch {floor}");
             self.broke(Rule::OnePrimary, how);
         } else if by != at {
-            self.broke(Rule::OnePrimary, format!("nodes {by} and {at} both serve at epoch {epoch}"));
+            self.broke(Rule::OnePrimary, format!("{by:?} and {at:?} both serve {key:?} at epoch {epoch}"));
         }
     }
 
     /// Records an acknowledged write. `began` is the newest position that had been observed when it was called.
-    pub(crate) fn wrote(&mut self, began: Position, seen: Seen) {
+    pub(crate) fn wrote(&mut self, key: Key, began: Position, seen: Seen) {
         if seen.position <= began {
             let how = format!("a write at {:?} comes before what was seen at {began:?}", seen.position);
             self.broke(Rule::NothingVanishes, how);
         }
-        self.sees(seen);
+        self.sees(key, seen);
     }
 
     /// Records a read. `began` is the newest position that had been observed when it was called.
-    pub(crate) fn read(&mut self, began: Position, seen: Seen) {
+    pub(crate) fn read(&mut self, key: Key, began: Position, seen: Seen) {
         if seen.position < began {
-            let how = format!("a read finds {:?}, although {began:?} had been seen", seen.position);
+            let how =
+                format!("a read of {key:?} finds {:?}, although {began:?} had been seen", seen.position);
             self.broke(Rule::NothingVanishes, how);
         }
-        self.sees(seen);
+        self.sees(key, seen);
     }
 
-    fn sees(&mut self, seen: Seen) {
-        if seen.position > self.seen.position {
-            self.seen = seen;
+    fn sees(&mut self, key: Key, seen: Seen) {
+        if seen.position > self.keys[key.0].seen.position {
+            self.keys[key.0].seen = seen;
         }
     }
 }

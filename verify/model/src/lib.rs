@@ -10,6 +10,9 @@
 //! case that the leases allow. In a short clock step, the other data nodes' clocks run 5% faster than a primary's, the worst case
 //! that the copies' promises allow.
 //!
+//! In some scenarios the shard splits once or twice, with two keys for each shard that can result. The properties hold for each
+//! key, across its shards. An undivided copy counts as a copy of both halves.
+//!
 //! The checker prints the shortest trace that violates one of these properties:
 //!
 //! - One primary serves the shard in each epoch. Once a primary has served in a newer epoch, no request that starts later is
@@ -22,9 +25,14 @@
 //! - A new primary was in sync, unless the old primary yielded to it because the new one had later writes.
 //! - An in-sync set names its members' current incarnations, and keeps its last copy.
 //! - A repeated command or report changes nothing.
-//! - Without further faults, a write and a read are served within 40 clock steps, and a hand-over ends.
+//! - Each key has one shard. No copy stores a key that its cuts give to another shard, so a search finds no key twice.
+//! - A copy's cuts are a prefix of its shard's. A copy that lacks a cut has adopted at most the cut's epoch, and has adopted
+//!   exactly that epoch if its node has the split-off copy.
+//! - Without faults, a split fails no request, and no copy leaves an in-sync set.
+//! - Without further faults, a write and a read are served within 40 clock steps, and hand-overs and cuts end.
 //! - If the control cluster never returns, a fenced primary with the setting `serve` still serves after its lease has expired,
 //!   once all data nodes run. This requires that the primary has not restarted, and that no data node knows a higher epoch.
+//!   If the primary knows of a cut, each in-sync copy must have made that cut, or have fetched it since its last restart.
 //!
 //! The last two properties are checked in a sample of the states, or in all states with `--good-every 1`.
 //!
@@ -37,8 +45,10 @@ mod actions;
 mod benign;
 pub mod checker;
 mod control;
+mod copy;
 mod fingerprint;
 mod ghost;
+mod key;
 mod node;
 mod prefix;
 pub mod run;

@@ -9,7 +9,7 @@ use ruvector_cluster_model::run::{Explored, Extent, explore, seconds};
 use ruvector_cluster_model::scenario::{ALL, Scenario, named};
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 
-/// Model-checks the production code: explores every order of events of one shard, within bounds.
+/// Model-checks the production code: explores every order of events of one shard and its halves, within bounds.
 #[derive(Parser)]
 struct Options {
     /// A scenario's name, or `all`.

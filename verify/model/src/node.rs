@@ -1,45 +1,27 @@
-//! A model data node: its disk, the production `Replica` of its copy, its lease, and its pending requests.
+//! A model data node: its process, its lease, and its part of each shard.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ruvector_cluster_data_node::agent::Lease;
 use ruvector_cluster_data_node::replica::memory::MemoryCopy;
-use ruvector_cluster_data_node::replica::store::StoreAction;
-use ruvector_cluster_data_node::replica::{CallId, OpId, Replica, Ticket, Value};
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{Assignment, HeldShard, Role};
+use ruvector_cluster_protocol::hashing::{Cut, Cuts};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{HeldShard, SplitReport};
 
-use crate::ghost::{Began, Seen};
+use crate::copy::LocalCopy;
 
-/// The model's only shard.
+/// The only shard at bootstrap. Split-off shards get the following ids.
 pub(crate) const SHARD: ShardId = ShardId(0);
 
-/// The key that is written and read.
-pub(crate) const KEY: &str = "k";
-
-/// The sender of a request that is waiting for the node's response.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Waiter {
-    Node {
-        from: usize,
-        run: Incarnation,
-        call: CallId,
-    },
-    /// A client, with its key, the value to write, and what had been observed when it called.
-    Client {
-        key: &'static str,
-        value: Option<Value>,
-        began: Began,
-    },
-}
-
-/// A read that the primary has admitted, and has not returned to the client yet.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Reading {
-    pub(crate) epoch: Epoch,
-    pub(crate) began: Began,
-    /// `None` until the store has been read.
-    pub(crate) found: Option<Seen>,
+/// A node's progress in making a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Splitter {
+    Idle,
+    /// It waits for the undivided copy to close.
+    Closing(Cut),
+    /// The split-off copy is durable, and the undivided copy is not replaced yet. The node installs no assignments meanwhile.
+    BetweenDiskSteps(Cut),
 }
 
 /// A data node.
@@ -52,10 +34,10 @@ pub(crate) struct Node {
     pub(crate) ahead_ms: u64,
     /// The incarnation, or 0 while the node is stopped or has not registered.
     pub(crate) run: Incarnation,
-    pub(crate) replica: Option<Replica>,
-    /// What is on disk.
-    pub(crate) disk: Option<MemoryCopy>,
-    /// The state that the disk may be rolled back to.
+    /// One entry for each shard that the scenario can have, by id.
+    pub(crate) copies: Vec<Arc<LocalCopy>>,
+    pub(crate) splitter: Splitter,
+    /// The undivided copy that the disk may be rolled back to.
     pub(crate) snapshot: Option<MemoryCopy>,
     /// The incarnation that is on the disk, or 0.
     pub(crate) stored_run: Incarnation,
@@ -63,64 +45,69 @@ pub(crate) struct Node {
     pub(crate) snapshot_run: Incarnation,
     /// Identifies the store. A wipe increments it.
     pub(crate) store: u32,
-    /// Actions that the store has not executed yet.
-    pub(crate) queue: VecDeque<(OpId, StoreAction)>,
     pub(crate) lease: Lease,
-    /// The lease expiry that was last reported to the replica.
+    /// The lease expiry that was last reported to the replicas.
     pub(crate) informed_until_ms: u64,
     pub(crate) installed: Revision,
     /// The revision that is being installed, and is not on disk yet.
     pub(crate) installing: Option<Revision>,
-    pub(crate) assignment: Option<Assignment>,
-    pub(crate) waiters: BTreeMap<Ticket, Waiter>,
-    pub(crate) readings: Vec<Reading>,
     /// The nodes that this node's failure detector suspects.
     pub(crate) suspects: BTreeSet<NodeId>,
-    last_ticket: u64,
     /// The time and the installed revision of the last heartbeat.
     pub(crate) beat: (u64, Revision),
 }
 
 impl Node {
     /// Creates a node that has never run.
-    pub(crate) fn off(at: usize, name: Option<NodeId>, is_fenced: bool) -> Self {
+    pub(crate) fn off(at: usize, name: Option<NodeId>, is_fenced: bool, shards: usize) -> Self {
         let name = name.unwrap_or_else(|| unreachable!("n{at} is a legal name"));
         Self {
             name,
             is_fenced,
             ahead_ms: 0,
             run: Incarnation(0),
-            replica: None,
-            disk: None,
+            copies: (0..shards).map(|_| Arc::default()).collect(),
+            splitter: Splitter::Idle,
             snapshot: None,
             stored_run: Incarnation(0),
             snapshot_run: Incarnation(0),
             store: 0,
-            queue: VecDeque::new(),
             lease: Lease::default(),
             informed_until_ms: 0,
             installed: Revision(0),
             installing: None,
-            assignment: None,
-            waiters: BTreeMap::new(),
-            readings: Vec::new(),
             suspects: BTreeSet::new(),
-            last_ticket: 0,
             beat: (0, Revision(0)),
         }
     }
 
     pub(crate) fn is_on(&self) -> bool {
-        self.replica.is_some()
+        self.copies[0].replica.is_some()
     }
 
     pub(crate) fn is_registered(&self) -> bool {
         self.run > Incarnation(0)
     }
 
-    /// Whether it is assigned as the shard's primary.
+    /// Whether it is assigned as the primary of any shard.
     pub(crate) fn leads(&self) -> bool {
-        self.is_on() && self.assignment.as_ref().is_some_and(|assignment| assignment.role == Role::Primary)
+        self.copies.iter().any(|copy| copy.leads())
+    }
+
+    pub(crate) fn has_data(&self) -> bool {
+        self.copies.iter().any(|copy| copy.disk.is_some())
+    }
+
+    pub(crate) fn has_queued_actions(&self) -> bool {
+        self.copies.iter().any(|copy| !copy.queue.is_empty())
+    }
+
+    /// Replaces the disk by one that has at most an undivided copy.
+    pub(crate) fn replace_disk(&mut self, mut undivided: Option<MemoryCopy>, stored_run: Incarnation) {
+        for copy in self.copies.iter_mut().map(Arc::make_mut) {
+            (copy.disk, copy.cuts) = (undivided.take(), Cuts::default());
+        }
+        self.stored_run = stored_run;
     }
 
     /// Returns the store id that the node registers with.
@@ -130,35 +117,14 @@ impl Node {
 
     /// Returns the copies that the node lists in its heartbeats.
     pub(crate) fn held(&self) -> Vec<HeldShard> {
-        let status = self.replica.as_ref().map(Replica::status).filter(|status| status.held);
-        let held = |status: ruvector_cluster_data_node::replica::Status| HeldShard {
-            id: SHARD,
-            epoch: status.position.epoch,
-            position: status.position.n,
-            filling: status.filling,
-            begins: status.begins,
-            ..HeldShard::default()
-        };
-        status.map(held).into_iter().collect()
+        self.copies.iter().zip(0..).filter_map(|(copy, id)| copy.held(ShardId(id))).collect()
     }
 
-    pub(crate) fn wait(&mut self, waiter: Waiter) -> Ticket {
-        if self.waiters.is_empty() {
-            // Restart the numbering, so that equivalent states get the same fingerprint.
-            self.last_ticket = 0;
-        }
-        self.last_ticket += 1;
-        let ticket = Ticket(self.last_ticket);
-        self.waiters.insert(ticket, waiter);
-        ticket
-    }
-
-    /// Returns the key's last write on disk. The model never deletes keys.
-    pub(crate) fn found(&self, key: &str) -> Seen {
-        let Some(copy) = &self.disk else { return Seen::default() };
-        copy.writes
-            .get(key)
-            .map(|write| Seen { position: write.position, value: write.value.clone() })
-            .unwrap_or_default()
+    /// Returns the cuts that the node lists in its heartbeats.
+    pub(crate) fn split_report(&self) -> SplitReport {
+        let divided = self.copies.iter().zip(0..).filter(|(copy, _)| !copy.cuts.is_empty());
+        let mut report = SplitReport::default();
+        report.cuts = divided.map(|(copy, id)| (ShardId(id), copy.cuts.clone())).collect();
+        report
     }
 }

@@ -5,11 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::replica::wire::Request;
 
-use crate::benign::{MAX_TICKS, OTHER_KEY};
+use crate::benign::MAX_TICKS;
+use crate::copy::CopyId;
 use crate::ghost::Rule;
-use crate::node::SHARD;
+use crate::key::KEY;
+use crate::node::{SHARD, Splitter};
 use crate::scenario::{AtOnce, Before, Scenario};
-use crate::world::{Message, NODES, World};
+use crate::world::{Message, NODES, PeerRequest, World};
 
 impl World {
     /// Returns an initial state of the scenario: the end of its prefix, or the point where the prefix violates a rule. `fenced`
@@ -26,6 +28,7 @@ impl World {
         world.at_once = scenario.at_once;
         world.whole = scenario.whole;
         world.left = scenario.bounds;
+        world.is_fault_free_split = scenario.is_fault_free_split();
         let is_there = matches!(came, Ok(Some(()))) || world.ghost.broken.is_some();
         if is_there { Ok(world) } else { Err(Box::new(world)) }
     }
@@ -39,11 +42,13 @@ impl World {
             }
             world.tick();
         }
-        world.write(world.leader_of_shard()?, OTHER_KEY, "b".to_owned());
+        world.write_probe(world.leader_of_shard()?, KEY, "b");
         world.settle();
-        world.write(world.leader_of_shard()?, crate::node::KEY, "c".to_owned());
-        world.settle();
-        if world.ghost.acknowledged < 2 {
+        for key in world.keys() {
+            world.write(world.leader_of_shard()?, key, "c".to_owned());
+            world.settle();
+        }
+        if world.ghost.acknowledged as usize <= world.keys().count() {
             return None;
         }
         world.at_once = scenario.at_once;
@@ -54,10 +59,15 @@ impl World {
         Some(())
     }
 
+    /// Returns the primary of the bootstrap shard.
+    fn leader_of_shard(&self) -> Option<CopyId> {
+        self.primary_of(self.keys().find(|key| self.shard_of(*key) == SHARD)?)
+    }
+
     /// Returns the first in-sync node that is not the primary.
     fn follower(&self) -> Option<usize> {
         let shard = self.control.metadata.shard(SHARD)?;
-        let leader = self.leader_of_shard();
+        let leader = self.leader_of_shard().map(|id| id.node);
         (0..NODES).find(|at| shard.in_sync.contains(&self.nodes[*at].name) && Some(*at) != leader)
     }
 
@@ -70,17 +80,19 @@ impl World {
     }
 
     /// Restarts the primary during a write that only its replicas have, so that it tells them to discard the write.
-    fn begin_to_align(&mut self, leader: usize) -> Option<()> {
+    fn begin_to_align(&mut self, leader: CopyId) -> Option<()> {
         self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
-        self.write(leader, crate::node::KEY, "d".to_owned());
+        self.write(leader, KEY, "d".to_owned());
         self.settle();
-        while self.deliver_first(|message| matches!(message, Message::Request { .. })).is_some() {}
-        self.crash(leader, true);
+        while self.deliver_first(|message| matches!(message, Message::Request(_))).is_some() {}
+        self.crash(leader.node, true);
         self.at_once = AtOnce { requests: false, reports: false, ..AtOnce::ALL };
         self.settle();
-        self.start(leader).then_some(())?;
+        self.start(leader.node).then_some(())?;
         self.settle();
-        let is_adopt = |message: &Message| matches!(message, Message::Request { request, .. } if matches!(request, Request::Adopt { .. }));
+        let is_adopt = |message: &Message| {
+            matches!(message, Message::Request(PeerRequest { body: Request::Adopt { .. }, .. }))
+        };
         while self.deliver_first(is_adopt).is_some() {}
         // Reject the report, as an older control node that doesn't support yielding would.
         let place = self.net.iter().position(|message| matches!(**message, Message::Report { .. }))?;
@@ -90,14 +102,14 @@ impl World {
         Some(())
     }
 
-    fn write_after_snapshots(&mut self, leader: usize) -> Option<()> {
+    fn write_after_snapshots(&mut self, leader: CopyId) -> Option<()> {
         for at in 0..NODES {
             let node = self.node(at);
-            (node.snapshot, node.snapshot_run) = (node.disk.clone(), node.stored_run);
+            (node.snapshot, node.snapshot_run) = (node.copies[0].disk.clone(), node.stored_run);
         }
-        self.write(leader, crate::node::KEY, "d".to_owned());
+        self.write(leader, KEY, "d".to_owned());
         self.settle();
-        let (now_ms, position) = (self.now_ms, self.ghost.seen.position);
+        let (now_ms, position) = (self.now_ms, self.ghost.keys[KEY.0].seen.position);
         self.control().raise_checkpoint(now_ms, position);
         (self.control.metadata.checkpoint(SHARD) == position).then_some(())
     }
@@ -105,7 +117,7 @@ impl World {
     fn move_to_spare(&mut self) -> Option<()> {
         let shard = self.control.metadata.shard(SHARD)?;
         let spare = (0..NODES).find(|at| shard.role_of(&self.nodes[*at].name).is_none())?;
-        self.migrate(spare).then_some(())?;
+        self.migrate(CopyId { node: spare, shard: SHARD }).then_some(())?;
         self.at_once = AtOnce { requests: false, reports: false, ..AtOnce::ALL };
         self.settle();
         Some(())
@@ -115,8 +127,9 @@ impl World {
         self.move_to_spare()?;
         self.at_once = AtOnce { requests: false, ..AtOnce::ALL };
         self.settle();
-        let is_chunk =
-            |message: &Message| matches!(message, Message::Request { request: Request::Chunk { .. }, .. });
+        let is_chunk = |message: &Message| {
+            matches!(message, Message::Request(PeerRequest { body: Request::Chunk { .. }, .. }))
+        };
         for _ in 0..MAX_TICKS {
             if self.net.iter().any(|message| is_chunk(message)) {
                 return Some(());
@@ -154,12 +167,22 @@ impl World {
         Some(())
     }
 
-    fn obtain_promises(&mut self, leader: usize) -> Option<()> {
+    fn obtain_promises(&mut self, leader: CopyId) -> Option<()> {
         let before = self.reads_served;
         self.at_once = AtOnce::ALL;
-        self.read(leader);
+        self.read(leader, KEY);
         self.settle();
         (self.reads_served > before).then_some(())
+    }
+
+    fn crash_between_disk_steps(&mut self, leader: CopyId) -> Option<()> {
+        let follower = self.follower()?;
+        for at in [leader.node, follower, follower] {
+            self.advance_splitter(at).then(|| self.settle())?;
+        }
+        matches!(self.nodes[follower].splitter, Splitter::BetweenDiskSteps(_)).then_some(())?;
+        self.crash(follower, true);
+        self.start_stopped(self.at_once)
     }
 
     fn come_to(&mut self, step: Before) -> Option<()> {
@@ -170,19 +193,19 @@ impl World {
             Before::HandOver => {
                 let follower = self.follower()?;
                 self.at_once = AtOnce { installs: false, beats: false, ..AtOnce::ALL };
-                self.migrate(follower).then_some(())?;
+                self.migrate(CopyId { node: follower, shard: SHARD }).then_some(())?;
                 self.settle();
                 Some(())
             }
             Before::DeafPrimary => {
-                (self.apart, self.deaf) = (Some(leader), Some(leader));
+                (self.apart, self.deaf) = (Some(leader.node), Some(leader.node));
                 Some(())
             }
             Before::SilentPrimary => {
                 self.at_once = AtOnce { beats: false, ..AtOnce::ALL };
                 self.tick();
                 self.settle();
-                (0..NODES).filter(|at| *at != leader).for_each(|at| {
+                (0..NODES).filter(|at| *at != leader.node).for_each(|at| {
                     self.beat(at);
                 });
                 self.settle();
@@ -190,11 +213,11 @@ impl World {
             }
             Before::WriteThenCrash => {
                 self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
-                self.write(leader, crate::node::KEY, "d".to_owned());
+                self.write(leader, KEY, "d".to_owned());
                 self.settle();
                 // Deliver only the first request, so that one replica has the write and the other does not.
                 self.deliver_first(|_| true)?;
-                self.crash(leader, true);
+                self.crash(leader.node, true);
                 self.settle();
                 Some(())
             }
@@ -202,16 +225,22 @@ impl World {
             Before::Snapshots => self.write_after_snapshots(leader),
             Before::ReplicaDropped => self.drop_replica(),
             Before::NoAssignments => {
-                self.deaf = Some(leader);
+                self.deaf = Some(leader.node);
                 Some(())
             }
             Before::PrimaryCutOff => {
-                self.cut[leader] = true;
+                self.cut[leader.node] = true;
                 Some(())
             }
             Before::Promised => self.obtain_promises(leader),
             Before::JoinProposed => self.start_stopped(AtOnce { reports: false, ..AtOnce::ALL }),
             Before::ReplicaReturned => self.return_replica(),
+            Before::Split => self.split(SHARD).then(|| self.settle()),
+            Before::ReplicaHalfCut => self.crash_between_disk_steps(leader),
+            Before::Outage => {
+                self.begin_outage();
+                Some(())
+            }
             Before::ReplicaRestarted => {
                 self.crash(self.follower()?, true);
                 self.return_replica()

@@ -2,6 +2,7 @@
 
 mod fencing;
 mod leases;
+mod splits;
 
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 
@@ -50,6 +51,10 @@ pub struct Bounds {
     pub unregistered_starts: u8,
     /// Released builds that are replaced by the current build while their node is stopped.
     pub upgrades: u8,
+    /// Splits of any shard. The model's keys suffice for two, including those of the prefix.
+    pub splits: u8,
+    /// Moves of any copy to the node without one.
+    pub moves: u8,
 }
 
 /// The kinds of step that run atomically with the step that causes them. All other steps are interleaved in every order.
@@ -79,6 +84,8 @@ pub struct AtOnce {
     pub confirmations: bool,
     /// The two steps of a read that the primary has admitted: reading the store, and the final check.
     pub reads: bool,
+    /// A node's steps of a cut: closing the copy, and the two disk steps.
+    pub splitter: bool,
 }
 
 impl AtOnce {
@@ -96,6 +103,7 @@ impl AtOnce {
         stores: true,
         confirmations: true,
         reads: true,
+        splitter: true,
     };
 }
 
@@ -150,6 +158,19 @@ pub struct Scenario {
     pub states: usize,
 }
 
+impl Scenario {
+    /// Returns the maximum number of splits in one execution.
+    pub(crate) fn splits(&self) -> usize {
+        usize::from(self.bounds.splits) + self.prefix.iter().filter(|step| **step == Before::Split).count()
+    }
+
+    /// Whether nothing happens besides one split and clients' requests.
+    pub(crate) fn is_fault_free_split(&self) -> bool {
+        self.prefix.is_empty()
+            && Bounds { writes: 0, reads: 0, ..self.bounds } == Bounds { splits: 1, ..NONE }
+    }
+}
+
 /// A step of a scenario's prefix. It refers to data nodes by their role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
@@ -183,6 +204,12 @@ pub enum Before {
     ReplicaReturned,
     /// The replica has restarted and is still in sync. Its disk has the new incarnation.
     ReplicaRestarted,
+    /// The shard's cut has just been committed.
+    Split,
+    /// The replica has restarted between the two disk steps of the cut. The primary has closed its copy.
+    ReplicaHalfCut,
+    /// The control cluster has stopped.
+    Outage,
 }
 
 const NONE: Bounds = Bounds {
@@ -206,6 +233,8 @@ const NONE: Bounds = Bounds {
     recoveries: 0,
     unregistered_starts: 0,
     upgrades: 0,
+    splits: 0,
+    moves: 0,
 };
 
 /// The defaults of a scenario.
@@ -264,6 +293,19 @@ pub const ALL: &[Scenario] = &[
     fencing::MIXED_FAILOVER,
     fencing::MIXED_CONFIRMATIONS,
     fencing::MIXED_HAND_OVER,
+    splits::SPLIT,
+    splits::READS,
+    splits::CRASHES,
+    splits::SLOW_DISKS,
+    splits::PROMOTIONS,
+    splits::PROMISES,
+    splits::HALF_CUT,
+    splits::TIMEOUTS,
+    splits::OUTAGE,
+    splits::OUTAGE_RESTART,
+    splits::MOVES,
+    splits::SET_BACK,
+    splits::TWICE,
 ];
 
 /// Looks up a scenario by name.

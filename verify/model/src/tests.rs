@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
+mod splits;
+
 use crate::actions::{Action, FencingAction};
+use crate::key::KEY;
 use crate::node::SHARD;
 use crate::run::{Extent, explore};
 use crate::scenario::{ALL, named};
@@ -40,7 +43,7 @@ fn in_sync_replica_that_was_declared_down_serves_again_during_outage() {
     }
     let metadata = &world.control.metadata;
     assert!(!metadata.is_alive(&replica) && metadata.shard(SHARD).unwrap().in_sync.contains(&replica));
-    assert!(world.primary_without_control().is_some());
+    assert!(world.primary_without_control(KEY).is_some());
     assert!(world.can_serve_in_outage(), "{}", world.describe());
 }
 

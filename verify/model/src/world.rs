@@ -2,20 +2,25 @@
 
 mod control_steps;
 mod fencing_steps;
+mod invariants;
 mod node_steps;
+mod split_steps;
 
+use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::replica::fencing::{ConfirmationRequest, ConfirmationResult};
 use ruvector_cluster_data_node::replica::wire::{Answer, Request};
 use ruvector_cluster_data_node::replica::{CallId, Limits, ReportId};
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Report, WithoutQuorum};
 
 use crate::control::Control;
-use crate::ghost::Ghost;
-use crate::node::Node;
+use crate::copy::{CopyId, LocalCopy};
+use crate::ghost::{Ghost, History};
+use crate::key::Key;
+use crate::node::{Node, SHARD};
 use crate::scenario::{AtOnce, Bounds, Scenario};
 
 /// Number of data nodes.
@@ -26,6 +31,26 @@ pub(crate) const TICK_MS: u64 = 1_000;
 
 /// Maximum number of atomic follow-up steps after one action.
 const MAX_AT_ONCE: usize = 2_000;
+
+/// Identifies a call to another copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Caller {
+    copy: CopyId,
+    run: Incarnation,
+    call: CallId,
+}
+
+/// A request to another copy of the same shard.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct PeerRequest {
+    caller: Caller,
+    to: CopyId,
+    /// The receiver's incarnation, as the sender knows it. A released build names none.
+    named: Option<Incarnation>,
+    /// The epoch of the last cut that the sender has made or closed for.
+    cut: Epoch,
+    pub(crate) body: Request,
+}
 
 /// A message in flight. It identifies a node by its number, and a run of a node by its incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -38,42 +63,32 @@ pub(crate) enum Message {
         lease_ms: u64,
         assigned: Revision,
     },
-    Request {
-        from: usize,
-        run: Incarnation,
-        call: CallId,
-        to: usize,
-        /// The receiver's incarnation, as the sender knows it. A released build names none.
-        named: Option<Incarnation>,
-        request: Request,
-    },
+    Request(PeerRequest),
     /// A primary's request for a confirmation. `sent_ms` is on the primary's clock.
     Confirm {
-        from: usize,
+        from: CopyId,
         run: Incarnation,
         sent_ms: u64,
         request: ConfirmationRequest,
     },
     Confirmed {
-        to: usize,
+        to: CopyId,
         run: Incarnation,
         call: CallId,
         result: ConfirmationResult,
     },
     Answer {
-        to: usize,
-        run: Incarnation,
-        call: CallId,
+        to: Caller,
         answer: Answer,
     },
     Report {
-        from: usize,
+        from: CopyId,
         run: Incarnation,
         id: ReportId,
         body: Report,
     },
     Outcome {
-        to: usize,
+        to: CopyId,
         run: Incarnation,
         id: ReportId,
         outcome: ReportOutcome,
@@ -102,8 +117,24 @@ pub struct World {
     pub(crate) left: Bounds,
     pub(crate) at_once: AtOnce,
     pub(crate) whole: bool,
+    /// Whether the scenario has a split and no faults, so that no request may fail.
+    pub(crate) is_fault_free_split: bool,
     pub(crate) limits: Arc<Limits>,
     pub(crate) ghost: Ghost,
+}
+
+impl Index<CopyId> for World {
+    type Output = LocalCopy;
+
+    fn index(&self, id: CopyId) -> &LocalCopy {
+        &self.nodes[id.node].copies[id.shard.0 as usize]
+    }
+}
+
+impl IndexMut<CopyId> for World {
+    fn index_mut(&mut self, id: CopyId) -> &mut LocalCopy {
+        Arc::make_mut(&mut self.node(id.node).copies[id.shard.0 as usize])
+    }
 }
 
 impl World {
@@ -119,7 +150,7 @@ impl World {
             ..Limits::default()
         };
         let name = |at: usize| NodeId::new(&format!("n{at}")).ok();
-        let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at), fenced[at])));
+        let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at), fenced[at], 1 + scenario.splits())));
         Self {
             now_ms: 100_000,
             control: Arc::new(Control::founded(scenario.copies, 100_000)),
@@ -134,8 +165,9 @@ impl World {
             left: Bounds::default(),
             at_once: AtOnce::ALL,
             whole: true,
+            is_fault_free_split: false,
             limits: Arc::new(limits),
-            ghost: Ghost::default(),
+            ghost: Ghost { keys: vec![History::default(); 1 << scenario.splits()], ..Ghost::default() },
         }
     }
 
@@ -145,6 +177,30 @@ impl World {
 
     pub(crate) fn control(&mut self) -> &mut Control {
         Arc::make_mut(&mut self.control)
+    }
+
+    pub(crate) fn has_splits(&self) -> bool {
+        self.nodes[0].copies.len() > 1
+    }
+
+    /// Iterates over the node's part of each shard that the scenario can have.
+    pub(crate) fn copies_on(&self, node: usize) -> impl Iterator<Item = CopyId> + use<> {
+        (0..self.nodes[node].copies.len() as u32).map(move |id| CopyId { node, shard: ShardId(id) })
+    }
+
+    pub(crate) fn copies(&self) -> impl Iterator<Item = CopyId> + use<> {
+        let shards = self.nodes[0].copies.len() as u32;
+        (0..NODES as u32 * shards)
+            .map(move |n| CopyId { node: (n / shards) as usize, shard: ShardId(n % shards) })
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + use<> {
+        (0..self.ghost.keys.len()).map(Key)
+    }
+
+    /// Returns the key's shard in the committed state.
+    pub(crate) fn shard_of(&self, key: Key) -> ShardId {
+        self.control.metadata.shard_of_key(key.name()).unwrap_or(SHARD)
     }
 
     /// Returns the time on the node's clock.
@@ -180,10 +236,10 @@ impl World {
 
     fn settle_one(&mut self) -> bool {
         let at_once = self.at_once;
-        if at_once.stores && (0..NODES).any(|at| self.carry_out_store(at)) {
+        if at_once.stores && self.copies().any(|id| self.carry_out_store(id)) {
             return true;
         }
-        if at_once.reads && (0..NODES).any(|at| self.continue_read(at, 0)) {
+        if at_once.reads && self.copies().any(|id| self.continue_read(id, 0)) {
             return true;
         }
         if let Some(place) = self.net.iter().position(|message| self.is_at_once(message)) {
@@ -191,6 +247,9 @@ impl World {
             return true;
         }
         if at_once.installs && (0..NODES).any(|at| self.install(at)) {
+            return true;
+        }
+        if at_once.splitter && self.has_splits() && (0..NODES).any(|at| self.advance_splitter(at)) {
             return true;
         }
         if at_once.beats && (0..NODES).any(|at| self.beat(at)) {
@@ -202,12 +261,12 @@ impl World {
     fn is_at_once(&self, message: &Message) -> bool {
         match message {
             Message::Granted { .. } => self.at_once.grants,
-            Message::Request { .. } => self.at_once.requests,
+            Message::Request(_) => self.at_once.requests,
             Message::Answer { .. } => self.at_once.answers,
             Message::Confirm { .. } => self.at_once.requests && self.at_once.confirmations,
             Message::Confirmed { .. } => self.at_once.answers && self.at_once.confirmations,
-            Message::Report { from, .. } => self.at_once.reports && !self.cut[*from],
-            Message::Outcome { to, .. } => self.at_once.outcomes && !self.cut[*to],
+            Message::Report { from, .. } => self.at_once.reports && !self.cut[from.node],
+            Message::Outcome { to, .. } => self.at_once.outcomes && !self.cut[to.node],
         }
     }
 
@@ -227,12 +286,10 @@ impl World {
                     self.inform_of_lease(to);
                 }
             }
-            Message::Request { from, run, call, to, named, request } => {
-                self.ask((to, named), (from, run, call), request);
-            }
+            Message::Request(request) => self.ask(request),
             Message::Confirm { from, run, sent_ms, request } => self.confirm((from, run), sent_ms, &request),
             Message::Confirmed { to, run, call, result } => self.confirmed(to, run, call, result),
-            Message::Answer { to, run, call, answer } => self.answered(to, run, call, answer),
+            Message::Answer { to, answer } => self.answered(to, answer),
             Message::Report { from, run, id, body } => self.report(from, run, id, &body),
             Message::Outcome { to, run, id, outcome } => self.reported(to, run, id, outcome),
         }
@@ -242,8 +299,8 @@ impl World {
     pub(crate) fn lose(&mut self, message: &Message) {
         match message {
             Message::Granted { .. } => {}
-            Message::Request { from: to, run, call, .. } | Message::Answer { to, run, call, .. } => {
-                self.call_failed(*to, *run, *call);
+            Message::Request(PeerRequest { caller: to, .. }) | Message::Answer { to, .. } => {
+                self.call_failed(*to)
             }
             Message::Confirm { from: to, run, request: ConfirmationRequest { call, .. }, .. }
             | Message::Confirmed { to, run, call, .. } => {

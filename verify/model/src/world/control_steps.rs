@@ -11,8 +11,9 @@ use ruvector_cluster_protocol::wire::{FullHeartbeat, PEER_AHEAD, Report};
 
 use super::{Message, NODES, World};
 use crate::control::leader_now;
+use crate::copy::CopyId;
 use crate::ghost::Rule;
-use crate::node::{KEY, SHARD};
+use crate::node::Splitter;
 
 impl World {
     fn scope(&self) -> Scope {
@@ -55,6 +56,10 @@ impl World {
 
     /// Commits the leader's next proposal. After a rejection, drops the remaining proposals, as the real driver does.
     pub(crate) fn propose_next(&mut self) -> bool {
+        // Mutable access would clone the control state, which most steps share with their predecessor.
+        if self.control.proposals.is_empty() {
+            return false;
+        }
         let Some(command) = self.control().proposals.pop_front() else { return false };
         let outcome = self.commit(command);
         let is_refused = match &outcome.result {
@@ -90,11 +95,11 @@ impl World {
     }
 
     /// Proposes a failover to `to`, whatever the state of the primary. Returns whether the state machine accepted it.
-    pub(crate) fn promote(&mut self, to: usize) -> bool {
-        let Some(if_epoch) = self.control.metadata.shard(SHARD).map(|shard| shard.epoch) else {
+    pub(crate) fn promote(&mut self, to: CopyId) -> bool {
+        let Some(if_epoch) = self.control.metadata.shard(to.shard).map(|shard| shard.epoch) else {
             return false;
         };
-        let failover = Change::Failover { shard: SHARD, if_epoch, to: self.nodes[to].name.clone() };
+        let failover = Change::Failover { shard: to.shard, if_epoch, to: self.nodes[to.node].name.clone() };
         let before = self.control.metadata.revision();
         self.commit(Command::Coordinate { changes: vec![failover] }).revision > before
     }
@@ -126,19 +131,14 @@ impl World {
             self.begin(at);
         }
         self.node(at).run = row.incarnation;
-        let is_in_sync =
-            self.control.metadata.shard(SHARD).is_some_and(|shard| shard.in_sync.contains(&name));
-        let checkpoint = self.control.metadata.checkpoint(SHARD);
-        if let Some(replica) = self.node(at).replica.as_mut().filter(|_| is_in_sync) {
-            replica.require(checkpoint);
+        for id in self.copies_on(at) {
+            if self.control.metadata.shard(id.shard).is_some_and(|shard| shard.in_sync.contains(&name)) {
+                let checkpoint = self.control.metadata.checkpoint(id.shard);
+                self.open(id);
+                self[id].replica.iter_mut().for_each(|replica| replica.require(checkpoint));
+            }
         }
         true
-    }
-
-    /// Whether the node's disk is below the shard's checkpoint.
-    pub(crate) fn is_set_back(&self, at: usize) -> bool {
-        let (node, checkpoint) = (&self.nodes[at], self.control.metadata.checkpoint(SHARD));
-        node.snapshot.is_some() && node.disk.as_ref().is_some_and(|copy| copy.state.tail.last() < checkpoint)
     }
 
     /// If a new store registers under an existing node id, returns the old incarnation once its lease has expired.
@@ -170,6 +170,7 @@ impl World {
         let (name, run) = (node.name.clone(), node.run);
         let mut request = FullHeartbeat::new(run, node.installed, node.held());
         request.disk_free_bytes = Some(1 << 40);
+        request.splits = self.has_splits().then(|| self.nodes[at].split_report());
         let control = self.control();
         let answered = record_heartbeat(
             &control.metadata,
@@ -191,7 +192,8 @@ impl World {
         let node = &self.nodes[at];
         let is_news =
             node.installed.0 == 0 || self.control.metadata.assignments_changed(&node.name, node.installed);
-        node.is_registered() && !self.cut[at] && self.deaf != Some(at) && !self.is_installing(at) && is_news
+        let is_busy = self.is_installing(at) || matches!(node.splitter, Splitter::BetweenDiskSteps(_));
+        node.is_registered() && !self.cut[at] && self.deaf != Some(at) && !is_busy && is_news
     }
 
     /// Lets the node fetch and install its assignments.
@@ -202,14 +204,13 @@ impl World {
         let Some(answer) = view::assignments(&self.control.metadata, &self.nodes[at].name) else {
             return false;
         };
-        let assignment = answer.assignments.into_iter().find(|assignment| assignment.shard == SHARD);
-        self.take_assignment(at, answer.revision, assignment);
+        self.take_assignments(at, &view::with_splits(&self.control.metadata, answer));
         true
     }
 
     /// Delivers a report, commits or rejects it, and sends the result.
-    pub(crate) fn report(&mut self, from: usize, run: Incarnation, id: ReportId, body: &Report) {
-        let node = self.nodes[from].name.clone();
+    pub(crate) fn report(&mut self, from: CopyId, run: Incarnation, id: ReportId, body: &Report) {
+        let node = self.nodes[from.node].name.clone();
         let command = Command::Reports { node: node.clone(), incarnation: run, reports: vec![body.clone()] };
         let outcome = match self.commit(command).result {
             Ok(Answer::Reported { results }) => match results.into_iter().next() {
@@ -232,7 +233,7 @@ impl World {
         let members = accepted.in_sync_set.iter().flat_map(|proposal| &proposal.members);
         let metadata = &self.control.metadata;
         // An accepted yield may decline the proposed copy. Only one that is promoted enters the in-sync set.
-        let primary = metadata.shard(SHARD).and_then(|shard| shard.primary.as_ref());
+        let primary = metadata.shard(accepted.shard).and_then(|shard| shard.primary.as_ref());
         let is_yield = accepted.error.as_deref() == Some(PEER_AHEAD);
         let mut members = members.filter(|member| !is_yield || primary == Some(&member.node));
         let is_past = |run, name| metadata.node(name).is_none_or(|row| row.incarnation != run);
@@ -243,12 +244,23 @@ impl World {
     }
 
     /// Starts an operator's migration: the primary's copy moves to the node without one, or the primary role moves to a replica.
-    pub(crate) fn migrate(&mut self, to: usize) -> bool {
+    pub(crate) fn migrate(&mut self, to: CopyId) -> bool {
+        self.start_migration(None, to)
+    }
+
+    /// Starts an operator's move of a copy to the node without one.
+    pub(crate) fn move_away(&mut self, from: CopyId) -> bool {
+        let Some(shard) = self.control.metadata.shard(from.shard) else { return false };
+        let spare = (0..NODES).find(|at| shard.role_of(&self.nodes[*at].name).is_none());
+        spare.is_some_and(|node| self.start_migration(Some(from.node), CopyId { node, ..from }))
+    }
+
+    fn start_migration(&mut self, from: Option<usize>, to: CopyId) -> bool {
         let ask = NewMigration {
-            shard: SHARD,
+            shard: to.shard,
             kind: None,
-            from: None,
-            to: Some(self.nodes[to].name.clone()),
+            from: from.map(|at| self.nodes[at].name.clone()),
+            to: Some(self.nodes[to.node].name.clone()),
             if_epoch: None,
             reason: "asked for".to_owned(),
         };
@@ -256,40 +268,5 @@ impl World {
         let ask = Command::Migrate { migrations: vec![ask], plan: None };
         // A repeat is rejected, since the shard is already migrating.
         self.commit(ask).revision > before
-    }
-
-    /// Checks the invariants that relate the committed state to the disks.
-    pub(crate) fn check(&mut self) {
-        let metadata = &self.control.metadata;
-        let Some(shard) = metadata.shard(SHARD) else { return };
-        self.ghost.opened |= shard.primary.is_some() && !shard.founding;
-        if !self.ghost.opened || self.ghost.broken.is_some() {
-            return;
-        }
-        let primary = shard.primary.as_ref().and_then(|primary| self.number_of(primary));
-        if shard.founding || (shard.lost && !primary.is_some_and(|at| self.is_set_back(at))) {
-            self.ghost.broke(Rule::LastCopyStays, "the last in-sync copy was given up");
-            return;
-        }
-        let seen = &self.ghost.seen;
-        let mut wrong = None;
-        for at in 0..NODES {
-            let node = &self.nodes[at];
-            let row = metadata.node(&node.name);
-            let is_seat =
-                shard.in_sync.contains(&node.name) && row.is_some_and(|row| row.store_id == node.store_id());
-            if !is_seat || self.is_set_back(at) {
-                continue;
-            }
-            let found = node.found(KEY);
-            let is_full = node.disk.as_ref().is_some_and(|copy| copy.state.full);
-            let has_all = found.position > seen.position || found == *seen;
-            if !is_full || !has_all {
-                wrong = Some(format!("node {at} is in sync, full: {is_full}, has {found:?}, not {seen:?}"));
-            }
-        }
-        if let Some(how) = wrong {
-            self.ghost.broke(Rule::InSyncHasAll, how);
-        }
     }
 }

@@ -5,6 +5,7 @@ use ruvector_cluster_data_node::replica::fencing::{Confirmation, ConfirmationReq
 use ruvector_cluster_protocol::ids::Incarnation;
 
 use super::{Message, NODES, World};
+use crate::copy::CopyId;
 
 /// A short clock step: a promise of 100 ms that began just before the step has 1 ms left.
 const DRIFT_MS: u64 = 99;
@@ -28,7 +29,7 @@ impl World {
             return;
         }
         let node = self.node(at);
-        if node.replica.as_ref().is_some_and(|replica| !replica.may_be_set_back()) {
+        if node.copies.iter().flat_map(|copy| &copy.replica).all(|replica| !replica.may_be_set_back()) {
             node.stored_run = node.run;
         }
         let (name, run, now_ms) = (node.name.clone(), node.run, self.now_ms);
@@ -37,34 +38,37 @@ impl World {
         }
     }
 
-    /// Passes the setting `without_quorum` to the replica before its first lease. The setting does not change in the model.
+    /// Passes the setting `without_quorum` to the replicas before their first lease. The setting does not change in the model.
     pub(super) fn inform_of_setting(&mut self, at: usize) {
         let without_quorum = self.without_quorum;
         if self.nodes[at].is_fenced && self.nodes[at].informed_until_ms == 0 {
-            self.apply(at, |replica, now_ms| replica.set_without_quorum(now_ms, without_quorum));
+            for id in self.copies_on(at) {
+                self.apply(id, |replica, now_ms| replica.set_without_quorum(now_ms, without_quorum));
+            }
         }
     }
 
     /// Whether the node's copy may respond to a request that names the incarnation `named`.
-    pub(super) fn may_respond(&self, at: usize, named: Incarnation) -> bool {
-        let node = &self.nodes[at];
-        node.replica.as_ref().is_some_and(|replica| replica.may_respond(named, node.run))
+    pub(super) fn may_respond(&self, at: CopyId, named: Incarnation) -> bool {
+        let node = &self.nodes[at.node];
+        self[at].replica.as_ref().is_some_and(|replica| replica.may_respond(named, node.run))
     }
 
     /// Delivers a primary's request for a confirmation, and sends the response.
     pub(super) fn confirm(
         &mut self,
-        (from, run): (usize, Incarnation),
+        (from, run): (CopyId, Incarnation),
         sent_ms: u64,
         request: &ConfirmationRequest,
     ) {
-        let Some(at) = self.number_of(&request.to.node).filter(|at| self.reaches(from, *at)) else {
+        let Some(at) = self.number_of(&request.to.node).filter(|at| self.reaches(from.node, *at)) else {
             return self.confirmed(from, run, request.call, ConfirmationResult::Failed);
         };
         let result = if self.nodes[at].is_fenced {
-            let (name, now_ms) = (self.nodes[from].name.clone(), self.clock_ms(at));
-            let may_respond = self.may_respond(at, request.to_incarnation);
-            let replica = self.node(at).replica.as_mut().filter(|_| may_respond);
+            let (name, now_ms) = (self.nodes[from.node].name.clone(), self.clock_ms(at));
+            let to = CopyId { node: at, ..from };
+            let may_respond = self.may_respond(to, request.to_incarnation);
+            let replica = self[to].replica.as_mut().filter(|_| may_respond);
             let confirmation = replica.map_or(Confirmation::Refused, |replica| {
                 replica.confirm(now_ms, (&name, request.from_incarnation), request.epoch)
             });
@@ -78,12 +82,12 @@ impl World {
     /// Delivers the result of a request for a confirmation, if that run of the process has not ended.
     pub(super) fn confirmed(
         &mut self,
-        at: usize,
+        at: CopyId,
         run: Incarnation,
         call: CallId,
         result: ConfirmationResult,
     ) {
-        if self.nodes[at].run == run {
+        if self.nodes[at.node].run == run {
             self.apply(at, |replica, now_ms| replica.confirmed(now_ms, call, result));
         }
     }
@@ -105,6 +109,8 @@ impl World {
 
     fn inform_of_suspects(&mut self, at: usize) {
         let suspects = self.nodes[at].suspects.clone();
-        self.apply(at, |replica, now_ms| replica.set_suspected(now_ms, &suspects));
+        for id in self.copies_on(at) {
+            self.apply(id, |replica, now_ms| replica.set_suspected(now_ms, &suspects));
+        }
     }
 }

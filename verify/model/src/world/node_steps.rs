@@ -1,50 +1,81 @@
 //! The steps of data nodes: a minimal runtime around the production `Replica`.
 
 use ruvector_cluster_data_node::agent::Lease;
-use ruvector_cluster_data_node::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
+use ruvector_cluster_data_node::replica::cutting::has_key;
+use ruvector_cluster_data_node::replica::event::{Effect, Event, Operation, Refusal, Reply, ReportOutcome};
 use ruvector_cluster_data_node::replica::memory::MemoryStore;
-use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreResult, StoreState};
-use ruvector_cluster_data_node::replica::wire::{Answer, Request};
-use ruvector_cluster_data_node::replica::{CallId, OpId, Replica, ReportId, Ticket, Value};
+use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreAction, StoreResult};
+use ruvector_cluster_data_node::replica::wire::Answer;
+use ruvector_cluster_data_node::replica::{OpId, Replica, ReportId, Ticket, Value};
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Revision};
-use ruvector_cluster_protocol::wire::{Assignment, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{FullAssignments, WithoutQuorum};
 
-use super::{Message, World};
+use super::{Caller, Message, PeerRequest, World};
+use crate::copy::{Assigned, CopyId, Reading, Waiter};
 use crate::ghost::{Began, Rule, Seen};
-use crate::node::{KEY, Reading, SHARD, Waiter};
+use crate::key::Key;
+use crate::node::{SHARD, Splitter};
 
 impl World {
     /// Starts the node's process from the state on its disk. The process has not registered yet.
     pub(crate) fn begin(&mut self, at: usize) {
-        let (limits, now_ms) = (self.limits.as_ref().clone(), self.clock_ms(at));
         let node = self.node(at);
-        let found: Option<StoreState> = node.disk.as_ref().map(|copy| copy.state.clone());
-        let replica = Replica::new(node.name.clone(), SHARD, limits, found);
-        node.replica =
-            Some(if node.is_fenced { replica.fenced_by_copies(now_ms, node.stored_run) } else { replica });
         node.lease = Lease::default();
         node.informed_until_ms = 0;
         node.installed = Revision(0);
         node.installing = None;
-        node.assignment = None;
         node.beat = (0, Revision(0));
+        for id in self.copies_on(at) {
+            if id.shard == SHARD || self[id].disk.is_some() {
+                self.open(id);
+            }
+        }
     }
 
-    /// Crashes the node. Either all of its store's queued actions reach the disk, or none do.
+    /// Creates the shard's replica, unless the process has one.
+    pub(super) fn open(&mut self, id: CopyId) {
+        let (node, copy) = (&self.nodes[id.node], &self[id]);
+        if copy.replica.is_some() {
+            return;
+        }
+        let found = copy.disk.as_ref().map(|disk| disk.state.clone());
+        let mut replica = Replica::new(node.name.clone(), id.shard, self.limits.as_ref().clone(), found);
+        replica.set_found_cuts(copy.cuts.clone());
+        if node.is_fenced {
+            replica = replica.fenced_by_copies(self.clock_ms(id.node), node.stored_run);
+        }
+        let (until_ms, suspects, without_quorum) =
+            (node.informed_until_ms, node.suspects.clone(), self.without_quorum);
+        self[id].replica = Some(replica);
+        if until_ms > 0 {
+            self.apply(id, |replica, now_ms| replica.set_without_quorum(now_ms, without_quorum));
+            self.step(id, Event::LeaseUntil(until_ms));
+        }
+        if !suspects.is_empty() {
+            self.apply(id, |replica, now_ms| replica.set_suspected(now_ms, &suspects));
+        }
+    }
+
+    /// Crashes the node. Either all of its stores' queued actions reach the disk, or none do.
     pub(crate) fn crash(&mut self, at: usize, is_stored: bool) {
-        while is_stored && self.take_store_action(at).is_some() {}
         let node = self.node(at);
-        node.replica = None;
-        node.run = Incarnation(0);
-        node.queue.clear();
-        node.readings.clear();
+        (node.run, node.splitter) = (Incarnation(0), Splitter::Idle);
         node.suspects.clear();
-        node.assignment = None;
-        // Connections to the dead process break.
-        let waiters = std::mem::take(&mut node.waiters);
-        for waiter in waiters.into_values() {
-            if let Waiter::Node { from, run, call } = waiter {
-                self.call_failed(from, run, call);
+        for id in self.copies_on(at) {
+            while is_stored && self.take_store_action(id).is_some() {}
+            let copy = &mut self[id];
+            (copy.replica, copy.assigned, copy.held_back) = (None, None, None);
+            copy.queue.clear();
+            copy.readings.clear();
+            // Connections to the dead process break.
+            for waiter in std::mem::take(&mut copy.waiters).into_values() {
+                if let Waiter::Node(caller) = waiter {
+                    self.call_failed(caller);
+                }
+            }
+            for (request, _) in std::mem::take(&mut self[id].awaiting_cut) {
+                self.call_failed(request.caller);
             }
         }
     }
@@ -53,22 +84,22 @@ impl World {
         let until_ms = self.nodes[at].lease.until_ms();
         if until_ms > self.nodes[at].informed_until_ms {
             self.node(at).informed_until_ms = until_ms;
-            self.step(at, Event::LeaseUntil(until_ms));
+            self.copies_on(at).for_each(|id| self.step(id, Event::LeaseUntil(until_ms)));
         }
     }
 
     pub(crate) fn tick_node(&mut self, at: usize) {
-        self.step(at, Event::Tick);
+        self.copies_on(at).for_each(|id| self.step(id, Event::Tick));
     }
 
-    fn step(&mut self, at: usize, event: Event) {
+    pub(super) fn step(&mut self, at: CopyId, event: Event) {
         self.apply(at, |replica, now_ms| replica.step(now_ms, event));
     }
 
     /// Calls a method of the replica with the node's time, and executes or queues the effects.
-    pub(super) fn apply(&mut self, at: usize, method: impl FnOnce(&mut Replica, u64) -> Vec<Effect>) {
-        let (now_ms, run) = (self.clock_ms(at), self.nodes[at].run);
-        let Some(replica) = &mut self.node(at).replica else { return };
+    pub(super) fn apply(&mut self, at: CopyId, method: impl FnOnce(&mut Replica, u64) -> Vec<Effect>) {
+        let (now_ms, run) = (self.clock_ms(at.node), self.nodes[at.node].run);
+        let Some(replica) = &mut self[at].replica else { return };
         let effects = method(replica, now_ms);
         for request in replica.take_confirmation_requests() {
             self.send(Message::Confirm { from: at, run, sent_ms: now_ms, request });
@@ -76,23 +107,32 @@ impl World {
         for effect in effects {
             self.carry_out(at, effect);
         }
+        self.release_requests(at);
     }
 
-    fn carry_out(&mut self, at: usize, effect: Effect) {
-        let run = self.nodes[at].run;
+    fn carry_out(&mut self, at: CopyId, effect: Effect) {
+        let run = self.nodes[at.node].run;
         match effect {
-            Effect::Store { op, action } => self.node(at).queue.push_back((op, action)),
-            Effect::Send { call, to, request } => {
-                let sender = self.nodes[at].replica.as_ref().filter(|_| self.nodes[at].is_fenced);
+            Effect::Store { op, action } => {
+                let copy = &mut self[at];
+                if let (StoreAction::Create, Some(replica)) = (&action, &copy.replica) {
+                    copy.cuts_of_new_copy = replica.cuts().clone();
+                }
+                copy.queue.push_back((op, action));
+            }
+            Effect::Send { call, to, request: body } => {
+                let sender = self[at].replica.as_ref().filter(|_| self.nodes[at.node].is_fenced);
                 let named = sender.and_then(|replica| replica.incarnation_of(&to.node));
-                if let Some(to) = self.number_of(&to.node) {
-                    self.send(Message::Request { from: at, run, call, to, named, request });
+                let cut = sender.map_or(Epoch(0), Replica::cut_epoch);
+                if let Some(node) = self.number_of(&to.node) {
+                    let (caller, to) = (Caller { copy: at, run, call }, CopyId { node, ..at });
+                    self.send(Message::Request(PeerRequest { caller, to, named, cut, body }));
                 }
             }
             Effect::Answer { ticket, answer } => {
                 self.check_stored(at, &answer);
-                if let Some(Waiter::Node { from, run, call }) = self.node(at).waiters.remove(&ticket) {
-                    self.send(Message::Answer { to: from, run, call, answer });
+                if let Some(Waiter::Node(caller)) = self[at].waiters.remove(&ticket) {
+                    self.respond(caller, answer);
                 }
             }
             Effect::Reply { ticket, reply } => self.on_reply(at, ticket, &reply),
@@ -103,37 +143,43 @@ impl World {
     }
 
     /// Checks that a copy has persisted the epoch that it responds under.
-    fn check_stored(&mut self, at: usize, answer: &Answer) {
+    fn check_stored(&mut self, at: CopyId, answer: &Answer) {
         let epoch = match answer {
             Answer::Adopted { epoch, .. } | Answer::Have { epoch, .. } | Answer::Gap { epoch, .. } => *epoch,
             Answer::StaleEpoch { epoch } | Answer::Chunk { epoch, .. } => *epoch,
             Answer::Same { epoch, .. } | Answer::Differs { epoch } => *epoch,
             Answer::NotYet { .. } | Answer::NoCopy | Answer::Damaged => return,
         };
-        let stored = self.nodes[at].disk.as_ref().map_or(Epoch(0), |copy| copy.state.adopted);
+        let stored = self[at].disk.as_ref().map_or(Epoch(0), |copy| copy.state.adopted);
         if stored < epoch {
-            let how = format!("node {at} serves at epoch {epoch}, but has persisted only epoch {stored}");
+            let how = format!("{at:?} serves at epoch {epoch}, but has persisted only epoch {stored}");
             self.ghost.broke(Rule::EpochStored, how);
         }
     }
 
-    fn on_reply(&mut self, at: usize, ticket: Ticket, reply: &Reply) {
-        let Some(Waiter::Client { key, value, began }) = self.node(at).waiters.remove(&ticket) else {
+    fn on_reply(&mut self, at: CopyId, ticket: Ticket, reply: &Reply) {
+        let Some(Waiter::Client { key, value, began }) = self[at].waiters.remove(&ticket) else {
             return;
         };
         match reply {
             Reply::Written { position } => {
                 self.ghost.acknowledged += 1;
-                if key == KEY {
-                    self.ghost.wrote(began.position, Seen { position: *position, value });
+                if value.is_some() {
+                    self.ghost.wrote(key, began.position, Seen { position: *position, value });
                 }
-                self.check_served(at, position.epoch, began);
+                self.check_served(at, key, position.epoch, began);
             }
             Reply::ReadAt { epoch } => {
-                self.node(at).readings.push(Reading { epoch: *epoch, began, found: None });
+                self[at].readings.push(Reading { key, epoch: *epoch, began, found: None });
                 if self.at_once.reads {
                     while self.continue_read(at, 0) {}
                 }
+            }
+            // After any other refusal, the gateway routes the request again.
+            Reply::Refused(refusal @ (Refusal::Unavailable | Refusal::OutcomeUnknown))
+                if self.is_fault_free_split =>
+            {
+                self.ghost.broke(Rule::SplitFailsNothing, format!("{at:?} fails a request: {refusal:?}"));
             }
             Reply::Refused(_) => {}
         }
@@ -141,128 +187,162 @@ impl World {
 
     /// Runs the next step of an admitted read: it reads the store, or returns the value if the replica still confirms the read.
     /// Returns false if there is no such read.
-    pub(crate) fn continue_read(&mut self, at: usize, index: usize) -> bool {
-        let Some(Reading { epoch, began, found }) = self.nodes[at].readings.get(index).cloned() else {
+    pub(crate) fn continue_read(&mut self, at: CopyId, index: usize) -> bool {
+        let Some(Reading { key, epoch, began, found }) = self[at].readings.get(index).cloned() else {
             return false;
         };
         let Some(found) = found else {
-            let node = self.node(at);
-            node.readings[index].found = Some(node.found(KEY));
+            let copy = &mut self[at];
+            if has_key(at.shard, &copy.cuts, key.name()) {
+                copy.readings[index].found = Some(copy.found(key));
+            } else {
+                copy.readings.remove(index);
+            }
             return true;
         };
-        self.node(at).readings.remove(index);
-        let now_ms = self.clock_ms(at);
-        if self.nodes[at].replica.as_ref().is_some_and(|replica| replica.confirms_read(epoch, now_ms)) {
+        self[at].readings.remove(index);
+        let now_ms = self.clock_ms(at.node);
+        if self[at].replica.as_ref().is_some_and(|replica| replica.confirms_read(epoch, now_ms)) {
             self.reads_served += 1;
-            self.ghost.read(began.position, found);
-            self.check_served(at, epoch, began);
+            self.ghost.read(key, began.position, found);
+            self.check_served(at, key, epoch, began);
         }
         true
     }
 
     /// Checks that the node was allowed to serve a request under `epoch`.
-    fn check_served(&mut self, at: usize, epoch: Epoch, began: Began) {
-        let floor = began.epoch.unwrap_or_else(|| self.ghost.newest_epoch());
-        self.ghost.answered_under(epoch, at, floor);
-        if self.without_quorum == WithoutQuorum::Stop && !self.nodes[at].lease.runs(self.clock_ms(at)) {
-            self.ghost.broke(Rule::StopsWithoutLease, format!("node {at} serves without a lease"));
+    fn check_served(&mut self, at: CopyId, key: Key, epoch: Epoch, began: Began) {
+        let floor = began.epoch.unwrap_or_else(|| self.ghost.newest_epoch(key));
+        self.ghost.answered_under(key, epoch, at, floor);
+        if self.without_quorum == WithoutQuorum::Stop
+            && !self.nodes[at.node].lease.runs(self.clock_ms(at.node))
+        {
+            self.ghost.broke(Rule::StopsWithoutLease, format!("{at:?} serves without a lease"));
         }
     }
 
     /// Returns what has been observed, for a request that now arrives at the node.
-    fn began(&self, at: usize) -> Began {
-        let epoch = self.nodes[at].is_fenced.then(|| self.ghost.newest_epoch());
-        Began { position: self.ghost.seen.position, epoch }
+    fn began(&self, at: CopyId, key: Key) -> Began {
+        let epoch = self.nodes[at.node].is_fenced.then(|| self.ghost.newest_epoch(key));
+        Began { position: self.ghost.keys[key.0].seen.position, epoch }
     }
 
-    /// Sends a client's write to a node.
-    pub(crate) fn write(&mut self, at: usize, key: &'static str, value: String) {
-        let (began, value) = (self.began(at), Some(Value::from(value)));
-        let waiter = Waiter::Client { key, value: value.clone(), began };
-        let ticket = self.node(at).wait(waiter);
-        self.step(
-            at,
-            Event::Client { ticket, epoch: None, operation: Operation::Write { key: key.into(), value } },
-        );
+    /// Sends a client's write to a copy.
+    pub(crate) fn write(&mut self, at: CopyId, key: Key, value: String) {
+        let value = Some(Value::from(value));
+        self.call(at, key, value.clone(), Operation::Write { key: key.name().into(), value });
     }
 
-    /// Sends a client's read to a node.
-    pub(crate) fn read(&mut self, at: usize) {
-        let began = self.began(at);
-        let ticket = self.node(at).wait(Waiter::Client { key: KEY, value: None, began });
-        self.step(at, Event::Client { ticket, epoch: None, operation: Operation::Read });
+    /// Sends a client's write of the key's probe to a copy.
+    pub(crate) fn write_probe(&mut self, at: CopyId, key: Key, value: &'static str) {
+        self.call(at, key, None, Operation::Write { key: key.probe().into(), value: Some(value.into()) });
     }
 
-    /// Delivers another node's request, which may name the receiver's incarnation.
-    pub(crate) fn ask(
-        &mut self,
-        (at, named): (usize, Option<Incarnation>),
-        asker: (usize, Incarnation, CallId),
-        request: Request,
-    ) {
-        let (from, run, call) = asker;
-        if !self.reaches(from, at) {
-            return self.call_failed(from, run, call);
-        }
-        if named.is_some_and(|named| !self.may_respond(at, named)) {
-            return self.send(Message::Answer { to: from, run, call, answer: Answer::NoCopy });
-        }
-        let ticket = self.node(at).wait(Waiter::Node { from, run, call });
-        let name = self.nodes[from].name.clone();
-        self.step(at, Event::Request { ticket, from: name, request });
+    /// Sends a client's read to a copy.
+    pub(crate) fn read(&mut self, at: CopyId, key: Key) {
+        self.call(at, key, None, Operation::Read);
     }
 
-    pub(crate) fn answered(&mut self, at: usize, run: Incarnation, call: CallId, answer: Answer) {
-        if self.nodes[at].run == run {
-            self.step(at, Event::Answer { call, answer });
+    /// The request names no epoch, so only the key shows whether the client's map is stale.
+    fn call(&mut self, at: CopyId, key: Key, value: Option<Value>, operation: Operation) {
+        let began = self.began(at, key);
+        let ticket = self[at].wait(Waiter::Client { key, value, began });
+        self.step(at, Event::Client { ticket, epoch: None, operation });
+    }
+
+    /// Delivers another node's request.
+    pub(crate) fn ask(&mut self, request: PeerRequest) {
+        if !self.reaches(request.caller.copy.node, request.to.node) {
+            self.call_failed(request.caller);
+        } else if let Some(request) = self.try_deliver(request) {
+            self.hold_request(request);
         }
     }
 
-    pub(crate) fn call_failed(&mut self, at: usize, run: Incarnation, call: CallId) {
-        if self.nodes[at].run == run {
-            self.step(at, Event::CallFailed(call));
+    /// Returns the request if it has to wait for a cut.
+    pub(super) fn try_deliver(&mut self, request: PeerRequest) -> Option<PeerRequest> {
+        let PeerRequest { caller, to, named, cut, .. } = request;
+        let may_respond = named.is_none_or(|named| self.may_respond(to, named));
+        let Some(replica) = self[to].replica.as_mut().filter(|_| may_respond) else {
+            self.respond(caller, Answer::NoCopy);
+            return None;
+        };
+        if !replica.admits(cut, &request.body) {
+            return Some(request);
+        }
+        let ticket = self[to].wait(Waiter::Node(caller));
+        let from = self.nodes[caller.copy.node].name.clone();
+        self.step(to, Event::Request { ticket, from, request: request.body });
+        None
+    }
+
+    pub(super) fn respond(&mut self, to: Caller, answer: Answer) {
+        self.send(Message::Answer { to, answer });
+    }
+
+    pub(crate) fn answered(&mut self, Caller { copy, run, call }: Caller, answer: Answer) {
+        if self.nodes[copy.node].run == run {
+            self.step(copy, Event::Answer { call, answer });
         }
     }
 
-    pub(crate) fn reported(&mut self, at: usize, run: Incarnation, id: ReportId, outcome: ReportOutcome) {
-        if self.nodes[at].run == run {
+    pub(crate) fn call_failed(&mut self, Caller { copy, run, call }: Caller) {
+        if self.nodes[copy.node].run == run {
+            self.step(copy, Event::CallFailed(call));
+        }
+    }
+
+    pub(crate) fn reported(&mut self, at: CopyId, run: Incarnation, id: ReportId, outcome: ReportOutcome) {
+        if self.nodes[at.node].run == run {
             self.step(at, Event::Reported { report: id, outcome });
         }
     }
 
     /// Executes the store's oldest queued action on the disk.
-    fn take_store_action(&mut self, at: usize) -> Option<(OpId, StoreResult)> {
-        let node = self.node(at);
-        let (op, action) = node.queue.pop_front()?;
-        let store = MemoryStore::from(node.disk.take());
+    fn take_store_action(&mut self, at: CopyId) -> Option<(OpId, StoreResult)> {
+        let copy = &mut self[at];
+        let (op, action) = copy.queue.pop_front()?;
+        let store = MemoryStore::from(copy.disk.take());
         let result = store.carry_out(&action).unwrap_or(StoreResult::Failed);
-        node.disk = store.copy();
+        copy.disk = store.copy();
+        if action == StoreAction::Create {
+            copy.cuts = copy.cuts_of_new_copy.clone();
+        } else if copy.disk.is_none() {
+            copy.cuts = Cuts::default();
+        }
         Some((op, result))
     }
 
     /// Like [`Self::take_store_action`], but also notifies the replica. Returns whether there was an action.
-    pub(crate) fn carry_out_store(&mut self, at: usize) -> bool {
-        if self.nodes[at].queue.is_empty() {
+    pub(crate) fn carry_out_store(&mut self, at: CopyId) -> bool {
+        if self[at].queue.is_empty() {
             return false;
         }
         let Some((op, result)) = self.take_store_action(at) else { return false };
         self.step(at, Event::Stored { op, result });
-        self.end_install(at);
+        self.end_install(at.node);
         true
     }
 
-    /// Passes the node its assignment at `revision`, which is newer than the installed one.
-    pub(crate) fn take_assignment(&mut self, at: usize, revision: Revision, assignment: Option<Assignment>) {
-        let node = self.node(at);
-        let before = std::mem::replace(&mut node.assignment, assignment.clone());
-        node.installing = Some(revision);
-        match assignment {
-            Some(assignment) if before.as_ref() != Some(&assignment) => {
-                self.step(at, Event::Assigned(Box::new(assignment)));
+    /// Passes the node its assignments, which are newer than the installed ones.
+    pub(crate) fn take_assignments(&mut self, at: usize, all: &FullAssignments) {
+        self.node(at).installing = Some(all.assigned.revision);
+        for id in self.copies_on(at) {
+            let splits = all.splits.iter().find(|splits| splits.shard == id.shard);
+            let cuts = splits.map(|splits| splits.cuts.clone()).unwrap_or_default();
+            let assignment = all.assigned.assignments.iter().find(|assignment| assignment.shard == id.shard);
+            let new = assignment.cloned().map(|assignment| Assigned { assignment, cuts });
+            if new.as_ref() == self[id].fetched() {
+                continue;
             }
-            None if before.is_some() => self.step(at, Event::Unassigned),
-            Some(_) | None => {}
+            self.open(id);
+            if new.is_none() {
+                self[id].assigned = None;
+                self.step(id, Event::Unassigned);
+            }
+            self[id].held_back = new;
         }
+        self.deliver_assignments(at);
         self.end_install(at);
     }
 
@@ -272,7 +352,7 @@ impl World {
 
     /// Marks the assignments as installed once the store actions that they caused are on disk.
     fn end_install(&mut self, at: usize) {
-        if !self.nodes[at].queue.is_empty() {
+        if self.nodes[at].has_queued_actions() {
             return;
         }
         let node = self.node(at);
