@@ -99,13 +99,14 @@ fn take(outcome: &mut Outcome, report: &Report, prints: bool) {
     if prints {
         let stats = &report.stats;
         println!(
-            "seed {:<12} trace {:016x}  {:>5.1} s simulated  {:>5} operations  {:>3} faults  {:>2} terms  {}",
+            "seed {:<12} trace {:016x}  {:>5.1} s simulated  {:>5} operations  {:>3} faults  {:>2} terms  {:>2} splits  {}",
             report.seed,
             report.trace,
             stats.simulated.as_secs_f64(),
             stats.operations(),
             stats.faults.values().sum::<u64>(),
             stats.elections,
+            stats.cuts,
             if report.violations.is_empty() { "fine" } else { "VIOLATED" },
         );
     }
@@ -147,6 +148,7 @@ impl Outcome {
         if self.runs >= MANY {
             require("snapshots installed", stats.snapshots_installed, self.runs / 10);
             require("clusters restored", stats.restores, self.runs / 20);
+            require("shards split", stats.cuts, self.runs / 4);
             require("requests served without a lease", stats.served_without_lease, self.runs * 20);
             require("failovers before a lease expired", stats.failovers.prompt, self.runs / 2);
             require("messages lost", stats.net.lost, self.runs);
@@ -188,6 +190,10 @@ impl Outcome {
         println!("terms with a leader   {}", stats.elections);
         println!("snapshots installed   {}", stats.snapshots_installed);
         println!("clusters restored     {}", stats.restores);
+        println!(
+            "shards split          {}, and {} cuts that a backup lacked",
+            stats.cuts, stats.restored_cuts
+        );
         println!("states checked        {}", stats.states);
         let net = &stats.net;
         println!(

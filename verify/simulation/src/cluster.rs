@@ -14,7 +14,7 @@ use crate::control::{ControlNode, End, World, address};
 use crate::data::clock::SimClock;
 use crate::data::failures::Failures;
 use crate::data::node::{AgentState, DataMachine, DataNode};
-use crate::data::store::DataDisk;
+use crate::data::store::{DataDisk, Stall};
 use crate::plan::Plan;
 use crate::serving::Served;
 use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
@@ -162,6 +162,19 @@ impl Cluster {
     /// Calls `act` with the data node at this index.
     pub fn with_data<T>(&self, at: usize, act: impl FnOnce(&mut DataNode) -> T) -> Option<T> {
         lock(&self.data).get_mut(at).map(act)
+    }
+
+    /// Sets where each data node's disk stalls its divisions.
+    pub(crate) fn set_stalls(&self, stall: impl Fn() -> Option<Stall>) {
+        lock(&self.data).iter().for_each(|node| node.machine().disk.set_stall(stall()));
+    }
+
+    /// Whether every in-sync copy has exactly the cuts of its shard in `state`.
+    pub(crate) fn has_made_cuts(&self, state: &Metadata) -> bool {
+        lock(&self.data).iter().map(DataNode::machine).all(|DataMachine { node, disk, .. }| {
+            let mut in_sync = state.shards().filter(|row| row.in_sync.contains(node));
+            in_sync.all(|row| disk.last_cuts(row.id) == state.cuts_of(row.id))
+        })
     }
 
     /// Whether one more control node may be replaced.

@@ -89,4 +89,8 @@ kinds! {
     Drain,
     /// An operator requests a rebalance.
     Rebalance,
+    /// An operator splits a shard. Some splits are cancelled, and some stall on a data node's disk.
+    Split,
+    /// An operator sets the replication factor to a value from 1 to 4.
+    ReplicationFactor,
 }

@@ -4,6 +4,7 @@ mod data;
 mod network;
 mod operator;
 pub(crate) mod outage;
+mod resizing;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -90,6 +91,8 @@ impl Faults {
             FaultKind::Migration => self.migrate().await,
             FaultKind::Drain => self.drain().await,
             FaultKind::Rebalance => self.rebalance().await,
+            FaultKind::Split => self.split().await,
+            FaultKind::ReplicationFactor => self.change_replication_factor().await,
         };
         if took_effect {
             *self.counts.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default() += 1;

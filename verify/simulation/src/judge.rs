@@ -1,7 +1,9 @@
 //! Runs every checker on a run's history.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ruvector_cluster_check::key_set::KeySet;
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
 use crate::data::record::{Record, Recorded, WriteOutcome, wrong_reads_of_own_keys};
@@ -10,13 +12,14 @@ use ruvector_cluster_check::history::{DataAct, DataOp, DataRead, DataWriteOutcom
 use ruvector_cluster_check::wgl::Bounds;
 use ruvector_cluster_check::{Violation, consensus, data, linearizable, watch, wgl};
 
-/// Returns all violations. Data operations on `lost` shards are skipped, since those lost their last in-sync copy.
+/// Returns all violations. Data operations on `lost` keys are skipped, since their shards lost their last in-sync copy.
 #[must_use]
 pub fn judge(
     history: &History,
     records: &[Record],
     watches: &[WatchRecord],
-    lost: &BTreeSet<ShardId>,
+    lost: &BTreeSet<KeySet>,
+    cuts: &BTreeMap<ShardId, Cuts>,
     watchable: &[Revision],
 ) -> Vec<Violation> {
     let mut found = history.violations.clone();
@@ -25,11 +28,11 @@ pub fn judge(
     found.extend(linearizable::check_read_back(&history.metadata));
     found.extend(wgl::check_metadata(&history.metadata, Bounds::default()));
     let kept: Vec<Record> =
-        records.iter().filter(|record| !lost.contains(&record.key.shard)).cloned().collect();
+        records.iter().filter(|record| !lost.iter().any(|keys| record.key.is_in(*keys))).cloned().collect();
     // Own keys are checked separately, because they can be deleted.
     let ops: Vec<DataOp> =
         kept.iter().filter(|record| record.key.owner.is_none()).filter_map(data_op).collect();
-    found.extend(data::check(&ops));
+    found.extend(data::check_with_cuts(&ops, cuts));
     found.extend(data::check_read_back(&ops));
     found.extend(wgl::check_data(&ops, Bounds::default()));
     let own = wrong_reads_of_own_keys(&kept).into_iter();

@@ -15,6 +15,7 @@
 //! - The network is partitioned. Messages are dropped, delayed, duplicated and reordered.
 //! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.
 //! - Operators drain nodes, rebalance, and start and cancel migrations.
+//! - Operators split shards and change the replication factor. Disks stall before or within a cut. Backups lack cuts.
 //!
 //! Every run checks the state's invariants. A run also fails if a replaced primary serves a request that it must not
 //! ([`serving`]), if the rows on disk are ahead of the log, or if a task panics.

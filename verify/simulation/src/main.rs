@@ -5,32 +5,12 @@ use std::process::ExitCode;
 use clap::Parser;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_simulation::campaign::{Campaign, campaign};
+use ruvector_cluster_simulation::plan::REGRESSIONS;
 use ruvector_cluster_simulation::run::run;
 use ruvector_cluster_simulation::table::{self, Cell};
 
-/// Seeds that exposed a bug in some earlier build, or that reach a rare situation.
-const REGRESSIONS: &[u64] = &[
-    1,
-    2,
-    3,
-    5,
-    8,
-    10,
-    105,
-    108,
-    1009,
-    1010,
-    5005,
-    5010,
-    5028,
-    5030,
-    7006,
-    20_015,
-    20_017,
-    20_024,
-    200_028,
-    1_798_023_011_916,
-];
+/// Like [`REGRESSIONS`], for runs with splits or changes of the replication factor.
+const RESIZING_REGRESSIONS: &[u64] = &[41, 52, 64];
 
 /// Simulates whole clusters under faults derived from seeds. Exits 1 on a violation, and 3 if the runs had too little activity.
 #[derive(Parser)]
@@ -44,7 +24,7 @@ struct Options {
     /// Runs this many seeds.
     #[arg(long, conflicts_with = "minutes")]
     seeds: Option<u64>,
-    /// Runs every phase of a migration with every fault. Prints the results as a Markdown table, and any violations.
+    /// Runs every phase of a migration or split with every fault. Prints the results as a Markdown table, and any violations.
     #[arg(long, conflicts_with_all = ["seed", "seeds", "minutes"])]
     table: bool,
     /// With --table: runs only the cells whose name contains this text.
@@ -88,7 +68,7 @@ fn main() -> ExitCode {
     }
     #[cfg(feature = "mutants")]
     if let Some(name) = &options.mutant {
-        let (seeds, from) = (options.seeds.unwrap_or(40), options.from.unwrap_or(1));
+        let (seeds, from) = (options.seeds.unwrap_or(60), options.from.unwrap_or(1));
         return mutated::run(name, seeds, from, options.jobs, options.without);
     }
     if options.table {
@@ -100,7 +80,11 @@ fn main() -> ExitCode {
     let from = options.from.unwrap_or_else(|| SystemClock.wall_ms());
     let plan = Campaign {
         without: Vec::new(),
-        regressions: if options.fresh_only { Vec::new() } else { REGRESSIONS.to_vec() },
+        regressions: if options.fresh_only {
+            Vec::new()
+        } else {
+            [REGRESSIONS, RESIZING_REGRESSIONS].concat()
+        },
         from,
         seeds: options.seeds.unwrap_or(if options.minutes.is_some() { u64::MAX >> 1 } else { 20 }),
         minutes: options.minutes,

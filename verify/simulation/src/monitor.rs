@@ -13,8 +13,9 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind};
 use crate::cluster::Cluster;
 use crate::control::{ControlNode, Live, World};
 use crate::reference::{hash_of_rows, hash_of_state};
-use crate::serving::ReplacedPrimaries;
+use crate::serving::{ReplacedPrimaries, keys_served};
 use ruvector_cluster_check::history::{Seen, Standing};
+use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_check::racks::{self, Site, Sites};
 use ruvector_cluster_witness::TakesDown;
 
@@ -47,8 +48,8 @@ pub struct Monitor {
     pub terms: BTreeSet<u64>,
     /// Number of states that were checked.
     pub states: u64,
-    /// Shards whose last in-sync copy was lost at some time.
-    pub lost: BTreeSet<ShardId>,
+    /// The keys of the shards whose last in-sync copy was lost at some time.
+    pub lost: BTreeSet<KeySet>,
 }
 
 impl Monitor {
@@ -127,7 +128,8 @@ impl Monitor {
                 let row = state.as_ref().and_then(|state| state.node(name));
                 let is_down = row.is_some_and(|row| row.is_down() && row.incarnation == node.incarnation());
                 for (shard, status) in node.statuses().into_iter().filter(|(_, status)| status.serving) {
-                    cluster.served.observe_primary(shard, status.epoch, name);
+                    let keys = keys_served(&node.machine().disk, shard, status.epoch);
+                    cluster.served.observe_primary(keys, status.epoch, name);
                     let row = state.as_ref().and_then(|state| state.shard(shard));
                     // A paused node serves nothing, and its status may be outdated.
                     let has_lease = node.lease_runs() && !node.host().is_paused();
@@ -166,7 +168,7 @@ impl Monitor {
             self.look_at_primary(shard);
             // A restored state marks every copy as lost until the data nodes have reported theirs.
             if shard.lost && !state.is_suspended() {
-                self.lost.insert(shard.id);
+                self.lost.insert(KeySet::of_shard(shard.id, &state.cuts_of(shard.id)));
             }
         }
         if self.newest.as_ref().is_none_or(|newest| newest.revision() < state.revision()) {
@@ -216,7 +218,7 @@ impl Monitor {
             // The plan may be based on any recent state, so it is enough if one of them justifies it.
             let states = self.recent.iter().map(|(_, state)| state.as_ref()).chain([now]);
             let judged =
-                states.map(|state| racks::judge(&sites(state), now.replication_factor(), &had, &gets));
+                states.map(|state| racks::judge(&sites(state), state.replication_factor(), &had, &gets));
             if let Some(broken) = judged.collect::<Option<Vec<String>>>().as_deref().and_then(<[_]>::last) {
                 let nodes: Vec<String> = now.nodes().map(summary).collect();
                 let detail = format!("at {}: {broken}; {shard:?}, nodes {}", now.revision(), nodes.join(" "));

@@ -13,6 +13,33 @@ use crate::fault_kind::FaultKind;
 use crate::net::Quality;
 use ruvector_cluster_witness::{Chance, hash_of};
 
+/// Seeds that exposed a bug in some earlier build, or that reach a rare situation. Their runs have no [`Plan::resizing`].
+pub const REGRESSIONS: &[u64] = &[
+    1,
+    2,
+    3,
+    5,
+    8,
+    10,
+    105,
+    108,
+    1009,
+    1010,
+    5005,
+    5010,
+    5028,
+    5030,
+    7006,
+    20_015,
+    20_017,
+    20_024,
+    200_028,
+    1_798_023_011_916,
+];
+
+/// The seeds up to this one have no [`Plan::resizing`] either. They detect the mutants that don't concern splits.
+const LAST_FIXED_SIZE_SEED: u64 = 40;
+
 /// The configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -45,6 +72,8 @@ pub struct Plan {
     pub fault_every_ms: u64,
     /// The faults to choose from, uniformly.
     pub faults: Vec<FaultKind>,
+    /// The faults that change the number of shards or copies. They are injected in addition, so they don't make the others rarer.
+    pub resizing: Vec<FaultKind>,
     /// The network's quality while faults are injected.
     pub quality: Quality,
     /// Whether the run ends by destroying all control nodes and restoring a backup.
@@ -58,7 +87,9 @@ impl Plan {
         let chance = Chance::new(seed ^ 0x9e37_79b9_7f4a_7c15);
         let comes = |name: &str, per_mille: u32| comes(seed, name, per_mille);
         let some = |kind: &FaultKind| comes(&format!("{kind:?}"), 600);
-        let mut faults: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(some).collect();
+        let resizes = |kind: &FaultKind| matches!(kind, FaultKind::Split | FaultKind::ReplicationFactor);
+        let mut faults: Vec<FaultKind> =
+            FaultKind::ALL.iter().copied().filter(|kind| some(kind) && !resizes(kind)).collect();
         let without_quorum = if comes("stop", 250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
         let mixes_transports = comes("mixed-transports", 300);
         if mixes_transports && without_quorum == WithoutQuorum::Serve {
@@ -68,6 +99,12 @@ impl Plan {
         if faults.is_empty() {
             faults.push(FaultKind::ControlPowerLoss);
         }
+        let may_resize = seed > LAST_FIXED_SIZE_SEED && !REGRESSIONS.contains(&seed);
+        // A node with a minimal transport can't split.
+        let splits = may_resize && !mixes_transports && comes("splits", 800);
+        let changes_factor = may_resize && comes("replication-factor", 350);
+        let resizing =
+            [splits.then_some(FaultKind::Split), changes_factor.then_some(FaultKind::ReplicationFactor)];
         let replication_factor = if chance.per_mille(750) { 3 } else { 2 };
         let control_nodes = if chance.per_mille(700) { 3 } else { 5 };
         let rough_founding = comes("rough-founding", 250);
@@ -96,9 +133,16 @@ impl Plan {
             heal_time: Duration::from_secs(90),
             fault_every_ms: chance.between(300, 2_500),
             faults,
+            resizing: resizing.into_iter().flatten().collect(),
             quality: quality(&chance),
-            restores: chance.per_mille(250),
+            restores: chance.per_mille(if splits { 400 } else { 250 }),
         }
+    }
+
+    /// Whether the run splits shards.
+    #[must_use]
+    pub fn splits(&self) -> bool {
+        self.resizing.contains(&FaultKind::Split)
     }
 
     /// Whether the cluster enforces security.

@@ -3,11 +3,13 @@
 //! The states that nodes publish and the changes that watches deliver are compared with it. Entries reach it in order, since the
 //! first node to apply an entry has applied all earlier ones, or has a snapshot from a node that did.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster::metadata::{Changed, Entry, EventRow, Metadata, apply_entry};
 use ruvector_cluster::state_machine::decode;
-use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::hashing::Cuts;
+use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
 use ruvector_cluster_witness::hash_of;
 
@@ -24,6 +26,8 @@ struct State {
     index: u64,
     watchable: Vec<Revision>,
     failovers: Failovers,
+    cuts: u64,
+    restored_cuts: u64,
     onlooker: Option<Onlooker>,
 }
 
@@ -52,7 +56,9 @@ impl Reference {
         state.index = index;
         let before = state.metadata.revision();
         let applied = apply_entry(&mut state.metadata, index, time_ms, &entry);
-        let State { metadata, failovers, .. } = &mut *state;
+        let State { metadata, failovers, cuts, restored_cuts, .. } = &mut *state;
+        let count = if metadata.is_suspended() { restored_cuts } else { cuts };
+        *count += metadata.events(before, usize::MAX).filter(|event| event.kind == "split").count() as u64;
         for event in metadata.events(before, usize::MAX).filter(|event| event.kind == "failover") {
             failovers.all += 1;
             failovers.prompt += u64::from(is_prompt(event));
@@ -98,6 +104,25 @@ impl Reference {
     #[must_use]
     pub fn failovers(&self) -> Failovers {
         self.state().failovers
+    }
+
+    /// Counts the splits that have ended with a cut.
+    #[must_use]
+    pub fn cut_count(&self) -> u64 {
+        self.state().cuts
+    }
+
+    /// Counts the cuts that restored clusters took from their data nodes.
+    #[must_use]
+    pub fn restored_cut_count(&self) -> u64 {
+        self.state().restored_cuts
+    }
+
+    /// Returns the current cuts of each shard.
+    #[must_use]
+    pub fn cuts(&self) -> BTreeMap<ShardId, Cuts> {
+        let metadata = &self.state().metadata;
+        metadata.shards().map(|row| (row.id, metadata.cuts_of(row.id))).collect()
     }
 
     /// Returns the hash of all rows after the last entry, including the stored idempotency keys and the log time.

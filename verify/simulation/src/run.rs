@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::metadata::COMMAND_VERSION;
+use ruvector_cluster::metadata::{COMMAND_VERSION, Metadata};
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{RebalancePolicy, WithoutQuorum};
 use serde_json::{Value, json};
@@ -141,11 +141,15 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     stats.served_without_lease = run.cluster.served.without_lease();
     stats.stale_reads = stale_reads.len() as u64;
     stats.failovers = run.cluster.world.reference.failovers();
+    stats.cuts = run.world().reference.cut_count();
+    stats.restored_cuts = run.world().reference.restored_cut_count();
     stats.simulated = began.elapsed();
     stats.snapshots_installed = run.cluster.world.installs();
-    stats.judged = data.iter().filter(|record| !lost.contains(&record.key.shard)).count() as u64;
+    stats.judged =
+        data.iter().filter(|record| !lost.iter().any(|keys| record.key.is_in(*keys))).count() as u64;
     let watchable = run.cluster.world.reference.watchable();
-    let mut violations = judge::judge(&history, &data, &watches, &lost, &watchable);
+    let mut violations =
+        judge::judge(&history, &data, &watches, &lost, &run.world().reference.cuts(), &watchable);
     violations.extend(judge::judge_stale_reads(&data, &stale_reads));
     violations.extend(run.cluster.served.violations(run.world().plan.without_quorum));
     let failures = run.cluster.failures.seen().into_iter();
@@ -195,7 +199,9 @@ impl Run {
         };
         let shards = plan.settings.num_shards;
         let own = (1..=plan.clients.1).flat_map(|n| keys::own(shards, KEYS.1, u32::try_from(n).unwrap_or(0)));
-        let keys = keys::shared(shards, KEYS.0).into_iter().chain(own).collect();
+        let shared =
+            if plan.splits() { keys::shared_for_splits(shards) } else { keys::shared(shards, KEYS.0) };
+        let keys = shared.into_iter().chain(own).collect();
         let faults = Faults::new(cluster.clone());
         let monitor = Monitor::new(world);
         Self {
@@ -334,6 +340,9 @@ impl Run {
         let (world, faults) = (self.world().clone(), self.faults.clone());
         let until = Instant::now() + world.plan.unsafe_time;
         let mut under_way = JoinSet::new();
+        if !world.plan.resizing.is_empty() {
+            under_way.spawn(faults.clone().resize(until));
+        }
         while Instant::now() < until {
             let every = world.plan.fault_every_ms;
             let pause = Duration::from_millis(world.chance.between(every / 4, every * 2));
@@ -425,13 +434,22 @@ async fn repair(cluster: Arc<Cluster>) {
         let healthy = cluster.operate(&Ask::get("/v1/health")).await;
         let active = cluster.operate(&Ask::get("/v1/migrations?active=true")).await;
         let idle = active.is_some_and(|reply| reply.body["migrations"].as_array().is_some_and(Vec::is_empty));
-        let apart = cluster.newest_state().is_some_and(|state| are_copies_apart(&state));
+        let apart = cluster
+            .newest_state()
+            .is_some_and(|state| are_copies_apart(&state) && is_resized(&cluster, &state));
         if complete && idle && apart && healthy.is_some_and(|reply| reply.body["status"] == "healthy") {
             return;
         }
         force_lost(&cluster).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+/// Whether all splits and changes of the replication factor are complete.
+fn is_resized(cluster: &Cluster, state: &Metadata) -> bool {
+    let has_factor = state.shards().all(|row| row.full_copies().count() == state.replication_factor());
+    cluster.world.plan.resizing.is_empty()
+        || (has_factor && state.active_splits().next().is_none() && cluster.has_made_cuts(state))
 }
 
 /// Returns the control nodes that are not members, either no longer or not yet. Returns `None` if the request fails.

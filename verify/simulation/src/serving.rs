@@ -1,7 +1,8 @@
-//! Checks which data nodes serve a shard, from inside the nodes.
+//! Checks which data nodes serve each key, from inside the nodes.
 //!
 //! A replaced primary may still consider itself primary, and may finish a request that arrived before its successor served. So
-//! two nodes may serve a shard at once. These rules hold nevertheless:
+//! two nodes may serve a shard at once. These rules hold nevertheless. The first two apply to all shards that share a key, so
+//! they also compare an undivided shard with its halves.
 //!
 //! 1. No request that arrives after a newer epoch has begun to serve is served under an older epoch. Stale reads are exempt.
 //! 2. Only one node serves under each epoch.
@@ -13,8 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_check::data::{OLD_EPOCH, TWO_PRIMARIES};
+use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
+
+use crate::data::store::DataDisk;
 
 /// Rule 3.
 const STOPS: &str = "with without_quorum=stop, no request is served without a lease";
@@ -30,15 +34,28 @@ pub struct Served(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// By shard: the node that served under each epoch.
-    primaries: BTreeMap<ShardId, BTreeMap<Epoch, NodeId>>,
+    /// All primaries, in the order in which they began to serve.
+    primaries: Vec<Primary>,
     without_lease: u64,
     violations: Vec<Violation>,
 }
 
-/// A request's shard, and the newest epoch that had served when the request arrived.
+#[derive(Debug, PartialEq, Eq)]
+struct Primary {
+    epoch: Epoch,
+    keys: KeySet,
+    node: NodeId,
+}
+
+/// Returns the keys that the copy of `shard` on `disk` had under `epoch`.
+pub(crate) fn keys_served(disk: &DataDisk, shard: ShardId, epoch: Epoch) -> KeySet {
+    let cuts = disk.last_cuts(shard);
+    KeySet::of_shard(shard, &cuts[..cuts.partition_point(|cut| cut.epoch < epoch)])
+}
+
+/// The number of primaries that had served when a request arrived.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Arrival(ShardId, Epoch);
+pub(crate) struct Arrival(usize);
 
 impl Served {
     fn state(&self) -> MutexGuard<'_, State> {
@@ -46,29 +63,40 @@ impl Served {
     }
 
     /// Call this when a request arrives at a node.
-    pub(crate) fn arrival(&self, shard: ShardId) -> Arrival {
-        let newest = self.state().primaries.get(&shard).and_then(|epochs| epochs.keys().next_back().copied());
-        Arrival(shard, newest.unwrap_or_default())
+    pub(crate) fn arrival(&self) -> Arrival {
+        Arrival(self.state().primaries.len())
     }
 
-    /// Records that `node` served a request under `epoch`.
-    pub(crate) fn observe_response(&self, Arrival(shard, newest): Arrival, epoch: Epoch, node: &NodeId) {
-        if epoch < newest {
-            let detail =
-                format!("{node} served shard {shard} under epoch {epoch}, after epoch {newest} had served");
-            self.state().violations.push(Violation { rule: OLD_EPOCH, detail });
-        }
-        self.observe_primary(shard, epoch, node);
-    }
-
-    /// Records that `node` is ready to serve as primary under `epoch`.
-    pub(crate) fn observe_primary(&self, shard: ShardId, epoch: Epoch, node: &NodeId) {
+    /// Records that `node` served a request as the primary of `keys` under `epoch`.
+    pub(crate) fn observe_response(
+        &self,
+        Arrival(known): Arrival,
+        keys: KeySet,
+        epoch: Epoch,
+        node: &NodeId,
+    ) {
+        self.observe_primary(keys, epoch, node);
         let mut state = self.state();
-        let before = state.primaries.entry(shard).or_default().insert(epoch, node.clone());
-        if let Some(other) = before.filter(|other| other != node) {
-            let detail = format!("{other} and {node} served shard {shard} under epoch {epoch}");
+        let is_newer = |other: &&Primary| other.epoch > epoch && other.keys.overlaps(keys);
+        if let Some(newer) = state.primaries[..known].iter().find(is_newer) {
+            let detail = format!("{node} served {keys:?} under epoch {epoch}, after {newer:?} had served");
+            state.violations.push(Violation { rule: OLD_EPOCH, detail });
+        }
+    }
+
+    /// Records that `node` is ready to serve `keys` as primary under `epoch`.
+    pub(crate) fn observe_primary(&self, keys: KeySet, epoch: Epoch, node: &NodeId) {
+        let (mut state, primary) = (self.state(), Primary { epoch, keys, node: node.clone() });
+        if state.primaries.iter().rev().any(|known| *known == primary) {
+            return;
+        }
+        if let Some(other) =
+            state.primaries.iter().find(|other| other.epoch == epoch && other.keys.overlaps(keys))
+        {
+            let detail = format!("{other:?} and {primary:?} both served");
             state.violations.push(Violation { rule: TWO_PRIMARIES, detail });
         }
+        state.primaries.push(primary);
     }
 
     /// Counts a request whose node had no lease from the arrival until the response.
@@ -125,9 +153,15 @@ impl ReplacedPrimaries {
 
 #[cfg(test)]
 mod tests {
+    use ruvector_cluster_protocol::hashing::Cut;
+
     use super::*;
 
     const SHARD: ShardId = ShardId(1);
+
+    fn whole() -> KeySet {
+        KeySet::of_shard(SHARD, &[])
+    }
 
     fn node(name: &str) -> NodeId {
         NodeId::new(name).unwrap()
@@ -140,20 +174,33 @@ mod tests {
     #[test]
     fn old_primary_may_finish_only_requests_that_arrived_before_its_successor_served() {
         let served = Served::default();
-        let early = served.arrival(SHARD);
-        served.observe_primary(SHARD, Epoch(4), &node("d2"));
-        served.observe_response(early, Epoch(3), &node("d1"));
-        served.observe_response(served.arrival(ShardId(2)), Epoch(3), &node("d1"));
+        let early = served.arrival();
+        served.observe_primary(whole(), Epoch(4), &node("d2"));
+        served.observe_response(early, whole(), Epoch(3), &node("d1"));
+        served.observe_response(served.arrival(), KeySet::of_shard(ShardId(2), &[]), Epoch(3), &node("d1"));
         assert_eq!(served.violations(WithoutQuorum::Serve), []);
-        served.observe_response(served.arrival(SHARD), Epoch(3), &node("d1"));
+        served.observe_response(served.arrival(), whole(), Epoch(3), &node("d1"));
+        assert_eq!(rules(&served, WithoutQuorum::Serve), [OLD_EPOCH]);
+    }
+
+    #[test]
+    fn halves_are_independent_but_each_ends_the_undivided_shard() {
+        let (served, cut) = (Served::default(), Cut::new(SHARD, ShardId(9), Epoch(2)));
+        served.observe_primary(KeySet::of_shard(cut.into, &[cut]), Epoch(4), &node("d2"));
+        let late = served.arrival();
+        for epoch in [Epoch(3), Epoch(4)] {
+            served.observe_response(late, KeySet::of_shard(SHARD, &[cut]), epoch, &node("d1"));
+        }
+        assert_eq!(served.violations(WithoutQuorum::Serve), []);
+        served.observe_response(late, whole(), Epoch(1), &node("d1"));
         assert_eq!(rules(&served, WithoutQuorum::Serve), [OLD_EPOCH]);
     }
 
     #[test]
     fn two_primaries_of_one_epoch_are_reported() {
         let served = Served::default();
-        served.observe_primary(SHARD, Epoch(3), &node("d1"));
-        served.observe_response(served.arrival(SHARD), Epoch(3), &node("d2"));
+        served.observe_primary(whole(), Epoch(3), &node("d1"));
+        served.observe_response(served.arrival(), whole(), Epoch(3), &node("d2"));
         assert_eq!(rules(&served, WithoutQuorum::Serve), [TWO_PRIMARIES]);
     }
 

@@ -43,6 +43,10 @@ pub struct Stats {
     pub snapshots_installed: u64,
     /// Clusters that were restored from a backup.
     pub restores: u64,
+    /// Splits that ended with a cut.
+    pub cuts: u64,
+    /// Cuts that a restored cluster took from its data nodes.
+    pub restored_cuts: u64,
     /// States in which every invariant was checked.
     pub states: u64,
     /// Faults that took effect, by kind.
@@ -113,6 +117,8 @@ impl AddAssign<&Self> for Stats {
         self.elections += other.elections;
         self.snapshots_installed += other.snapshots_installed;
         self.restores += other.restores;
+        self.cuts += other.cuts;
+        self.restored_cuts += other.restored_cuts;
         self.states += other.states;
         for (kind, count) in &other.faults {
             *self.faults.entry(*kind).or_default() += count;

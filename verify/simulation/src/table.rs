@@ -1,4 +1,4 @@
-//! The migration fault table: tests every fault in every migration phase, with one run per cell.
+//! The fault table: tests every fault in every phase of a migration or split, with one run per cell.
 //!
 //! A [`Cell`] names a kind of migration, a phase and a fault. The module `rig` drives a small cluster with clients into that
 //! phase, and keeps it there by holding back the reports that would end the phase. It then injects the fault, and lets the
@@ -15,9 +15,11 @@
 
 pub mod expected;
 mod inject;
+mod parties;
 pub mod print;
 mod rest;
 mod rig;
+mod split;
 #[cfg(test)]
 mod tests;
 mod witness;
@@ -29,7 +31,7 @@ use ruvector_cluster_protocol::wire::MigrationKind;
 
 pub use rig::run;
 
-/// The kind of migration.
+/// The kind of migration, or a split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Moves the primary's copy and role to a node without a copy.
@@ -42,12 +44,14 @@ pub enum Kind {
     Add,
     /// Removes a replica's copy.
     Remove,
+    /// Splits the shard.
+    Split,
 }
 
 /// The stage of the migration at which the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Waiting for a slot that another migration holds.
+    /// Waiting for a slot that another migration holds. A split waits for a migration of its shard.
     Queued,
     /// `preparing`.
     Preparing,
@@ -61,6 +65,12 @@ pub enum Stage {
     CleaningDone,
     /// Cancelled during copying, but the target's copy is not deleted yet.
     CleaningAborted,
+    /// The nodes build the halves of a split.
+    Dividing,
+    /// The cut is committed, but no node has made it.
+    Committed,
+    /// Each node has the split-off copy, and still has the undivided one.
+    HalfCut,
 }
 
 /// Declares an enum whose variants have human-readable names.
@@ -203,7 +213,8 @@ pub struct CellReport {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: &[Self] = &[Self::MovePrimary, Self::MoveReplica, Self::Promote, Self::Add, Self::Remove];
+    pub const ALL: &[Self] =
+        &[Self::MovePrimary, Self::MoveReplica, Self::Promote, Self::Add, Self::Remove, Self::Split];
 
     /// Returns the human-readable name.
     #[must_use]
@@ -214,18 +225,20 @@ impl Kind {
             Self::Promote => "promotion",
             Self::Add => "new copy",
             Self::Remove => "removal of a copy",
+            Self::Split => "split",
         }
     }
 
-    /// Returns the API's kind of migration to request.
+    /// Returns the API's kind of migration to request, or `None` for a split.
     #[must_use]
-    pub const fn asked(self) -> MigrationKind {
-        match self {
+    pub const fn asked(self) -> Option<MigrationKind> {
+        Some(match self {
             Self::MovePrimary | Self::MoveReplica => MigrationKind::Move,
             Self::Promote => MigrationKind::Promote,
             Self::Add => MigrationKind::Add,
             Self::Remove => MigrationKind::Remove,
-        }
+            Self::Split => return None,
+        })
     }
 
     /// Returns the stages at which a fault can be injected into this kind of migration.
@@ -240,6 +253,7 @@ impl Kind {
             Self::Add => &[Queued, Preparing, Copying, Admitting, CleaningAborted],
             Self::Promote => &[Queued, HandingOver],
             Self::Remove => &[Queued, CleaningDone],
+            Self::Split => &[Queued, Stage::Dividing, Stage::Committed, Stage::HalfCut],
         }
     }
 }
@@ -256,7 +270,16 @@ impl Stage {
             Self::HandingOver => "handing over",
             Self::CleaningDone => "clean-up after done",
             Self::CleaningAborted => "clean-up after aborted",
+            Self::Dividing => "dividing",
+            Self::Committed => "cut committed",
+            Self::HalfCut => "cut half made",
         }
+    }
+
+    /// Whether the cut of a split is committed when the fault is injected.
+    #[must_use]
+    pub const fn is_cutting(self) -> bool {
+        matches!(self, Self::Committed | Self::HalfCut)
     }
 
     /// Whether the migration has already ended when the fault is injected.
@@ -271,15 +294,18 @@ impl Fault {
     #[must_use]
     pub fn can_befall(self, kind: Kind, stage: Stage) -> bool {
         let has_target = kind != Kind::Remove;
-        // The target has a copy from `preparing` on. In a promotion, it has one from the start.
+        // The target has a copy from `preparing` on. In a promotion or split, it has one from the start.
         let target_has_copy = match stage {
-            Stage::Queued => kind == Kind::Promote,
+            Stage::Queued => matches!(kind, Kind::Promote | Kind::Split),
             Stage::CleaningAborted => false,
             Stage::Preparing
             | Stage::Copying
             | Stage::Admitting
             | Stage::HandingOver
-            | Stage::CleaningDone => has_target,
+            | Stage::CleaningDone
+            | Stage::Dividing
+            | Stage::Committed
+            | Stage::HalfCut => has_target,
         };
         match self {
             Self::TargetRestarts
@@ -297,8 +323,10 @@ impl Fault {
                 matches!(kind, Kind::MoveReplica | Kind::Remove)
             }
             Self::SourceDrained => kind != Kind::Add,
-            // A queued migration is not waiting for a report.
-            Self::ReportTwice | Self::ReportLate | Self::ReportOfOldRun => stage != Stage::Queued,
+            // Neither a queued migration nor a split waits for a report.
+            Self::ReportTwice | Self::ReportLate | Self::ReportOfOldRun => {
+                stage != Stage::Queued && kind != Kind::Split
+            }
             Self::Nothing
             | Self::PrimaryRestarts
             | Self::PrimaryGone

@@ -1,7 +1,8 @@
 //! A client of the data nodes. It runs one put, get, delete or stale read at a time, and records the replies.
 //!
 //! It routes by a cached map, which it fetches from any control node with a stale read, and refreshes after a rejection or a
-//! timeout. Some requests go to a random node, some omit the epoch, and some follow the hint in a rejection.
+//! timeout. Some requests go to a random node, some omit the epoch, and some follow the hint in a rejection. A map that lacks a
+//! cut sends keys to the wrong half, which must reject them.
 //!
 //! A request is never retried. A rejected write is recorded as not done, one without a reply as unknown, and the next write has a
 //! new value.
@@ -12,9 +13,9 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::chance::seeded;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::map::{MapCache, shard_of};
-use ruvector_cluster_protocol::wire::{NodeAddr, ShardMap};
+use ruvector_cluster_protocol::wire::{FullShardMap, NodeAddr};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -166,30 +167,31 @@ pub async fn read_all(
 pub struct DirectClient {
     client: Client,
     key: PlacedKey,
+    shard: ShardId,
 }
 
 impl DirectClient {
-    /// Creates client `number`.
+    /// Creates client `number` for a key that is now in `shard`.
     #[must_use]
-    pub fn new(number: u32, parts: &ClientParts, key: PlacedKey, chance: Chance) -> Self {
+    pub fn new(number: u32, parts: &ClientParts, key: PlacedKey, shard: ShardId, chance: Chance) -> Self {
         let host = Host::new(&format!("c{number}"));
-        Self { client: Client::without_control(number, parts.clone(), host, chance), key }
+        Self { client: Client::without_control(number, parts.clone(), host, chance), key, shard }
     }
 
     /// Writes the key at a node. Returns whether the write was acknowledged.
     pub async fn write(&mut self, at: &NodeAddr) -> bool {
         let value = self.client.next_value();
-        self.client.write_at(&self.key, Some(value), &Target::from(at)).await
+        self.client.write_at(&self.key, Some(value), &Target::new(at, self.shard)).await
     }
 
     /// Reads the key at a node. Returns whether the read succeeded.
     pub async fn read(&mut self, at: &NodeAddr) -> bool {
-        self.client.read_at(&self.key, &Target::from(at)).await
+        self.client.read_at(&self.key, &Target::new(at, self.shard)).await
     }
 
     /// Like [`DirectClient::read`], but the read may be stale.
     pub async fn read_stale(&mut self, at: &NodeAddr) -> bool {
-        self.client.read_stale_at(&self.key, &Target::from(at)).await
+        self.client.read_stale_at(&self.key, &Target::new(at, self.shard)).await
     }
 }
 
@@ -200,22 +202,23 @@ struct Client {
     chance: Chance,
     control: Option<ControlClient>,
     map: MapCache,
-    /// The key of the last rejected request, and the node that the rejection named.
-    hint: Option<(PlacedKey, Target)>,
+    /// The node that the last rejection named.
+    hint: Option<Target>,
     written: u64,
 }
 
-/// The node to send a request to, and the epoch to send.
+/// The node to send a request to, and the shard and epoch to send.
 #[derive(Clone, Debug)]
 struct Target {
     node: NodeId,
     addr: String,
+    shard: ShardId,
     epoch: Option<Epoch>,
 }
 
-impl From<&NodeAddr> for Target {
-    fn from(at: &NodeAddr) -> Self {
-        Self { node: at.node.clone(), addr: at.addr.clone(), epoch: None }
+impl Target {
+    fn new(at: &NodeAddr, shard: ShardId) -> Self {
+        Self { node: at.node.clone(), addr: at.addr.clone(), shard, epoch: None }
     }
 }
 
@@ -272,7 +275,7 @@ impl Client {
         let act = value.clone().map_or(Act::Delete, Act::Put);
         let call = self.parts.recorder.call();
         let (reply, by) = (self.ask(key, act, target).await, target.node.clone());
-        self.learn(key, &reply).await;
+        self.learn(target.shard, &reply).await;
         let outcome = match reply {
             Ok(Reply::Written(position)) => WriteOutcome::Acknowledged { by, position },
             Ok(Reply::Refused { .. }) | Err(CallError::Refused) => WriteOutcome::NotDone,
@@ -293,7 +296,7 @@ impl Client {
     async fn read_at(&mut self, key: &PlacedKey, target: &Target) -> bool {
         let call = self.parts.recorder.call();
         let reply = self.ask(key, Act::Get, target).await;
-        self.learn(key, &reply).await;
+        self.learn(target.shard, &reply).await;
         let found = found(reply, target.node.clone());
         let answered = found.is_some();
         self.parts.recorder.returned(self.number, call, key, Recorded::Read(found));
@@ -304,9 +307,9 @@ impl Client {
     async fn read_stale_anywhere(&self, keys: &[PlacedKey]) {
         let Some(map) = self.map.get() else { return };
         let nodes = map.nodes().filter_map(|node| Some((node.id.clone(), node.addr()?.to_owned())));
-        let targets: Vec<Target> = nodes.map(|(node, addr)| Target { node, addr, epoch: None }).collect();
+        let targets: Vec<NodeAddr> = nodes.map(|(node, addr)| NodeAddr { node, addr }).collect();
         if let (Some(key), Some(target)) = (self.chance.pick(keys), self.chance.pick(&targets)) {
-            self.read_stale_at(key, target).await;
+            self.read_stale_at(key, &Target::new(target, map.shard_of_key(&key.key))).await;
         }
     }
 
@@ -322,7 +325,7 @@ impl Client {
     async fn ask(&self, key: &PlacedKey, act: Act, target: &Target) -> Result<Reply, CallError> {
         let message = encode(&Message::Client {
             to: target.node.clone(),
-            shard: key.shard,
+            shard: target.shard,
             epoch: target.epoch,
             key: key.key.to_string(),
             act,
@@ -336,11 +339,10 @@ impl Client {
     }
 
     /// Updates the routing after a rejection or a timeout.
-    async fn learn(&mut self, key: &PlacedKey, reply: &Result<Reply, CallError>) {
+    async fn learn(&mut self, shard: ShardId, reply: &Result<Reply, CallError>) {
         match reply {
             Ok(Reply::Refused { epoch, primary: Some((node, addr)) }) if self.chance.per_mille(500) => {
-                let target = Target { node: node.clone(), addr: addr.clone(), epoch: *epoch };
-                self.hint = Some((key.clone(), target));
+                self.hint = Some(Target { node: node.clone(), addr: addr.clone(), shard, epoch: *epoch });
             }
             Ok(Reply::Refused { .. } | Reply::Unknown) | Err(_) => self.refresh().await,
             Ok(_) => {}
@@ -349,16 +351,15 @@ impl Client {
 
     /// Chooses the node for the next request. Returns `None` if there is no map, or the map has no primary.
     async fn target(&mut self, key: &PlacedKey) -> Option<Target> {
-        if let Some((of, target)) = self.hint.take()
-            && of.shard == key.shard
-        {
-            return Some(target);
-        }
         if self.map.get().is_none() {
             self.refresh().await;
         }
         let map = self.map.get()?;
-        let row = shard_of(&map, key.shard)?;
+        let shard = map.shard_of_key(&key.key);
+        if let Some(target) = self.hint.take().filter(|target| target.shard == shard) {
+            return Some(target);
+        }
+        let row = shard_of(&map, shard)?;
         let mix = self.parts.mix;
         let named = if self.chance.per_mille(mix.astray_per_mille) {
             let nodes: Vec<NodeId> = map.nodes().map(|node| node.id.clone()).collect();
@@ -372,7 +373,7 @@ impl Client {
             self.refresh().await;
             return None;
         };
-        Some(Target { node, addr, epoch })
+        Some(Target { node, addr, shard, epoch })
     }
 
     /// Fetches the map from a random control node, which may be stale.
@@ -380,8 +381,8 @@ impl Client {
         let Some(control) = &self.control else { return };
         let at = usize::try_from(self.chance.between(0, control.coordinators() as u64 - 1)).unwrap_or(0);
         let call = Call::get("/v1/map").query("consistency", "stale").at(at).within(MAP_MS.0, MAP_MS.1);
-        if let Ok(answered) = control.send::<ShardMap>(&call).await {
-            self.map.install(answered.body);
+        if let Ok(answered) = control.send::<FullShardMap>(&call).await {
+            self.map.install_full(answered.body);
         }
     }
 }

@@ -3,19 +3,41 @@
 //! *Shared* keys are written by all clients and never deleted, so a linearizability checker can check them by value alone. *Own*
 //! keys are written and deleted by a single client, so their possible values are known without such a checker.
 
+use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_data_node::replica::Key;
-use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::hashing::{hash_of_key, shard_of_key};
 use ruvector_cluster_protocol::ids::ShardId;
 
 /// A key with its shard and owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlacedKey {
-    /// Its shard.
+    /// Its shard at bootstrap.
     pub shard: ShardId,
     /// The key.
     pub key: Key,
     /// The only client that writes the key, or `None` for a shared key.
     pub owner: Option<u32>,
+}
+
+impl PlacedKey {
+    /// Whether `keys` contains this key.
+    #[must_use]
+    pub fn is_in(&self, keys: KeySet) -> bool {
+        keys.overlaps(KeySet::of_key(self.shard, &self.key))
+    }
+}
+
+/// Returns four shared keys for every shard. After two levels of splits, each part has one of them.
+#[must_use]
+pub fn shared_for_splits(num_shards: u32) -> Vec<PlacedKey> {
+    let find = |(shard, quarter)| {
+        let fits = |key: &String| shard_of_key(key, num_shards) == shard && hash_of_key(key) % 4 == quarter;
+        Some(PlacedKey { shard, key: (0..u64::MAX).map(|n| format!("k{n}")).find(fits)?.into(), owner: None })
+    };
+    (0..num_shards)
+        .flat_map(|shard| (0..4).map(move |quarter| (ShardId(shard), quarter)))
+        .filter_map(find)
+        .collect()
 }
 
 /// Returns `each` shared keys for every shard, sorted.

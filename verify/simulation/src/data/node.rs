@@ -87,6 +87,7 @@ impl DataNode {
             who: format!("{}: answering", machine.node),
             transport: machine.transport,
             shards: shards.clone(),
+            disk: machine.disk.clone(),
             lease: lease.clone(),
             served: machine.served.clone(),
             failures: machine.failures.clone(),

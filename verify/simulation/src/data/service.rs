@@ -19,10 +19,10 @@ use ruvector_cluster_protocol::wire::NodeAddr;
 
 use super::failures::Failures;
 use super::message::{Act, Message, Reply, decode, encode};
-use super::store::{DiskCopy, OpenDisk};
+use super::store::{DataDisk, DiskCopy, OpenDisk};
 use crate::host::Host;
 use crate::net::{DataService, Net, Repeatable};
-use crate::serving::Served;
+use crate::serving::{Served, keys_served};
 
 /// The timeout of a message to another data node.
 const CALL_BOUND: Duration = Duration::from_secs(2);
@@ -46,6 +46,7 @@ pub(crate) struct Service {
     pub(crate) who: String,
     pub(crate) transport: Transport,
     pub(crate) shards: Arc<Shards>,
+    pub(crate) disk: DataDisk,
     pub(crate) lease: LeaseWatch,
     pub(crate) served: Served,
     pub(crate) failures: Failures,
@@ -82,14 +83,14 @@ impl Service {
     }
 
     async fn act_and_record(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act) -> Reply {
-        let (is_stale, arrival) = (act == Act::GetStale, self.served.arrival(shard));
+        let (is_stale, arrival) = (act == Act::GetStale, self.served.arrival());
         let (had_lease, until_ms) = (self.lease.runs(), self.lease.until_ms());
         let reply = self.act(shard, epoch, key, act).await;
         let (Reply::Written(Position { epoch, .. }) | Reply::Read { epoch, .. }) = &reply else {
             return reply;
         };
         if !is_stale {
-            self.served.observe_response(arrival, *epoch, &self.node);
+            self.served.observe_response(arrival, keys_served(&self.disk, shard, *epoch), *epoch, &self.node);
         }
         if !had_lease && self.lease.until_ms() == until_ms {
             match self.transport {

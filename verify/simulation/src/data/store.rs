@@ -7,6 +7,7 @@
 //! can no longer change anything. [`MemoryStore`] holds the content, and the disk follows the contract of `ReplicaStore`.
 
 mod copy;
+mod halves;
 mod snapshot;
 
 use std::collections::BTreeMap;
@@ -18,11 +19,13 @@ use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::memory::{MemoryCopy, MemoryStore};
 use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreAction, StoreResult, StoreState};
 use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::ShardId;
 
 use ruvector_cluster_witness::Chance;
 
 pub(crate) use copy::{DiskCopy, OpenDisk};
+pub(crate) use halves::Stall;
 
 /// Identifies the process that has opened the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +64,7 @@ struct State {
     copies: BTreeMap<ShardId, Slot>,
     is_full: bool,
     fail_next: u32,
+    stall: Option<Stall>,
     sync_us: (u64, u64),
     counts: DiskCounts,
 }
@@ -68,6 +72,11 @@ struct State {
 #[derive(Default)]
 struct Slot {
     content: MemoryStore,
+    cuts: Cuts,
+    /// The cuts that a create in flight persists.
+    cuts_of_new_copy: Cuts,
+    /// Replaced together with the copy, so that a division detects that.
+    identity: Arc<()>,
     /// A damaged copy fails every action until it is created again.
     damage: Option<Damage>,
     in_flight: Vec<StoreAction>,
@@ -94,6 +103,7 @@ impl DataDisk {
             copies: BTreeMap::new(),
             is_full: false,
             fail_next: 0,
+            stall: None,
             sync_us: (100, 2_000),
             counts: DiskCounts::default(),
         };
@@ -302,9 +312,16 @@ impl Slot {
         self.damage.is_some() || matches!(self.content.state(), Ok(Some(_)))
     }
 
+    fn is_readable(&self) -> bool {
+        self.damage.is_none() && self.is_held()
+    }
+
     fn apply(&mut self, action: &StoreAction) -> StoreResult {
         if matches!(action, StoreAction::Create | StoreAction::Delete) {
             self.damage = None;
+        }
+        if *action == StoreAction::Create {
+            (self.cuts, self.identity) = (self.cuts_of_new_copy.clone(), Arc::default());
         }
         if self.damage.is_some() {
             return StoreResult::Failed;

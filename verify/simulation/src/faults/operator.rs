@@ -79,7 +79,7 @@ impl Faults {
     }
 
     pub(super) async fn migrate(&self) -> bool {
-        let shard = self.between(0, u64::from(self.cluster.world.plan.settings.num_shards) - 1);
+        let shard = self.any_shard();
         let Some(to) = self.cluster.world.chance.pick(&self.cluster.data_names()).cloned() else {
             return false;
         };

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::Method;
 use ruvector_cluster::metadata::{Metadata, ShardRow};
+use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeAddr, Phase, WithoutQuorum};
 use ruvector_cluster_witness::{Ask, TakesDown};
@@ -26,6 +27,7 @@ use crate::cluster::Cluster;
 use crate::data::client::DirectClient;
 use crate::data::node::DataNode;
 use crate::data::service::Transport;
+use crate::data::store::Stall;
 use crate::faults::outage::Outage;
 
 /// The rule that requests during an outage succeed or fail as the module describes.
@@ -59,6 +61,8 @@ enum DataFault {
     Pause,
     /// The outage begins after a primary has stopped for a hand-over.
     HandOver,
+    /// The outage begins after the data nodes have learned of a cut, and before they have made it.
+    Cut,
 }
 
 /// The state of the data node that the fault hits.
@@ -132,7 +136,9 @@ impl Run {
         let Some(state) = self.settle(bound).await else {
             return self.stuck("the cluster did not settle before an outage").await;
         };
-        let fault = {
+        let fault = if world.plan.splits() && world.chance.per_mille(300) {
+            DataFault::Cut
+        } else {
             use DataFault::{HandOver, Kill, Nothing, Pause, Restart};
             *world.chance.pick(&[Nothing, Nothing, Restart, Kill, Pause, HandOver]).unwrap_or(&Nothing)
         };
@@ -140,9 +146,13 @@ impl Run {
         if fault == DataFault::HandOver {
             self.watching(begin_hand_over(&cluster, &state)).await;
         }
+        if fault == DataFault::Cut {
+            self.begin_cut().await;
+        }
         let state = cluster.newest_state().unwrap_or(state);
         let (outage, failovers) = (Outage::begin(&cluster), world.reference.failovers().all);
         world.net.withhold(None);
+        cluster.set_stalls(|| None);
         let mut requests: Vec<Requests> =
             state.shards().filter_map(|row| self.requests(&state, row)).collect();
         for detail in self.watching(check_requests(&cluster, fault, &mut requests)).await {
@@ -159,6 +169,13 @@ impl Run {
         if failovers > 0 && !matches!(fault, DataFault::Restart | DataFault::Kill) {
             world.recorder.violation(AFTERWARDS, format!("{fault:?}, failovers: {failovers}"));
         }
+    }
+
+    /// Commits a cut, and stalls it on all data nodes.
+    async fn begin_cut(&mut self) {
+        self.cluster.set_stalls(|| Some(Stall::BeforeCut));
+        self.watching(self.faults.clone().commit_cut()).await;
+        self.watching(sleep(POLL)).await;
     }
 
     /// Waits up to `bound` until the cluster has settled, and every in-sync copy serves stale reads. A replica learns that it is in
@@ -179,7 +196,8 @@ impl Run {
 
     fn requests(&self, state: &Metadata, row: &ShardRow) -> Option<Requests> {
         let at = |node: &NodeId| Some(NodeAddr { node: node.clone(), addr: state.node(node)?.addr.clone() });
-        let key = self.keys.iter().find(|key| key.shard == row.id && key.owner.is_none())?.clone();
+        let keys = KeySet::of_shard(row.id, &state.cuts_of(row.id));
+        let key = self.keys.iter().find(|key| key.is_in(keys) && key.owner.is_none())?.clone();
         let is_minimal = |node: &&NodeId| {
             let index = self.cluster.data_at(node);
             let transport =
@@ -191,7 +209,13 @@ impl Run {
             primary: at(row.primary.as_ref()?)?,
             in_sync: row.in_sync.iter().filter_map(at).collect(),
             need_lease: row.in_sync.iter().filter(is_minimal).cloned().collect(),
-            client: DirectClient::new(FIRST_CLIENT + row.id.0, &self.data, key, self.world().chance.fork()),
+            client: DirectClient::new(
+                FIRST_CLIENT + row.id.0,
+                &self.data,
+                key,
+                row.id,
+                self.world().chance.fork(),
+            ),
         })
     }
 }
@@ -249,7 +273,9 @@ async fn check_requests(cluster: &Cluster, fault: DataFault, requests: &mut [Req
     let Some(node) = cluster.with_data(at, |node| node.machine().node.clone()) else { return Vec::new() };
     let restart: fn(&mut DataNode) = |node| *node = node.restart();
     let stages: &[Stage] = match fault {
-        DataFault::Nothing | DataFault::HandOver => &[(|_| {}, Victim::Running), (|_| {}, Victim::Running)],
+        DataFault::Nothing | DataFault::HandOver | DataFault::Cut => {
+            &[(|_| {}, Victim::Running), (|_| {}, Victim::Running)]
+        }
         DataFault::Restart => &[(restart, Victim::Restarted)],
         DataFault::Kill => &[(|node| node.kill(), Victim::Away), (restart, Victim::Restarted)],
         DataFault::Pause => {

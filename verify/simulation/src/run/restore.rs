@@ -4,6 +4,9 @@
 //! restored clusters are destroyed before they are resumed, and data nodes restart in between. In many runs a client
 //! keeps working meanwhile, and no write that the old primaries acknowledge may be lost.
 //!
+//! In runs with splits, a backup may have a split in progress, and lacks later cuts. The control nodes may be lost just
+//! after they have committed a cut, which some data nodes then make late or never.
+//!
 //! In half of the runs, the control nodes first bootstrap a different cluster, as they do when started on empty disks. The data
 //! nodes still hold the old cluster's copies. They must reject the new cluster, and keep their copies until the backup is
 //! restored.
@@ -64,14 +67,19 @@ impl Run {
         if self.world().plan.founds_another() {
             self.found_another(bound).await;
         }
+        let mut is_serving = !self.world().plan.founds_another();
         for more in (0..self.world().plan.restore_count()).rev() {
             let backup = &backups[chance.bits() as usize % backups.len()];
             let now_us = RESTORES_BEGIN_US + u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
             let client = self.world().plan.works_during_restores().then(|| self.start_client(3));
             // The monitor must not run here, since the control nodes may be those of the other cluster.
             sleep(FETCHES_MAP).await;
+            if is_serving && self.world().plan.splits() && chance.per_mille(700) {
+                self.begin_stalled_cut().await;
+            }
             self.lose_and_restore(backup, now_us).await?;
             let is_resumed = more == 0 || chance.per_mille(700);
+            is_serving = is_resumed;
             if is_resumed {
                 self.resume(bound).await?;
             } else {
@@ -94,7 +102,18 @@ impl Run {
         Ok(())
     }
 
+    /// Commits a cut that stalls on some data nodes. Returns before all of them need have learned of it.
+    async fn begin_stalled_cut(&mut self) {
+        let (faults, chance) = (self.faults.clone(), self.world().chance.clone());
+        drop(tokio::spawn(async move { faults.stall_divisions().await }));
+        self.watching(self.faults.clone().commit_cut()).await;
+        self.watching(chance.wait_ms(0, 10)).await;
+    }
+
     async fn back_up(&mut self) -> Result<Bytes, String> {
+        if self.world().plan.splits() && self.world().chance.per_mille(300) {
+            self.watching(self.faults.clone().request_split()).await;
+        }
         let cluster = self.cluster.clone();
         let taking = async move {
             let fine = |reply: &Reply| reply.status == 200;
@@ -152,9 +171,14 @@ impl Run {
         DataClient::start(number, &self.data, shared, self.world().chance.fork())
     }
 
-    /// Writes data that is newer than the backups.
+    /// Writes data, and makes cuts, that are newer than the backups.
     async fn write_more(&mut self) {
         let client = self.start_client(2);
+        if self.world().plan.splits() {
+            for _ in 0..self.world().chance.between(1, 3) {
+                self.watching(self.faults.clone().commit_cut()).await;
+            }
+        }
         self.watching(tokio::time::sleep(Duration::from_secs(2))).await;
         self.watching(client.stop()).await;
     }

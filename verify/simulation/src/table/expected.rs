@@ -22,7 +22,21 @@ const EITHER: &[End] = &[End::Done, End::Aborted];
 /// Returns the valid results of a cell.
 #[must_use]
 pub fn expected(cell: Cell, races: Races) -> &'static [End] {
+    if cell.kind == Kind::Split {
+        return of_split(cell);
+    }
     after_prompt_detection(cell, races).unwrap_or_else(|| by_fault(cell, races.target_was_down))
+}
+
+/// Returns the valid results of a split. It outlasts the failure of any node, and nothing undoes a committed cut.
+fn of_split(Cell { stage, fault, .. }: Cell) -> &'static [End] {
+    match (stage, fault) {
+        (Stage::Queued | Stage::Dividing, Fault::Cancelled) => ABORTED,
+        // The leader cancels the split if it learns that a node can't build the halves. Otherwise the split waits for the copy.
+        (Stage::Queued | Stage::Dividing, Fault::TargetDiskFull)
+        | (Stage::Dividing, Fault::TargetDamaged) => EITHER,
+        _ => DONE,
+    }
 }
 
 /// Returns the valid results if the cluster reacted to a killed node before its lease expired, and that changes the results.

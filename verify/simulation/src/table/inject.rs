@@ -9,9 +9,10 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::ReportsResponse;
 use serde_json::json;
 
+use super::parties::Parties;
 use super::rest::Late;
-use super::rig::{Parties, REACHED_WITHIN, Rig, Step, broken};
-use super::{Fault, Stage};
+use super::rig::{REACHED_WITHIN, Rig, Step, broken};
+use super::{Fault, Stage, split};
 use crate::control::{ControlNode, End};
 use ruvector_cluster_witness::Ask;
 
@@ -73,6 +74,7 @@ impl Rig {
 
     fn open(&self) {
         self.cluster.world.net.withhold(None);
+        self.cluster.set_stalls(|| None);
     }
 
     async fn takes_effect(&mut self, holds: impl Fn(&Self, &Metadata) -> bool) -> Step {
@@ -196,6 +198,10 @@ impl Rig {
         let before = failed(self);
         self.witness.excuse(node);
         self.cluster.with_data(at, |node| node.machine().disk.fail_next(1));
+        if self.cell.stage.is_cutting() {
+            // A copy that has closed for its cut writes nothing else.
+            self.open();
+        }
         // Clients write constantly, so a write soon reaches the target and fails.
         self.takes_effect(move |rig, _| failed(rig) > before).await?;
         Ok(Late::default())
@@ -239,9 +245,10 @@ impl Rig {
     }
 
     async fn cancel(&mut self) -> Step<Late> {
-        let id = self.migration.unwrap_or_default();
-        let reply = self.ask(Ask::write(Method::DELETE, format!("/v1/migrations/{id}"), None)).await?;
-        let too_late = matches!(self.cell.stage, Stage::HandingOver | Stage::CleaningDone);
+        let path = self.migration.map_or_else(split::path, |id| format!("/v1/migrations/{id}"));
+        let reply = self.ask(Ask::write(Method::DELETE, path, None)).await?;
+        let too_late = matches!(self.cell.stage, Stage::HandingOver | Stage::CleaningDone)
+            || self.cell.stage.is_cutting();
         let right = if too_late { reply.code() == "too_late" } else { reply.status == 202 };
         if !right {
             return broken("a cancellation is answered", format!("{} {:?}", reply.status, reply.body));

@@ -69,6 +69,9 @@ impl Rig {
         if let Some(row) = state.retiring().find(|row| !self.gone.contains(&row.node)) {
             return Some(format!("{row:?} is left"));
         }
+        if !self.cluster.has_made_cuts(state) {
+            return Some("an in-sync copy lacks a cut".to_owned());
+        }
         let living = state.num_nodes() - self.gone.len();
         for row in state.shards() {
             let serves = |node: &NodeId| self.serves(node, row.id, row.epoch);

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use http::Method;
 use ruvector_cluster::metadata::{
-    Answer, Command, Envelope, Metadata, NewMigration, Rejection, RejectionCode, Settings, ShardRow,
+    Answer, Command, Envelope, Metadata, NewMigration, Rejection, RejectionCode, Settings,
 };
 use ruvector_cluster::proposer::propose;
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Report, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, WithoutQuorum};
 use ruvector_cluster_raft::Compaction;
 use serde_json::to_value;
 use tokio::time::Instant;
 
+use super::parties::{Parties, bystanders, parties, withheld};
 use super::witness::{Watched, Witness};
 use super::{Cell, CellReport, Kind, Stage};
 use crate::cluster::{Cluster, control_addresses};
@@ -25,7 +26,7 @@ use crate::data::keys::{self, PlacedKey};
 use crate::data::record::{Events, Recorder as DataRecorder};
 use crate::judge::{judge, judge_stale_reads};
 use crate::monitor::Monitor;
-use crate::net::{Net, Quality, Withheld};
+use crate::net::{Net, Quality};
 use crate::panics;
 use crate::plan::Plan;
 use crate::record::Recorder;
@@ -34,7 +35,7 @@ use crate::trace::Trace;
 use ruvector_cluster_witness::{Ask, Chance, hash_of};
 
 /// The cell's shard, and a second shard whose migration occupies the only slot when the cell's must stay queued.
-const SHARDS: (ShardId, ShardId) = (ShardId(0), ShardId(1));
+pub(super) const SHARDS: (ShardId, ShardId) = (ShardId(0), ShardId(1));
 /// Two nodes in each of three racks, so that each copy can move within its rack.
 const DATA_NODES: usize = 6;
 /// Number of data clients.
@@ -51,14 +52,6 @@ pub(super) const REACHED_WITHIN: Duration = Duration::from_secs(15);
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
 /// The timeout for the cluster to settle after that, which includes rebuilding copies.
 const REST_WITHIN: Duration = Duration::from_secs(40);
-
-/// The participants in the cell's migration.
-#[derive(Clone, Debug)]
-pub(super) struct Parties {
-    pub(super) primary: NodeId,
-    pub(super) from: Option<NodeId>,
-    pub(super) to: Option<NodeId>,
-}
 
 /// A cell in progress.
 pub(super) struct Rig {
@@ -126,6 +119,7 @@ fn plan(cell: Cell, seed: u64) -> Plan {
         heal_time: REST_WITHIN,
         fault_every_ms: 0,
         faults: Vec::new(),
+        resizing: Vec::new(),
         quality: Quality::GOOD,
         restores: false,
     }
@@ -144,7 +138,14 @@ async fn inside(cell: Cell, plan: Plan, printed: bool) -> CellReport {
     violations.extend(ended.err());
     let lost = rig.monitor.lost.clone();
     let records = rig.data.recorder.records();
-    violations.extend(judge(&recorder.take(), &records, &[], &lost, &[]));
+    violations.extend(judge(
+        &recorder.take(),
+        &records,
+        &[],
+        &lost,
+        &rig.cluster.world.reference.cuts(),
+        &[],
+    ));
     violations.extend(judge_stale_reads(&records, &rig.data.recorder.stale_reads()));
     violations.extend(rig.cluster.served.violations(rig.cluster.world.plan.without_quorum));
     let failures = rig.cluster.failures.seen().into_iter();
@@ -155,7 +156,7 @@ async fn inside(cell: Cell, plan: Plan, printed: bool) -> CellReport {
         cell,
         end: rig.witness.end(),
         races: rig.witness.races(),
-        error: row.as_ref().and_then(|row| row.error.clone()),
+        error: row.as_ref().and_then(|row| row.error.clone()).or(rig.witness.split_error()),
         attempts: row.map_or(0, |row| row.attempts),
         violations,
         trace: trace.hash().0,
@@ -168,6 +169,8 @@ impl Rig {
         let cluster = Cluster::new(world.clone());
         let shards = world.plan.settings.num_shards;
         let own = (1..=CLIENTS).flat_map(|n| keys::own(shards, 1, n));
+        let shared =
+            if cell.kind == Kind::Split { keys::shared_for_splits(shards) } else { keys::shared(shards, 2) };
         let data = ClientParts {
             net: world.net.clone(),
             control: control_addresses(&world.plan),
@@ -185,7 +188,7 @@ impl Rig {
             monitor: Monitor::new(world),
             looks: 0,
             data,
-            keys: keys::shared(shards, 2).into_iter().chain(own).collect(),
+            keys: shared.into_iter().chain(own).collect(),
             clients: Vec::new(),
         }
     }
@@ -300,6 +303,9 @@ impl Rig {
             return broken("the migration has a source and a target", self.describe());
         };
         self.parties = Some(parties.clone());
+        if self.cell.kind == Kind::Split {
+            return self.begin_split(&state, &parties).await;
+        }
         self.cluster.world.net.withhold(Some(withheld(self.cell.stage, parties.to.clone())));
         if self.cell.stage == Stage::Queued {
             let row = state.shard(SHARDS.1);
@@ -322,6 +328,9 @@ impl Rig {
             Stage::Admitting => self.reach(id, Phase::Admitting).await?,
             Stage::HandingOver => self.reach(id, Phase::HandingOver).await?,
             Stage::CleaningDone => self.reach(id, Phase::Done).await?,
+            Stage::Dividing | Stage::Committed | Stage::HalfCut => {
+                unreachable!("only a split has this stage")
+            }
             Stage::CleaningAborted => {
                 self.reach(id, Phase::Copying).await?;
                 self.ask(Ask::write(Method::DELETE, format!("/v1/migrations/{id}"), None)).await?;
@@ -337,7 +346,7 @@ impl Rig {
         Ok(())
     }
 
-    async fn reach(&mut self, id: MigrationId, phase: Phase) -> Step {
+    pub(super) async fn reach(&mut self, id: MigrationId, phase: Phase) -> Step {
         let is_there =
             move |_: &Self, state: &Metadata| state.migration(id).is_some_and(|m| m.phase == phase);
         if self.wait(REACHED_WITHIN, is_there).await {
@@ -366,7 +375,7 @@ impl Rig {
         to: Option<NodeId>,
     ) -> Step<Result<MigrationId, Rejection>> {
         let reason = "requested by an operator".to_owned();
-        let asked = NewMigration { shard, kind: Some(kind.asked()), from, to, if_epoch: None, reason };
+        let asked = NewMigration { shard, kind: kind.asked(), from, to, if_epoch: None, reason };
         let command = Command::Migrate { migrations: vec![asked], plan: None };
         let envelope = Envelope::new("client", None, command);
         let Some(live) = self.cluster.leader().and_then(|leader| leader.live()) else {
@@ -426,56 +435,4 @@ impl Rig {
         self.monitor.look_at_rest(&self.cluster.control());
         read.or_else(|unread| broken("everything can be read", unread))
     }
-}
-
-/// Selects the reports that would end the stage.
-fn withheld(stage: Stage, to: Option<NodeId>) -> Withheld {
-    let done =
-        |report: &Report, shard, phase| report.shard == shard && report.done && report.phase == Some(phase);
-    Arc::new(move |report| match stage {
-        Stage::Queued => done(report, SHARDS.1, Phase::Preparing),
-        Stage::Preparing => done(report, SHARDS.0, Phase::Preparing),
-        Stage::Copying => done(report, SHARDS.0, Phase::Copying),
-        Stage::Admitting => report.in_sync_set.as_ref().is_some_and(|set| {
-            report.shard == SHARDS.0 && set.members.iter().any(|member| Some(&member.node) == to.as_ref())
-        }),
-        Stage::HandingOver => done(report, SHARDS.0, Phase::HandingOver),
-        Stage::CleaningDone => report.shard == SHARDS.0 && report.retired,
-        Stage::CleaningAborted => {
-            report.shard == SHARDS.0 && (report.retired || done(report, SHARDS.0, Phase::Copying))
-        }
-    })
-}
-
-fn rack(state: &Metadata, node: &NodeId) -> Option<String> {
-    state.node(node).and_then(|row| row.rack.clone())
-}
-
-/// Returns a node without a copy in the same rack as `copy`. A move there leaves the planner nothing to fix.
-fn neighbour(state: &Metadata, shard: &ShardRow, copy: &NodeId) -> Option<NodeId> {
-    let mut nodes = state.nodes().map(|row| &row.id);
-    nodes.find(|node| shard.role_of(node).is_none() && rack(state, node) == rack(state, copy)).cloned()
-}
-
-fn parties(kind: Kind, state: &Metadata, shard: &ShardRow) -> Option<Parties> {
-    let primary = shard.primary.clone()?;
-    let replica = shard.replicas.first()?.clone();
-    let (from, to) = match kind {
-        Kind::MovePrimary => (Some(primary.clone()), Some(neighbour(state, shard, &primary)?)),
-        Kind::MoveReplica => (Some(replica.clone()), Some(neighbour(state, shard, &replica)?)),
-        Kind::Promote => (Some(primary.clone()), Some(replica)),
-        Kind::Add => (None, Some(neighbour(state, shard, &replica)?)),
-        Kind::Remove => (Some(replica), None),
-    };
-    Some(Parties { primary, from, to })
-}
-
-/// Returns a replica and a possible target for it, avoiding the nodes of the cell's migration if possible.
-fn bystanders(state: &Metadata, shard: &ShardRow, avoided: &[Option<&NodeId>]) -> Option<(NodeId, NodeId)> {
-    let pair = |from: &NodeId| Some((from.clone(), neighbour(state, shard, from)?));
-    let pairs = shard.replicas.iter().filter_map(pair);
-    let met = |(from, to): &(NodeId, NodeId)| {
-        avoided.iter().flatten().filter(|avoided| **avoided == from || **avoided == to).count()
-    };
-    pairs.min_by_key(met)
 }

@@ -48,7 +48,7 @@ fn shard(epoch: u64, primary: &str) -> ShardRow {
 #[test]
 fn table_is_complete() {
     let cells = Cell::all();
-    assert_eq!(cells.len(), 526);
+    assert_eq!(cells.len(), 614);
     for fault in Fault::ALL {
         assert!(cells.iter().any(|cell| cell.fault == *fault), "{fault:?}");
     }
@@ -132,6 +132,7 @@ fn sample_cells_have_valid_results() {
         (Kind::Promote, Stage::Queued, Fault::Cancelled),
         (Kind::Add, Stage::Admitting, Fault::TargetRestarts),
         (Kind::Remove, Stage::CleaningDone, Fault::LeaderKilled),
+        (Kind::Split, Stage::HalfCut, Fault::BothRestart),
     ];
     for (kind, stage, fault) in cells {
         let report = run(Cell { kind, stage, fault }, 0, false);

@@ -30,6 +30,7 @@ struct Seen {
     watched: Option<Watched>,
     row: Option<MigrationRow>,
     end: Option<End>,
+    split_error: Option<String>,
     races: Races,
     newest: Option<Metadata>,
     held: BTreeSet<(NodeId, ShardId)>,
@@ -83,6 +84,11 @@ impl Witness {
         self.seen().row.clone()
     }
 
+    /// Returns why the split was cancelled, if it was.
+    pub(super) fn split_error(&self) -> Option<String> {
+        self.seen().split_error.clone()
+    }
+
     /// Takes the violations found so far.
     pub(super) fn take(&self) -> Vec<Violation> {
         std::mem::take(&mut self.seen().found)
@@ -102,13 +108,26 @@ impl Witness {
             let before = seen.newest.as_ref().and_then(|before| before.shard(row.id));
             found.extend(wrong_shard(before, row, state));
         }
+        let since = seen.newest.as_ref().map(Metadata::revision).unwrap_or_default();
+        for event in state.events(since, usize::MAX) {
+            if event.kind == "split" {
+                seen.end = Some(End::Done);
+                found.extend(
+                    seen.newest
+                        .as_ref()
+                        .zip(event.shard)
+                        .and_then(|(before, shard)| wrong_cut(before.shard(shard)?, state)),
+                );
+            } else if event.kind == "split_cancelled" {
+                (seen.end, seen.split_error) = (Some(End::Aborted), Some(event.detail.to_string()));
+            }
+        }
         if let Some(watched) = seen.watched.clone() {
             let row = state.migration(watched.id).cloned();
             if let (Some(before), Some(row)) = (&seen.row, &row) {
                 found.extend(wrong_step(before, row));
             }
             if let Some(row) = row.as_ref().filter(|_| seen.end.is_none()) {
-                let since = seen.newest.as_ref().map(Metadata::revision).unwrap_or_default();
                 observe_races(&mut seen.races, row, state, since);
             }
             let is_ended = row.as_ref().is_some_and(|row| row.phase.is_ended());
@@ -174,6 +193,18 @@ pub(super) fn wrong_shard(before: Option<&ShardRow>, row: &ShardRow, state: &Met
     wrong
 }
 
+/// Checks that both halves of `whole` have its copies, and that the cut's epoch lies between the old one and theirs.
+fn wrong_cut(whole: &ShardRow, state: &Metadata) -> Option<Violation> {
+    let copies = |row: &ShardRow| (row.primary.clone(), row.replicas.clone(), row.in_sync.clone());
+    let cuts = state.cuts_of(whole.id);
+    let is_right = cuts.last().is_some_and(|cut| {
+        let is_half =
+            |id| state.shard(id).is_some_and(|row| row.epoch > cut.epoch && copies(row) == copies(whole));
+        whole.epoch < cut.epoch && is_half(cut.from) && is_half(cut.into)
+    });
+    (!is_right).then(|| Violation { rule: "the state after a cut", detail: format!("{cuts:?} of {whole:?}") })
+}
+
 /// Checks that phases advance in order. A reset to `preparing` is allowed if it increments `attempts`.
 pub(super) fn wrong_step(before: &MigrationRow, row: &MigrationRow) -> Option<Violation> {
     let went_back = row.phase < before.phase;
@@ -224,6 +255,7 @@ pub(super) fn wrong_end(watched: &Watched, row: &MigrationRow, state: &Metadata)
         Kind::Promote => took && leads && gives == Some(Role::Replica),
         Kind::Add => took,
         Kind::Remove => left,
+        Kind::Split => false,
     };
     if !right || row.error.is_some() {
         say("the migration is marked done, but its result is missing");

@@ -1,13 +1,20 @@
 //! Implements the client library's storage traits on the simulated disk, for one process.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use async_trait::async_trait;
 use ruvector_cluster_data_node::agent::HostError;
-use ruvector_cluster_data_node::copies::{Carried, CopySize, CopyStore, DiskAge, NodeStore, group_of};
+use ruvector_cluster_data_node::copies::{
+    Carried, CopySize, CopyStore, DiskAge, Halves, NodeStore, group_of,
+};
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::replica::cutting::has_key;
 use ruvector_cluster_data_node::replica::store::{StoreAction, StoreError, StoreState};
 use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::ShardId;
 
+use super::halves::Division;
 use super::{DataDisk, Life};
 
 /// The free space that a simulated disk reports.
@@ -24,6 +31,7 @@ pub(crate) struct DiskCopy {
     disk: DataDisk,
     life: Life,
     shard: ShardId,
+    cuts_of_new_copy: Mutex<Cuts>,
 }
 
 impl OpenDisk {
@@ -43,7 +51,7 @@ impl NodeStore for OpenDisk {
     }
 
     async fn open(&self, shard: ShardId) -> Result<DiskCopy, HostError> {
-        Ok(DiskCopy { disk: self.disk.clone(), life: self.life, shard })
+        Ok(DiskCopy { disk: self.disk.clone(), life: self.life, shard, cuts_of_new_copy: Mutex::default() })
     }
 
     fn generation(&self) -> u64 {
@@ -76,14 +84,25 @@ impl NodeStore for OpenDisk {
     fn free_bytes(&self) -> Option<u64> {
         Some(FREE_BYTES)
     }
+
+    fn can_split(&self) -> bool {
+        true
+    }
+
+    async fn divide(&self, copy: Arc<DiskCopy>, _into: Arc<DiskCopy>) -> Result<Box<dyn Halves>, StoreError> {
+        Ok(Box::new(Division::start(&self.disk, self.life, copy.shard)?))
+    }
 }
 
 impl DiskCopy {
-    /// Returns the last write of `key`, or `None` if there is no readable copy.
+    /// Returns the last write of `key`, or `None` if there is no readable copy, or a cut has given the key to another shard.
     pub(crate) async fn read(&self, key: &Key) -> Option<Write> {
         // Split the read's latency between before and after the moment of the read.
         tokio::time::sleep(self.disk.sync_time() / 4).await;
-        let write = self.disk.read(self.shard, key)?;
+        let write = self
+            .disk
+            .read(self.shard, key)
+            .filter(|_| has_key(self.shard, &self.disk.last_cuts(self.shard), key))?;
         tokio::time::sleep(self.disk.sync_time() / 4).await;
         Some(write)
     }
@@ -102,6 +121,10 @@ impl CopyStore for DiskCopy {
             actions.extend(left);
             return Carried { results: Vec::new(), left: actions };
         }
+        if let Some(slot) = self.disk.state().copies.get_mut(&self.shard) {
+            slot.cuts_of_new_copy =
+                self.cuts_of_new_copy.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        }
         tokio::time::sleep(self.disk.sync_time()).await;
         match self.disk.finish(self.life, self.shard) {
             Some(results) => Carried { results, left },
@@ -112,5 +135,14 @@ impl CopyStore for DiskCopy {
 
     fn size(&self) -> Option<CopySize> {
         self.disk.size(self.shard)
+    }
+
+    fn cuts(&self) -> Cuts {
+        let cuts = self.disk.last_cuts(self.shard);
+        if cuts.is_empty() || self.disk.found(self.shard).is_some() { cuts } else { Cuts::default() }
+    }
+
+    fn set_cuts_of_new_copy(&self, cuts: Cuts) {
+        *self.cuts_of_new_copy.lock().unwrap_or_else(PoisonError::into_inner) = cuts;
     }
 }

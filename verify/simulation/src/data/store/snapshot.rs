@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_data_node::copies::DiskAge;
 use ruvector_cluster_data_node::replica::memory::{MemoryCopy, MemoryStore};
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 
 use super::{DataDisk, Slot};
@@ -12,17 +13,18 @@ use super::{DataDisk, Slot};
 pub(crate) struct Snapshot {
     store_id: String,
     age: DiskAge,
-    copies: BTreeMap<ShardId, MemoryCopy>,
+    copies: BTreeMap<ShardId, (MemoryCopy, Cuts)>,
 }
 
-fn slot(copy: &MemoryCopy) -> Slot {
-    Slot { content: MemoryStore::from(Some(copy.clone())), ..Slot::default() }
+fn slot((copy, cuts): &(MemoryCopy, Cuts)) -> Slot {
+    Slot { content: MemoryStore::from(Some(copy.clone())), cuts: cuts.clone(), ..Slot::default() }
 }
 
 impl DataDisk {
     /// Takes a snapshot. The node may be running.
     pub(crate) fn snapshot(&self) -> Snapshot {
-        Snapshot { store_id: self.store_id(), age: self.age(), copies: self.copies() }
+        let copies = self.copies().into_iter().map(|(shard, copy)| (shard, (copy, self.last_cuts(shard))));
+        Snapshot { store_id: self.store_id(), age: self.age(), copies: copies.collect() }
     }
 
     /// Rolls back the whole disk if the snapshot predates incarnation `stored`. Otherwise rolls back only the copies whose
@@ -42,7 +44,7 @@ impl DataDisk {
             state.copies = snapshot.copies.iter().map(|(shard, copy)| (*shard, slot(copy))).collect();
             return true;
         }
-        let is_below = |(shard, copy): &(&ShardId, &MemoryCopy)| {
+        let is_below = |(shard, (copy, _)): &(&ShardId, &(MemoryCopy, Cuts))| {
             checkpoint(**shard).n > 0 && copy.state.tail.last() < checkpoint(**shard)
         };
         let older: Vec<_> = snapshot.copies.iter().filter(is_below).collect();
