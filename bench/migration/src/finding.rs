@@ -64,7 +64,7 @@ impl Finding {
             .require("0", bad.is_empty() && total > 0)
     }
 
-    fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
         self.requirement.as_ref().map(|(_, verdict)| *verdict)
     }
 

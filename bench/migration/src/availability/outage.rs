@@ -94,7 +94,7 @@ fn slowdown(what: String, before: &[Sample], now: &[Sample]) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::availability::finding::Verdict;
+    use crate::finding::Verdict;
 
     #[test]
     fn period_without_successful_requests_misses_the_requirement() {
