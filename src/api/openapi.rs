@@ -114,7 +114,11 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         all.push(json!({ "name": name, "in": "header", "description": description, "schema": schema }));
     };
     if route.method != "GET" && route.answered_by != AnsweredBy::Any {
-        header("Idempotency-Key", "^[!-~][ -~]{0,255}$", "Requests with the same key take effect only once");
+        header(
+            "Idempotency-Key",
+            r"^[!-~][\t -~]{0,255}$",
+            "Requests with the same key take effect only once",
+        );
     }
     match route.name {
         "map::get" => header("If-None-Match", "^.*$", "The ETag of the map that the client has"),
