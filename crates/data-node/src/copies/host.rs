@@ -68,6 +68,19 @@ impl<S: CopyStore> Round<S> {
     }
 }
 
+impl<N: NodeStore> Copies<N> {
+    async fn revoke_lease(&self) {
+        let mut round = Round::new();
+        for (shard, handle) in self.all() {
+            round.add(shard, handle, Input::LeaseLost);
+        }
+        if let Err(ended) = round.send().await {
+            // A task that has exited serves nothing anyway.
+            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
+        }
+    }
+}
+
 #[async_trait]
 impl<N: NodeStore> ShardHost for Copies<N> {
     fn generation(&self) -> u64 {
@@ -98,16 +111,12 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     async fn pause(&self) {
+        // A slow cut holds the lock, and the copies must not serve meanwhile.
+        self.revoke_lease().await;
         // No cut is made from here on, so the next session reports the final cuts of the copies.
         *self.splits.assignments.lock().await = Default::default();
-        let mut round = Round::new();
-        for (shard, handle) in self.all() {
-            round.add(shard, handle, Input::LeaseLost);
-        }
-        if let Err(ended) = round.send().await {
-            // A task that has exited serves nothing anyway.
-            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
-        }
+        // That cut may have delivered assignments, whose reports also end with this session.
+        self.revoke_lease().await;
     }
 
     async fn check_copies(&self, checkpoints: &Checkpoints) {
