@@ -8,7 +8,7 @@
 //!
 //! Catching a mutant can take many simulation runs, each with a different random seed. For example, the Raft mutant
 //! `read-joins-older-round` takes 17 seeds. Most mutants of the data nodes' replication protocol are hard to catch by simulation,
-//! because they cause a failure only under rare event orders. By default, `scripts/simulate.sh --mutants` simulates up to 40
+//! because they cause a failure only under rare event orders. By default, `scripts/simulate.sh --mutants` simulates up to 60
 //! seeds per mutant.
 
 #[cfg(all(feature = "armed", not(debug_assertions)))]

@@ -80,15 +80,18 @@ impl Case<'_> {
 
     /// Describes the origin of a copy that no retained migration accounts for.
     fn first(&self) -> String {
+        let parent = self.describer.metadata.cuts_of(self.row.id).parent_of(self.row.id);
+        let split = parent.map(|parent| format!("from the split of shard {parent}"));
         // Ids start at 1, so the history is complete if migration 1 is retained.
         match self.describer.metadata.migrations().next() {
             Some(row) if row.id.0 > 1 => {
+                let origin = split.as_deref().unwrap_or("from the initial assignment");
                 format!(
-                    "from the initial assignment, or from a migration older than migration {}, which is no longer retained",
+                    "{origin}, or from a migration older than migration {}, which is no longer retained",
                     row.id
                 )
             }
-            Some(_) | None => "from the shard's initial assignment".to_owned(),
+            Some(_) | None => split.unwrap_or_else(|| "from the shard's initial assignment".to_owned()),
         }
     }
 

@@ -165,6 +165,15 @@ impl ControlClient {
         Ok(self.send(&call).await?.body)
     }
 
+    /// Sends `DELETE /v1/shards/{id}/split`, which cancels the shard's split.
+    ///
+    /// # Errors
+    /// [`ControlError`]. The code is `too_late` if no split is in progress.
+    pub async fn cancel_split(&self, shard: ShardId) -> Result<ShardDetails, ControlError> {
+        let call = Call::write(Method::DELETE, format!("/v1/shards/{shard}/split"), &serde_json::json!({}))?;
+        Ok(self.send(&call).await?.body)
+    }
+
     /// Sends `GET /v1/rebalance/policy`. Returns the policy, and its revision for [`Call::if_match`].
     ///
     /// # Errors

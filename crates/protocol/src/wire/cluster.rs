@@ -67,7 +67,7 @@ pub struct ClusterView {
     pub revision: Revision,
     /// All control nodes.
     pub members: Vec<Member>,
-    /// The number of shards, fixed at bootstrap.
+    /// The number of shards at bootstrap. Splits don't change it.
     pub num_shards: u32,
     /// The desired number of copies of each shard.
     pub replication_factor: u32,

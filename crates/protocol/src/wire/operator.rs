@@ -110,7 +110,7 @@ pub struct ClusterStatus {
     pub now: Time,
     /// When the state last changed.
     pub changed_at: Option<Time>,
-    /// The number of shards, fixed at bootstrap.
+    /// The number of shards at bootstrap. Splits don't change it.
     pub num_shards: u32,
     /// The desired number of copies of each shard.
     pub replication_factor: u32,

@@ -169,7 +169,7 @@ pub struct ShardMap {
     /// The function that maps a hash to a shard: `jump`. A client must reject a map that names a function it doesn't know.
     #[serde(deserialize_with = "our_shard_hash")]
     pub shard_hash: String,
-    /// The number of shards, fixed at bootstrap.
+    /// The number of shards at bootstrap. Splits don't change it.
     pub num_shards: u32,
     /// The desired number of copies of each shard.
     pub replication_factor: u32,
