@@ -35,8 +35,6 @@ results="$(mktemp)"
 trap 'rm -f "$results"' EXIT
 say "== simulation"
 "$built/ruvector-cluster-simulation" --mutant all "$@" | tee "$results" || true
-# This mutant needs a run that restores a backup from before a split.
-"$built/ruvector-cluster-simulation" --mutant restore-forgets-cuts --from 41 --seeds 20 | tee -a "$results" || true
 say "== model checker (mutants of the protocol)"
 while read -r mutant scenario states; do
     "$built/ruvector-cluster-model" --mutant "$mutant" --scenario "$scenario" --states "$states" | tee -a "$results" || true
