@@ -1,4 +1,4 @@
-//! Decides when the coordinator may remove an in-sync copy. A removal can't be undone, and a node that has just died is still
+//! Decides when an in-sync copy may be removed. A removal can't be undone, and a node that has just died is still
 //! alive in the replicated state. So the copies that stay must first show that they work.
 
 use ruvector_cluster_protocol::ids::NodeId;
@@ -10,13 +10,13 @@ use crate::metadata::{Metadata, MigrationRow, ShardRow};
 /// Why a queued removal must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// Fewer working copies than the replication factor would stay.
+    /// Too few working copies would stay.
     Needed,
     /// Too few of the copies that stay have sent a heartbeat since the removal was queued, or the primary has not reported its copy.
     Unconfirmed,
 }
 
-/// Returns what holds back the queued migration `row`, if it is the coordinator's removal of a working copy.
+/// Returns what holds back the queued migration `row`, if it removes a working copy.
 pub(crate) fn hold(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -29,17 +29,18 @@ pub(crate) fn hold(
             && metadata.is_alive(node)
             && leader_view.fitness(node, shard.id) == Fitness::Fit
     };
-    let from =
-        row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove && !row.by_operator).filter(works)?;
+    let from = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove).filter(works)?;
     let staying = || shard.full_copies().filter(|node| *node != from).filter(works);
-    if staying().count() < metadata.replication_factor() {
+    // An operator may go below the replication factor.
+    let needed = if row.by_operator { 1 } else { metadata.replication_factor() };
+    if staying().count() < needed {
         return Some(Hold::Needed);
     }
     let has_reported = |node: &&NodeId| {
         leader_view.nodes.get(*node).is_some_and(|last| last.last_heartbeat_wall_ms > row.created_ms)
     };
     let idle_ms = leader_view.progress.get(&row.id).map_or(0, |progress| progress.idle_ms(now.boot_ms));
-    let is_confirmed = staying().filter(has_reported).count() >= metadata.replication_factor()
+    let is_confirmed = staying().filter(has_reported).count() >= needed
         && leader_view.has_heard_primary(metadata, shard, idle_ms);
     (!is_confirmed).then_some(Hold::Unconfirmed)
 }

@@ -1,6 +1,7 @@
 //! The coordinator carries out a change of the replication factor.
 
 use super::*;
+use crate::metadata::NewMigration;
 use crate::metadata::check::check;
 
 #[test]
@@ -58,4 +59,26 @@ fn lowering_the_factor_keeps_the_replicas_of_a_primary_that_has_just_died() {
     world.run_ms(30_000);
     assert_eq!(world.metadata.shard_counts().unavailable, 0);
     assert!(world.metadata.shards().all(|row| row.copies().count() == 1));
+}
+
+#[test]
+fn an_operator_cannot_remove_the_last_replica_of_a_primary_that_has_just_died() {
+    let mut world = World::founded(1, 2);
+    ["d1", "d2"].into_iter().for_each(|node| world.join(node, node));
+    world.settle();
+    let row = world.metadata.shard(ShardId(0)).unwrap();
+    let (primary, replica) = (row.primary.clone().unwrap(), row.replicas[0].clone());
+    world.kill(primary.as_str());
+    let removal = NewMigration {
+        shard: ShardId(0),
+        kind: Some(MigrationKind::Remove),
+        from: Some(replica.clone()),
+        to: None,
+        if_epoch: None,
+        reason: "test".to_owned(),
+    };
+    world.apply(Command::Migrate { migrations: vec![removal], plan: None });
+    assert_eq!(world.metadata.active_migrations().count(), 1);
+    world.run_ms(30_000);
+    assert_eq!(world.metadata.shard(ShardId(0)).unwrap().primary, Some(replica));
 }
