@@ -186,6 +186,11 @@ impl Metadata {
         self.policy.last_shard.map_or(self.num_shards(), |last| last.0.saturating_add(1))
     }
 
+    /// Whether an earlier generation may have given out `id`.
+    pub(super) fn is_id_of_earlier_generation(&self, id: ShardId) -> bool {
+        self.founded().is_some_and(|founded| u64::from(id.0) / IDS_PER_GENERATION + 1 < founded.generation)
+    }
+
     /// Returns the id for the next split, unless this generation's ids are used up.
     pub(crate) fn next_shard_id(&self) -> Option<ShardId> {
         let end = self.founded()?.generation.checked_mul(IDS_PER_GENERATION)?;

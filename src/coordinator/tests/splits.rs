@@ -144,3 +144,15 @@ fn a_later_write_to_the_undivided_shard_voids_a_reported_cut() {
         assert_eq!(cuts_to_restore(&world.metadata, &world.leader_view), expected);
     }
 }
+
+#[test]
+fn a_reported_cut_cannot_use_up_the_ids_of_a_restored_cluster() {
+    let mut world = world();
+    world.restore(&world.metadata.clone());
+    let next = world.metadata.next_shard_id().unwrap();
+    let cuts = (0..)
+        .zip([next.0 - 1, next.0, u32::MAX])
+        .map(|(from, into)| Cut::new(ShardId(from), ShardId(into), Epoch(5)));
+    world.extend(Extension::Split(SplitCommand::Restore(cuts.collect())));
+    assert_eq!((world.metadata.shard_counts().total, world.metadata.next_shard_id()), (4, Some(next)));
+}

@@ -104,7 +104,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Skips a cut that the state has, or that does not continue its shard's cuts.
+    /// Skips a cut that the state has, or that does not continue its shard's cuts. Also skips an impossible id, which would
+    /// let one data node use up the ids for splits.
     fn restore_cuts(&mut self, cuts: &[Cut]) -> Result<(), Rejection> {
         bounded(cuts.len(), MAX_BATCH, "cuts")?;
         if !self.state.is_suspended() {
@@ -113,7 +114,9 @@ impl Tx<'_> {
         for cut in cuts {
             let known = self.state.cuts_of(cut.from);
             let is_later = known.last().is_none_or(|last| last.epoch < cut.epoch && last.into < cut.into);
-            let is_next = is_later && known.len() < MAX_CUTS && self.state.shard(cut.into).is_none();
+            let is_free =
+                self.state.shard(cut.into).is_none() && self.state.is_id_of_earlier_generation(cut.into);
+            let is_next = is_later && known.len() < MAX_CUTS && is_free;
             if let Some(shard) = self.shard(cut.from).ok().filter(|_| is_next) {
                 self.use_shard_id(cut.into);
                 self.add_cut(shard, *cut, "the data nodes made this split after the backup");
