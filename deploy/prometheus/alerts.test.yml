@@ -46,6 +46,8 @@ tests:
         values: 1x40
       - series: ruvector_cluster_health_reason{cluster="good",instance="n1",code="rebalancing_paused",status="healthy",remedy="ruvector-cluster rebalance resume"}
         values: 1x20 stale
+      - series: ruvector_cluster_health_reason{cluster="good",instance="n1",code="shards_splitting",status="healthy",remedy="ruvector-cluster shards list --splitting"}
+        values: 1x40
     alert_rule_test:
       - {alertname: RuvectorNeedsAttention, eval_time: 29m, exp_alerts: []}
       - alertname: RuvectorNeedsAttention

@@ -26,7 +26,7 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
       - alert: RuvectorNeedsAttention
-        expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="healthy"}[1m])) == 1
+        expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="healthy",code!="shards_splitting"}[1m])) == 1
         for: 30m
         labels: {severity: warning}
         annotations:
