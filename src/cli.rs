@@ -86,7 +86,7 @@ The data directory must be empty or missing. A backup that is corrupt or has a n
 const OPTION_HELP: &str = "\
 Each option can also be set in the TOML config file (`num_shards = 64`) and in the environment
 (RUVECTOR_CLUSTER_NUM_SHARDS=64). Precedence: flag, environment variable, config file, default.
-Durations are integers with a unit: 500ms, 5s, 2m, 1h.
+Durations are numbers with a unit: 500ms, 1.5s, 2m, 1h.
 
 Exit codes: 0 clean shutdown (SIGTERM or SIGINT; a second signal stops the process immediately),
 1 failure at startup or at run time, 2 invalid flag, environment variable or config file.

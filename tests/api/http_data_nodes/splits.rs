@@ -1,5 +1,8 @@
 //! What the API and the commands show of a split. The test plays the data node, so each phase lasts until the test ends it.
 
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
+use ruvector_cluster_protocol::ids::ShardId;
+
 use super::*;
 
 const SHARD: &str = "/v1/shards/0";
@@ -140,4 +143,13 @@ async fn explain_and_health_say_why_a_large_shard_does_not_split() {
     call(&world.api, "DELETE", SPLIT, None, 202).await;
     world.report_copy(1_000, json!({"splits": {}})).await;
     world.assert_explains("(split_interval_ms)").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rust_client_requests_and_cancels_a_split() {
+    let world = World::start().await.open().await;
+    let client = ControlClient::new(ControlOptions::new(vec![world.cluster.addr(0)])).unwrap();
+    assert_eq!(client.split_shard(ShardId(0), None).await.unwrap().split.unwrap().into, ShardId(1));
+    assert!(client.cancel_split(ShardId(0)).await.unwrap().split.is_none());
+    assert_says(&client.cancel_split(ShardId(0)).await.unwrap_err().to_string(), "no such split");
 }

@@ -328,3 +328,30 @@ proptest! {
         prop_assert_eq!(&CompactMap::from_wire(whole.clone()).to_wire(), &whole);
     }
 }
+
+#[test]
+fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
+    let mut split = CompactMap::from_wire(map(1, 10));
+    let event = WatchEvent { revision: Revision(11), changes: vec![moved(7, "d2"), moved(1 << 20, "d2")] };
+    assert!(split.lacks_shard_of(&event));
+    for (from, into) in [(1, 7), (1, 7), (7, 1 << 20)] {
+        split.add_cut(ShardId(from), ShardId(into));
+    }
+    assert!(!split.lacks_shard_of(&event));
+    split.apply(&event);
+    for map in [CompactMap::from_full(split.to_full()), split] {
+        assert_eq!((map.shard_count(), map.to_wire().shards.len()), (6, 4));
+        assert_eq!(map.parts_of(ShardId(1), 0), [1, 7, 1 << 20].map(ShardId));
+        assert_eq!(map.shard(ShardId(1 << 20)).unwrap().epoch, Epoch(2));
+        assert!(map.shard(ShardId(4)).is_none());
+        for key in (0..200).map(|n| format!("key-{n}")) {
+            let expected =
+                match (crate::hashing::shard_of_key(&key, 4).0, crate::hashing::hash_of_key(&key) % 4) {
+                    (1, 1) => 7,
+                    (1, 3) => 1 << 20,
+                    (shard, _) => shard,
+                };
+            assert_eq!(map.shard_of_key(&key), ShardId(expected));
+        }
+    }
+}
