@@ -93,7 +93,8 @@ impl MapCache {
         self.inner.version.subscribe()
     }
 
-    /// Installs `map` if it is newer than the cached one. Returns whether it did.
+    /// Installs `map` if it is newer than the cached one. Returns whether it did. A [`ShardMap`] has no split-off shards, so it
+    /// does not replace a map of its generation that has some.
     pub fn install(&self, map: ShardMap) -> bool {
         self.install_full(map.into())
     }
@@ -111,7 +112,8 @@ impl MapCache {
     /// Like [`MapCache::install`], for a map that is already in compact form.
     pub fn install_compact(&self, map: CompactMap) -> bool {
         let _guard = self.update_lock();
-        let newer = self.version().is_none_or(|cached| cached < map.version());
+        let newer = self.version().is_none_or(|cached| cached < map.version())
+            && !self.load().is_some_and(|cached| map.lacks_cuts_of(&cached));
         if newer {
             self.publish(map);
         }

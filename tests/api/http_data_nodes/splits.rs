@@ -1,6 +1,6 @@
 //! What the API and the commands show of a split. The test plays the data node, so each phase lasts until the test ends it.
 
-use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions, StaleReads};
 use ruvector_cluster_protocol::ids::ShardId;
 
 use super::*;
@@ -151,5 +151,9 @@ async fn the_rust_client_requests_and_cancels_a_split() {
     let client = ControlClient::new(ControlOptions::new(vec![world.cluster.addr(0)])).unwrap();
     assert_eq!(client.split_shard(ShardId(0), None).await.unwrap().split.unwrap().into, ShardId(1));
     assert!(client.cancel_split(ShardId(0)).await.unwrap().split.is_none());
-    assert_says(&client.cancel_split(ShardId(0)).await.unwrap_err().to_string(), "no such split");
+    assert_says(&client.cancel_split(ShardId(0)).await.unwrap_err().to_string().into(), "no such split");
+    client.split_shard(ShardId(0), None).await.unwrap();
+    world.report_copy(1_000, json!({"splits": {"halves": {"into": 2, "rows_left": 0}}})).await;
+    world.until(SHARD, |shard| shard["split"].is_null()).await;
+    assert_eq!(client.full_map(StaleReads::Allowed).await.unwrap().split_off[0].id, ShardId(2));
 }

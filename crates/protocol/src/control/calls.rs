@@ -124,6 +124,14 @@ impl ControlClient {
         Ok(self.send(&map_call(stale)).await?.body)
     }
 
+    /// Like [`ControlClient::map`], including the split-off shards.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn full_map(&self, stale: StaleReads) -> Result<FullShardMap, ControlError> {
+        Ok(self.send(&map_call(stale)).await?.body)
+    }
+
     /// Like [`ControlClient::map`] with stale reads, but skips the download if the map still has the `ETag` in `tag`.
     ///
     /// # Errors

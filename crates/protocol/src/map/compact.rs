@@ -176,6 +176,11 @@ impl CompactMap {
         }
     }
 
+    /// Whether this map omits split-off shards of an earlier one. Only a restore can undo a cut.
+    pub(super) fn lacks_cuts_of(&self, earlier: &Self) -> bool {
+        self.generation == earlier.generation && self.splits.split_off.len() < earlier.splits.split_off.len()
+    }
+
     /// Whether the event changes a shard that the map lacks.
     pub(crate) fn lacks_shard_of(&self, event: &WatchEvent) -> bool {
         event

@@ -355,3 +355,12 @@ fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
         }
     }
 }
+
+#[test]
+fn only_a_later_generation_drops_split_off_shards() {
+    let cache = MapCache::new();
+    cache.install(map(1, 10));
+    cache.apply_with_cuts(&[], Revision(11), &[(ShardId(1), ShardId(7))]);
+    assert!(!cache.install(map(1, 12)));
+    assert!(cache.install(map(2, 12)));
+}
