@@ -51,7 +51,8 @@ pub struct ClusterConfig {
     pub seeds: Vec<SocketAddr>,
     /// The number of copies of each shard at bootstrap, 1 to 7. `PATCH /v1/settings` changes it later. Default: 3.
     pub replication_factor: usize,
-    /// The number of shards, 1 to 1,048,576. Fixed at bootstrap, so choose about ten per expected node. Default: 64.
+    /// The number of shards at bootstrap, 1 to 1,048,576. Choose about one per data node if they can split shards, and otherwise
+    /// ten per expected node. Default: 64.
     pub num_shards: usize,
     /// How often a data node sends a heartbeat, 10 ms to 10 min. Fixed at bootstrap. Default: 1 s.
     pub heartbeat_interval: Duration,

@@ -16,8 +16,8 @@ use crate::placement;
 
 /// A shard with fewer keys is not split automatically, since its halves would be uneven.
 const MIN_KEYS: u64 = 1_000;
-/// The disk space that the halves need, as a multiple of the shard's keys and values.
-const SPACE_FACTOR: u64 = 2;
+/// The disk space that the halves need, as a multiple of the shard's keys and values. Nodes also check their files' size.
+const SPACE_FACTOR: u64 = 3;
 
 /// Whether the shard's nodes are building its halves. Balancing leaves such a shard alone.
 pub(crate) fn is_dividing(state: &Metadata, shard: ShardId) -> bool {
@@ -179,7 +179,9 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
         let is_due = state.split_of(shard.id).is_none()
             && state.cuts_of(shard.id).len() < MAX_CUTS
             && now.wall_ms.max(state.log_time_ms()) >= state.next_automatic_split_ms(shard.id);
-        let can_start = interruption(state, shard).is_none() && node_without_space(view, shard).is_none();
+        let can_start = interruption(state, shard).is_none()
+            && shard.copies().all(|node| shard.in_sync.contains(node))
+            && node_without_space(view, shard).is_none();
         if is_due && can_start && !shard.copies().any(|node| busy.contains(node)) {
             busy.extend(shard.copies());
             commands.push(SplitCommand::Queue { shard: shard.id, if_epoch: Some(shard.epoch), reason });

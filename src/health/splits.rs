@@ -48,7 +48,7 @@ fn blocked(state: &Metadata, view: &LeaderView) -> Option<Finding> {
     } else {
         large.retain(|row| node_without_space(view, row).is_some());
         nodes.extend(large.iter().filter_map(|row| node_without_space(view, row)));
-        let advice = "A split needs free space of twice the shard's size. Free some space, or add data nodes. For details";
+        let advice = "A split needs free space of 3 times the shard's size. Free some space, or add data nodes. For details";
         (format!("data nodes without the disk space: {}", some(&nodes)), advice)
     };
     let first = large.first()?.id;

@@ -252,6 +252,10 @@ impl ShardStore for Points {
         self.memory.backlog()
     }
 
+    fn set_half(&self, is_half: bool) {
+        self.memory.is_half.store(is_half, std::sync::atomic::Ordering::Relaxed);
+    }
+
     fn before_shutdown(&self) {
         self.memory.save();
     }

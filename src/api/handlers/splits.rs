@@ -54,7 +54,7 @@ fn check_nodes(state: &Metadata, view: &LeaderView, id: ShardId) -> Result<(), A
     }
     match node_without_space(view, shard) {
         Some(node) => Err(ApiError::invalid(format!(
-            "{node} lacks the disk space to split shard {id}: it needs twice the shard's size"
+            "{node} lacks the disk space to split shard {id}: it needs 3 times the shard's size"
         ))),
         None => Ok(()),
     }

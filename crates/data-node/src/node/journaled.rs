@@ -27,6 +27,7 @@
 mod copy;
 mod halves;
 mod journal;
+mod memory;
 mod recovery;
 #[cfg(test)]
 mod tests;
@@ -178,6 +179,9 @@ impl<S: ShardStore> Kept<S> {
 
     /// Makes records durable with one fsync, and then visible to readers.
     fn log(&self, records: Vec<Record>) -> Result<(), StoreError> {
+        if let Ok(copy) = self.copy() {
+            copy.wait_for_halves();
+        }
         let _changing = unpoison(self.actions.lock());
         self.copy()?.log(records)
     }

@@ -102,6 +102,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
         0
     }
 
+    /// Called with true once this database is created as a half of a split, and with false at the cut. Meanwhile, it only repeats
+    /// the writes of another database.
+    fn set_half(&self, _is_half: bool) {}
+
     /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
     /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}

@@ -46,7 +46,7 @@ pub(crate) struct Indexer {
 pub(super) struct Counts {
     pub(super) backlog: AtomicU64,
     pub(super) indexed: AtomicU64,
-    /// All vectors that were ever added to a graph.
+    /// All vectors that were ever added to a graph, except in the halves of a split.
     pub(super) added: AtomicU64,
 }
 

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use ruvector_cluster_data_node::node::StoreFault;
@@ -32,6 +32,8 @@ pub(super) struct Memory {
     table: RwLock<Table>,
     /// `None` with `--index flat`.
     indexing: Option<Indexing>,
+    /// Indexing a half of a split admits no writes, since the undivided shard has to index them too.
+    pub(super) is_half: AtomicBool,
 }
 
 /// The state of a shard that gets an index.
@@ -99,7 +101,7 @@ impl Drop for Indexing {
 
 impl Memory {
     pub(super) fn new(table: Table, indexing: Option<Indexing>) -> Self {
-        let memory = Self { table: RwLock::new(table), indexing };
+        let memory = Self { table: RwLock::new(table), indexing, is_half: AtomicBool::new(false) };
         memory.change(|_| {});
         memory
     }
@@ -138,7 +140,7 @@ impl Memory {
     }
 
     fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
-        let mut added = 0;
+        let (mut added, credit) = (0, u64::from(!self.is_half.load(Ordering::Relaxed)));
         while added < VECTORS_PER_TURN && indexing.backlog.load(Ordering::Relaxed) > 0 {
             let (asked_ms, at_least) = (SystemClock.boot_ms(), added + VECTORS_PER_LOCK);
             self.change(|table| {
@@ -146,7 +148,7 @@ impl Memory {
                 let until_ms = locked_ms + locked_ms.saturating_sub(asked_ms).min(MAX_HOLD_MS);
                 while (added < at_least || SystemClock.boot_ms() < until_ms) && table.index_one()? {
                     added += 1;
-                    indexing.counts.added.fetch_add(1, Ordering::Relaxed);
+                    indexing.counts.added.fetch_add(credit, Ordering::Relaxed);
                 }
                 Ok::<_, StoreFault>(())
             })?;

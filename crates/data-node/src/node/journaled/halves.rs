@@ -8,6 +8,7 @@
 //! A key is always read after its change was taken from that set, so the last read of each key sees its last change.
 
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -16,14 +17,15 @@ use ruvector_cluster_protocol::hashing::Cut;
 use tokio::task::spawn_blocking;
 
 use super::copy::{Copy, unpoison};
-use super::{Kept, Slot};
+use super::recovery::DISK_BYTES_PER_BYTE;
+use super::{Kept, Slot, memory};
 use crate::copies::{Halves, Idle};
 use crate::node::ShardStore;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 
-/// The bytes that one step of the walk copies.
+/// The bytes that one step of the walk copies, in addition to the copy's growth since the last step.
 const STEP_BYTES: u64 = 1 << 20;
 /// The walk pauses while the halves' backlog exceeds the copy's by this many rows, so that the node does not throttle clients.
 const MAX_BACKLOG: u64 = 16_384;
@@ -46,6 +48,8 @@ pub(super) struct Division<S: ShardStore> {
     upper: Option<Arc<Copy<S>>>,
     walk: Walk,
     rows_walked: u64,
+    /// The copy's size at the last step.
+    last_bytes: u64,
     is_cut: bool,
 }
 
@@ -84,8 +88,16 @@ impl<S: ShardStore> Kept<S> {
 impl<S: ShardStore> Division<S> {
     pub(super) fn start(from: Arc<Kept<S>>, into: Arc<Kept<S>>) -> Result<Self, StoreError> {
         let whole = from.copy()?;
-        if from.available_bytes()? < whole.size().bytes.saturating_add(MIN_FREE_BYTES) {
-            return Err(StoreError::Full);
+        let last_bytes = whole.size().bytes;
+        // The files may be much larger than the halves, if many rows were deleted.
+        let needed =
+            bytes_below(&from.dir).min(last_bytes.saturating_mul(DISK_BYTES_PER_BYTE)).max(last_bytes);
+        let (needed, free) = (needed.saturating_add(MIN_FREE_BYTES), from.available_bytes()?);
+        if free < needed {
+            return Err(io::Error::other(format!(
+                "the halves need {needed} bytes of disk space, but only {free} are free"
+            ))
+            .into());
         }
         let lower = Copy::make_half(&from.dir, &from.options)?;
         let upper = into.reset_if_absent(|| {
@@ -101,6 +113,7 @@ impl<S: ShardStore> Division<S> {
             upper: None,
             walk: Walk::After(None),
             rows_walked: 0,
+            last_bytes,
             is_cut: false,
         };
         match upper {
@@ -147,11 +160,17 @@ impl<S: ShardStore> Division<S> {
         if self.from.available_bytes()? < MIN_FREE_BYTES {
             return Err(StoreError::Full);
         }
+        // The leader cancels a split on an error, but a committed cut has to be made.
+        if idle == Idle::Yes && memory::is_low(Path::new("/")) {
+            return Err(io::Error::other("the node is low on memory").into());
+        }
+        let bytes = self.whole.size().bytes;
+        let growth = bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes));
         self.catch_up()?;
         if let Walk::After(after) = &self.walk
             && self.extra_backlog(idle) < MAX_BACKLOG
         {
-            let chunk = self.whole.read_chunk(after.as_ref(), None, STEP_BYTES)?;
+            let chunk = self.whole.read_chunk(after.as_ref(), None, STEP_BYTES + growth)?;
             self.rows_walked += chunk.writes.len() as u64;
             self.walk = chunk.upto.map_or(Walk::Done, |upto| Walk::After(Some(upto)));
             self.put(chunk.writes);
@@ -214,6 +233,15 @@ impl<S: ShardStore> Division<S> {
             self.lower.remove_unused();
         }
     }
+}
+
+/// Returns the size of the files in `dir` and its subdirectories. Skips those that are removed meanwhile.
+fn bytes_below(dir: &Path) -> u64 {
+    let bytes = |entry: std::fs::DirEntry| {
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.len() })
+    };
+    std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(bytes).sum()
 }
 
 /// Runs the steps of a division on threads for blocking calls.

@@ -20,7 +20,7 @@ const LOW_SPACE_BYTES: u64 = 1 << 20;
 const MIN_SPACE_BYTES: u64 = 4 << 20;
 
 /// Bytes on disk that a database may need for each byte of keys and values.
-const DISK_BYTES_PER_BYTE: u64 = 8;
+pub(super) const DISK_BYTES_PER_BYTE: u64 = 8;
 
 /// The current faults.
 #[derive(Debug, Default)]

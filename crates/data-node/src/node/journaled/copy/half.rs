@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ruvector_cluster_protocol::hashing::Cut;
 
@@ -19,6 +20,11 @@ use crate::replica::wire::Write;
 
 /// A half is flushed once it has this many unflushed bytes. Writes pause while the cut journals them.
 const FLUSH_AT_BYTES: u64 = 256 << 10;
+/// Writes are delayed while the halves lack more changes than this. Otherwise a bulk load could outrun them.
+const MAX_CHANGED: usize = 4_096;
+const DELAY_STEP: Duration = Duration::from_millis(5);
+/// Keeps the delay far below the second after which a primary drops a replica.
+const MAX_DELAY_STEPS: usize = 20;
 
 impl<S: ShardStore> Copy<S> {
     /// Creates an empty half in `dir`, which may hold another copy.
@@ -33,6 +39,7 @@ impl<S: ShardStore> Copy<S> {
             Ok(sync_parent(&path).and_then(|()| sync_parent(dir)).map(|()| store)?)
         };
         let store = open().inspect_err(|_| remove_database(&path))?;
+        store.set_half(true);
         let content = Content::new(Base { full: true, ..Base::default() }, []);
         Ok(Arc::new(Self::new(dir, (name, store), journal, content)))
     }
@@ -40,6 +47,15 @@ impl<S: ShardStore> Copy<S> {
     /// Returns the keys that have changed since the last call. The first call starts to track them.
     pub(in crate::node::journaled) fn take_changed(&self) -> BTreeSet<Key> {
         unpoison(self.content.write()).changed.replace(BTreeSet::new()).unwrap_or_default()
+    }
+
+    /// Delays a write for a bounded time, while this copy's halves lag.
+    pub(in crate::node::journaled) fn wait_for_halves(&self) {
+        let is_lagging =
+            || unpoison(self.content.read()).changed.as_ref().is_some_and(|keys| keys.len() > MAX_CHANGED);
+        for _ in (0..MAX_DELAY_STEPS).take_while(|_| is_lagging()) {
+            std::thread::sleep(DELAY_STEP);
+        }
     }
 
     pub(in crate::node::journaled) fn stop_tracking(&self) {
@@ -65,6 +81,7 @@ impl<S: ShardStore> Copy<S> {
             let mut content = unpoison(self.content.write());
             (content.state, content.cuts) = (whole.state(), whole.cuts().with(cut));
         }
+        self.database()?.set_half(false);
         let written = self.rebase();
         if self.dir == whole.dir {
             whole.is_replaced.store(written.is_ok(), Ordering::SeqCst);

@@ -124,3 +124,16 @@ fn late_maintenance_of_the_undivided_copy_keeps_the_new_journal() {
     drop((old, stores));
     assert_halves(&open_both(dir.path()), &before);
 }
+
+#[test]
+fn the_walk_overtakes_a_load_of_ascending_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let stores = open_both(dir.path());
+    stores.0.create().unwrap();
+    (100..140).for_each(|key| change(&stores.0, key, true));
+    let mut division = Division::start(stores.0.clone(), stores.1.clone()).unwrap();
+    assert!((140..240).step_by(25).any(|first| {
+        (first..first + 25).for_each(|key| change(&stores.0, key, true));
+        division.advance(Idle::Yes).unwrap() == 0
+    }));
+}
