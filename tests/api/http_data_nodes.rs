@@ -202,3 +202,15 @@ async fn soft_numbers_never_cost_the_lease_and_a_future_revision_gets_none() {
     assert_eq!(renewed["ignored"], json!(["shards.0.vector"]));
     assert_eq!(world.get("/v1/nodes/a").await["size_bytes"], 100);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_heartbeat_names_assignments_that_are_not_installed() {
+    let world = World::start().await;
+    let pending = async |installed: Value| {
+        let beat = json!({"incarnation": 1, "installed_revision": installed});
+        call(&world.api, "POST", "/v1/nodes/a/heartbeat", Some(beat), 200).await.body["pending_revision"]
+            .take()
+    };
+    let latest = pending(0.into()).await;
+    assert!(latest.is_u64() && pending(latest).await.is_null());
+}

@@ -30,6 +30,8 @@ struct Acknowledged {
     want_all: bool,
     /// The cuts of the copies. Only a full heartbeat lists them.
     cuts: Vec<(ShardId, Cuts)>,
+    /// An installed revision, and the number of responses which said that it is outdated.
+    outdated: (Revision, u64),
 }
 
 impl Session<'_> {
@@ -164,8 +166,10 @@ impl Session<'_> {
         if let Some(times) = self.agent.failed_heartbeats.passed() {
             tracing::info!(%node, times, "heartbeats succeed again");
         }
-        let FullHeartbeatResponse { lease: answer, without_quorum, suspected, .. } = answered.body;
-        self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
+        let FullHeartbeatResponse { lease: answer, without_quorum, suspected, pending_revision, .. } =
+            answered.body;
+        let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
+        self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
         if !self.agent.generation_is_current(answer.generation).await {
             return Ok(Ok(Beat::Unanswered));
         }
@@ -215,6 +219,13 @@ impl Session<'_> {
 }
 
 impl Acknowledged {
+    /// Returns whether to restart the poll for assignments. The wait doubles each time, so that a slow download still ends.
+    fn note_outdated(&mut self, installed: Revision) -> bool {
+        let times = if self.outdated.0 == installed { self.outdated.1 + 1 } else { 1 };
+        self.outdated = (installed, times);
+        times > 1 && times.is_power_of_two()
+    }
+
     fn mark_unknown(&mut self, shard: ShardId) {
         self.copies.insert(shard, None);
     }

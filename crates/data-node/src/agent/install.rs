@@ -68,7 +68,8 @@ impl Installer {
 
 impl Session<'_> {
     /// Long-polls for assignments until the session ends. Always polls the control node that currently responds to heartbeats.
-    /// Otherwise a control node that hangs with open connections would delay new assignments for half a minute.
+    /// Otherwise a control node that hangs with open connections would delay new assignments for half a minute. For the same
+    /// reason, heartbeats restart a poll that seems lost.
     pub(super) async fn poll_assignments(&self) -> Result<SessionEnd, AgentError> {
         let mut backoff = Backoff::new(20, 1_000);
         let mut since = Revision(0);

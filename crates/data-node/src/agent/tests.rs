@@ -1,3 +1,5 @@
+mod polls;
+
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,7 +8,7 @@ use ruvector_cluster_protocol::control::ControlOptions;
 use ruvector_cluster_protocol::control::scripted::{Request, Response, Scripted, problem};
 use ruvector_cluster_protocol::ids::{Epoch, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    AssignmentsResponse, FullHeartbeat, HeartbeatResponse, ReportsRequest, Role,
+    AssignmentsResponse, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, ReportsRequest, Role,
 };
 
 use super::*;
@@ -33,6 +35,7 @@ struct Control {
     assigned: AtomicU64,
     /// The revision of the assignments that it serves.
     published: AtomicU64,
+    pending: AtomicU64,
     /// The heartbeat interval, if longer than 20 ms. The timeouts of heartbeats follow from it.
     interval_ms: AtomicU64,
     /// How many registrations fail. The last of them is rejected with 409, the others get 503.
@@ -178,6 +181,9 @@ impl Control {
             revision: Revision(published),
             want_all: false,
         };
+        let mut answer = FullHeartbeatResponse::from(answer);
+        answer.pending_revision = Some(Revision(self.pending.load(Ordering::SeqCst)))
+            .filter(|pending| *pending > beat.installed_revision);
         Response::Json(200, serde_json::to_string(&answer).unwrap())
     }
 }
@@ -272,39 +278,6 @@ async fn lease_starts_with_first_grant_and_expires() {
     assert!(rig.lease.runs());
     rig.clock.0.store(6_700, Ordering::SeqCst);
     assert!(!rig.lease.runs());
-}
-
-/// A paused leader must not hold the long poll, and with it new assignments, for half a minute.
-#[tokio::test]
-async fn assignments_come_from_the_control_node_that_answers_heartbeats() {
-    let rig = rig_with(0, 15_000, 2).await;
-    let nodes = [&rig.node, &rig.others[0]];
-    let beats = |node: &Scripted| {
-        node.requests().iter().filter(|request| request.target.ends_with("heartbeat")).count()
-    };
-    until("a lease", || rig.lease.runs()).await;
-    let leader = usize::from(beats(nodes[1]) > beats(nodes[0]));
-    rig.control.paused.store(leader as u64 + 1, Ordering::SeqCst);
-    rig.control.published.store(9, Ordering::SeqCst);
-    until("an installation", || rig.host.installed.lock().unwrap().last().is_some_and(|u| u.revision.0 == 9))
-        .await;
-}
-
-#[tokio::test]
-async fn lagging_node_fetches_and_reports_revision() {
-    let rig = rig().await;
-    until("a lease", || rig.lease.runs()).await;
-    rig.control.published.store(9, Ordering::SeqCst);
-    rig.control.assigned.store(9, Ordering::SeqCst);
-    until("an installation", || rig.host.installed.lock().unwrap().last().is_some_and(|u| u.revision.0 == 9))
-        .await;
-    let reports_it = |request: &Request| {
-        request.target.ends_with("/heartbeat") && request.body.contains(r#""installed_revision":9"#)
-    };
-    until("a heartbeat that says so", || rig.node.requests().iter().any(reports_it)).await;
-    let installed = rig.host.installed.lock().unwrap();
-    assert_eq!(installed.last().unwrap().changed, vec![ShardId(3)]);
-    assert!(installed.windows(2).all(|pair| pair[0].revision < pair[1].revision));
 }
 
 #[tokio::test]

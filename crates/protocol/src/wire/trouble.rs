@@ -90,11 +90,19 @@ pub struct FullHeartbeatResponse {
     /// Some or all of the data nodes that the leader suspects of having failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspected: Vec<NodeAddr>,
+    /// The revision of the node's latest assignments, if it has not installed them. If this persists, its long poll may be lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_revision: Option<Revision>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
     fn from(lease: HeartbeatResponse) -> Self {
-        Self { lease, without_quorum: WithoutQuorum::default(), suspected: Vec::new() }
+        Self {
+            lease,
+            without_quorum: WithoutQuorum::default(),
+            suspected: Vec::new(),
+            pending_revision: None,
+        }
     }
 }
 

@@ -104,6 +104,10 @@ pub(crate) async fn heartbeat(
         response.suspected = suspected.unwrap_or_default();
     }
     response.without_quorum = state.without_quorum();
+    response.pending_revision = state
+        .node(&node)
+        .map(|row| row.assignments_revision)
+        .filter(|latest| *latest > request.installed_revision);
     // serde_ignored writes `?` for the inside of an `Option`.
     let renewal =
         LeaseRenewal { response, ignored: write.ignored.iter().map(|path| path.replace(".?", "")).collect() };
