@@ -15,7 +15,7 @@ use super::connected::{Connected, typed};
 use super::failure::Failure;
 use super::output::{View, list};
 use super::target::Target;
-use super::terminal::Consent;
+use super::terminal::{Consent, note};
 use super::tokens::Tokens;
 use super::waiting;
 use crate::config::parse_duration_ms;
@@ -70,6 +70,7 @@ struct Progress {
     not_serving: u64,
     #[serde(default)]
     must_stop: Vec<NodeId>,
+    surplus_copies: Option<u64>,
 }
 
 impl Verb {
@@ -109,6 +110,13 @@ impl Resume {
         let mut dry_run = self.request();
         dry_run["dry_run"] = true.into();
         let (json, before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
+        if let Some(count) = before.surplus_copies {
+            let set = target.aimed("ruvector-cluster settings set replication_factor=N");
+            note(&format!(
+                "Resuming drops the copies above the replication factor ({count} in total). If you raised the factor after the \
+                 backup, raise it again:\n  {set}"
+            ));
+        }
         if self.dry_run && before.resumed.suspended {
             return target.output.print(&json, &self.view(target, &json, &before)?);
         }
@@ -202,7 +210,7 @@ impl Resume {
         let ResumeResponse { heard, missing, unheld_total, .. } = &progress.resumed;
         let missing: Vec<&str> = missing.iter().map(NodeId::as_str).collect();
         let View { above, .. } = View::text(&format!(
-            "The cluster is suspended.\nReconnected data nodes: {}\nMissing data nodes: {}\nShards without a full copy: {unheld_total}",
+            "The cluster is suspended.\nReconnected data nodes: {}\nMissing data nodes: {}\nNumber of shards without a full copy: {unheld_total}",
             list(heard),
             if missing.is_empty() { "none".to_owned() } else { missing.join(", ") },
         ));

@@ -20,7 +20,7 @@ pub(super) enum Verb {
     Plan(Moves),
     /// Queue up to 1,000 planned moves; this happens automatically unless rebalancing is paused or the policy disables it
     Run(Moves),
-    /// Pause automatic migrations (rebuilds, drains and balancing); failovers continue
+    /// Pause automatic migrations (rebuilds, drains and balancing) and splits; failovers continue
     Pause,
     /// Resume automatic migrations
     Resume,
@@ -71,7 +71,7 @@ impl Verb {
             Self::Policy { change } => return policy(target, &cluster, change).await,
             Self::Pause => (
                 "/v1/rebalance/pause",
-                "Rebalancing is paused: no rebuilds, drains or balancing until `rebalance resume`.",
+                "Rebalancing is paused: no rebuilds, drains, balancing or automatic splits until `rebalance resume`.",
             ),
             Self::Resume => ("/v1/rebalance/resume", "Rebalancing is resumed."),
         };

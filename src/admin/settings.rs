@@ -10,6 +10,7 @@ use super::failure::Failure;
 use super::output::View;
 use super::rebalance::pair;
 use super::target::Target;
+use super::terminal::Consent;
 use crate::text::{bytes, duration};
 
 const PATH: &str = "/v1/settings";
@@ -36,6 +37,8 @@ Settings:
         /// The settings to change, all at once
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = setting)]
         settings: Vec<(&'static str, Value)>,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -53,6 +56,7 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
             (REPLICATION_FACTOR, factor.into())
         }
         SPLIT_BYTES if matches!(value, "off" | "none" | "null" | "never") => (SPLIT_BYTES, Value::Null),
+        SPLIT_BYTES if size_bytes(value) == Ok(0) => return Err("must be above 0, or off".to_owned()),
         SPLIT_BYTES => (SPLIT_BYTES, size_bytes(value).map_err(|why| format!("{why}, or off"))?.into()),
         SPLIT_HOT => (SPLIT_HOT, switch(value)?.into()),
         SPLIT_INTERVAL_MS | "split_interval" => {
@@ -67,7 +71,18 @@ impl Verb {
         let cluster = target.connect().await?;
         let json = match self {
             Self::Show => cluster.get::<RuntimeSettings>(PATH).await?.0,
-            Self::Set { settings } => cluster.write(Method::PATCH, PATH, &Value::from_iter(settings)).await?,
+            Self::Set { settings, consent } => {
+                let request = Value::from_iter(settings);
+                if let Some(new @ 1..) = request[REPLICATION_FACTOR].as_u64()
+                    && let Some(old) = cluster.get::<RuntimeSettings>(PATH).await?.1.replication_factor
+                    && new < u64::from(old)
+                {
+                    consent.confirm(&format!(
+                        "Each shard keeps only {new} of its {old} copies. The others are deleted."
+                    ))?;
+                }
+                cluster.write(Method::PATCH, PATH, &request).await?
+            }
         };
         let rows = rows(&typed(&json)?);
         target.output.print(&json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })

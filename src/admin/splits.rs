@@ -39,22 +39,18 @@ impl Split {
         request.if_epoch = self.if_epoch.map(Epoch);
         let json = cluster.write(Method::POST, &path, &request).await?;
         let shard: ShardDetails = typed(&json)?;
-        let into = match &shard.split {
-            Some(split) if self.wait.wait => split.into,
-            Some(split) => {
-                let text =
-                    format!("{}\n`shards show {id}` shows its progress.", line(&shard).unwrap_or_default());
-                return target.output.print(&json, &View::done(split.into, &text));
-            }
-            // The response to a retry may arrive after the split has ended.
-            None => match (self.last_event(cluster, "split,-queued").await?, shard.into.last()) {
-                (Some(event), _) if event.kind == "split_cancelled" => {
-                    return Err(self.cancelled(Some(event)));
-                }
-                (_, Some(into)) => *into,
-                (_, None) => return Err(self.cancelled(None)),
-            },
-        };
+        let into =
+            shard.requested.ok_or_else(|| Failure::failed("the response does not name the new shard"))?;
+        // The response to a retry may arrive after the split has ended.
+        let is_active = shard.split.as_ref().is_some_and(|split| split.into == into);
+        if !is_active && !shard.into.contains(&into) {
+            return Err(self.cancelled(cluster).await?);
+        }
+        if is_active && !self.wait.wait {
+            let text =
+                format!("{}\n`shards show {id}` shows its progress.", line(&shard).unwrap_or_default());
+            return target.output.print(&json, &View::done(into, &text));
+        }
         let json = if self.wait.wait { self.ended(cluster, into).await? } else { json };
         target.output.print(&json, &View::done(into, &format!("Shard {into} was split off from shard {id}.")))
     }
@@ -78,22 +74,22 @@ impl Split {
                     &waiting_suffix(split.waits_for.as_deref()),
                 );
             } else {
-                return Err(self.cancelled(self.last_event(cluster, "split_cancelled").await?));
+                return Err(self.cancelled(cluster).await?);
             }
             Ok(None)
         })
         .await
     }
 
-    async fn last_event(&self, cluster: &Connected, kind: &str) -> Result<Option<Event>, Failure> {
-        let call =
-            Call::get("/v1/events").query("shard", self.id).query("kind", kind).query("order", "newest");
-        cluster.first_of("events", &call, 1).await?.first().map(typed).transpose()
-    }
-
-    fn cancelled(&self, event: Option<Event>) -> Failure {
+    async fn cancelled(&self, cluster: &Connected) -> Result<Failure, Failure> {
+        let call = Call::get("/v1/events")
+            .query("shard", self.id)
+            .query("kind", "split_cancelled")
+            .query("order", "newest");
+        let event: Option<Event> =
+            cluster.first_of("events", &call, 1).await?.first().map(typed).transpose()?;
         let why = event.map(|event| format!(": {}", event.detail)).unwrap_or_default();
-        Failure::failed(format!("the split of shard {} was cancelled{why}", self.id))
+        Ok(Failure::failed(format!("the split of shard {} was cancelled{why}", self.id)))
     }
 }
 

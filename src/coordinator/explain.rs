@@ -288,8 +288,9 @@ impl Case<'_> {
                 } else {
                     "is the primary"
                 };
+                let of = if alive > wanted { "instead of" } else { "of" };
                 format!(
-                    "Shard {shard} has {alive} of {wanted} copies in sync and alive: {primary} {leads}{others}."
+                    "Shard {shard} has {alive} {of} {wanted} copies in sync and alive: {primary} {leads}{others}."
                 )
             }
         }

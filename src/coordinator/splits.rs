@@ -15,7 +15,7 @@ use crate::metadata::{ActiveSplit, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 
 /// A shard with fewer keys is not split automatically, since its halves would be uneven.
-const MIN_KEYS: u64 = 1_000;
+pub(super) const MIN_KEYS: u64 = 1_000;
 /// The disk space that the halves need, as a multiple of the shard's keys and values. Nodes also check their files' size.
 const SPACE_FACTOR: u64 = 3;
 
@@ -87,6 +87,17 @@ pub(crate) fn waits_for(
         })
     };
     interruption(state, shard).or_else(behind).or_else(own)
+}
+
+/// Like [`waits_for`], for operators, who also see the waits that only the leader causes.
+pub(crate) fn describe_wait(
+    state: &Metadata,
+    view: &LeaderView,
+    shard: &ShardRow,
+    split: &ActiveSplit,
+) -> String {
+    let otherwise = if split.phase == SplitPhase::Queued { "its turn" } else { "the cut" };
+    waits_for(state, view, shard, split).unwrap_or_else(|| otherwise.to_owned())
 }
 
 /// Returns the next steps of the splits in progress.
@@ -184,7 +195,12 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             && node_without_space(view, shard).is_none();
         if is_due && can_start && !shard.copies().any(|node| busy.contains(node)) {
             busy.extend(shard.copies());
-            commands.push(SplitCommand::Queue { shard: shard.id, if_epoch: Some(shard.epoch), reason });
+            commands.push(SplitCommand::Queue {
+                shard: shard.id,
+                if_epoch: Some(shard.epoch),
+                reason,
+                is_automatic: true,
+            });
         }
     }
     commands

@@ -102,7 +102,7 @@ fn shards(state: &Metadata, targets: usize, blocker: Option<Blocker>) -> impl It
     });
     let too_few = format!(
         "The replication factor is {wanted}, but the number of data nodes that can receive a copy is {targets}. Repair the others, \
-         or add data nodes. Then"
+         add data nodes, or lower replication_factor. Then"
     );
     let unassigned = of(counts.unassigned, Unavailable, "shards_unassigned", "no initialized primary yet")
         .map(|finding| {

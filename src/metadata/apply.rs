@@ -168,7 +168,7 @@ impl Tx<'_> {
             Extension::Recovery(command) => self.recover(command).map(|()| Answer::Done),
             Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
             Extension::Settings(command) => self.change_settings(command),
-            Extension::Split(command) => self.run_split(command).map(|()| Answer::Done),
+            Extension::Split(command) => self.run_split(command),
         }
     }
 

@@ -34,7 +34,7 @@ pub enum Answer {
         /// The row.
         node: super::NodeRow,
     },
-    /// A primary was forced.
+    /// A primary was forced, or a split was queued. For a split, the row has only the id of the new shard.
     Shard {
         /// The row.
         shard: super::ShardRow,

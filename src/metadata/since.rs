@@ -53,7 +53,7 @@ impl Extension {
                 if_match: _,
             }) => CHANGES_REPLICATION,
             Self::Split(
-                SplitCommand::Queue { shard: _, if_epoch: _, reason: _ }
+                SplitCommand::Queue { shard: _, if_epoch: _, reason: _, is_automatic: _ }
                 | SplitCommand::Step { shard: _, into: _, step: _ }
                 | SplitCommand::Cancel { shard: _, into: _, reason: _ }
                 | SplitCommand::Restore(_),

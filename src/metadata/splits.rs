@@ -33,6 +33,8 @@ pub enum SplitCommand {
         if_epoch: Option<Epoch>,
         /// Why it splits.
         reason: String,
+        /// Whether the settings caused it, rather than an operator.
+        is_automatic: bool,
     },
     /// Advances a split.
     Step {
@@ -82,6 +84,8 @@ pub struct ActiveSplit {
     pub since_ms: u64,
     /// Why the shard splits.
     pub reason: String,
+    /// Whether the settings caused it, rather than an operator.
+    pub is_automatic: bool,
 }
 
 /// A shard's splits. It is stored with the shard's row.

@@ -1,9 +1,10 @@
 //! The replication factor changes under clients that never retry.
 
-use ruvector_cluster_protocol::wire::{MapShard, ShardMap};
+use ruvector_cluster_protocol::wire::{ClusterView, MapShard, ShardMap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use crate::restored::{back_up, lose_and_restore};
 use crate::support::data::DIMENSIONS;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
@@ -70,4 +71,24 @@ async fn the_factor_rises_and_falls_without_a_failed_request() {
     let (written, ()) = tokio::join!(load(&nodes, &stop), changes);
     let counted: Value = nodes[0].api().post_as("/v1/count", &json!({})).await.unwrap();
     assert_eq!(counted["count"], written);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_reports_the_copies_that_the_backups_factor_would_drop() {
+    let mut cluster =
+        ControlCluster::start_with(Options::default().shards(SHARDS).flags(&["--replication-factor", "1"]))
+            .await;
+    let nodes = ["d1", "d2"].map(|name| DataNode::start(&cluster, name, None));
+    cluster.wait_for_healthy(2).await;
+    let backup = cluster.folder().join("backup.snapshot");
+    back_up(&cluster.any(), &backup).await;
+    let before: ClusterView = cluster.any().get_as("/v1/cluster").await.unwrap();
+    change(&cluster, &nodes, 2).await;
+    lose_and_restore(&mut cluster, &backup, &before);
+    (0..3).for_each(|node| cluster.spawn(node));
+    wait_for("a surplus copy of each shard", DEADLINE, async || {
+        let dry_run: Value = cluster.api(0).post_as("/v1/cluster/resume", &json!({"dry_run": true})).await?;
+        (dry_run["surplus_copies"] == SHARDS).then_some(()).ok_or_else(|| dry_run.to_string())
+    })
+    .await;
 }

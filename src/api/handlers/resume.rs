@@ -5,7 +5,7 @@ pub(crate) mod arrivals;
 pub(crate) mod findings;
 pub(crate) mod recovery;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -72,6 +72,9 @@ pub(crate) struct Resumed {
     /// them: the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     must_stop: Vec<NodeId>,
+    /// In a dry run before the resume: the number of full copies above the replication factor, which the resume drops.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    surplus_copies: Option<u64>,
 }
 
 /// What a resume would do now.
@@ -106,6 +109,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
         if options.dry_run {
             return ok(Resumed {
                 refusals: survey.refusals,
+                surplus_copies: Some(count_surplus(&state, &survey.leader_view)).filter(|count| *count > 0),
                 ..response(&state, state.revision(), &survey.plan)?
             });
         }
@@ -180,6 +184,14 @@ async fn survey(app: &App, state: &Metadata, options: &ResumeOptions) -> Result<
     plan.missing.sort();
     refusals.extend(wrong_disks);
     Ok(Survey { leadership, leader_view, cuts, plan, refusals })
+}
+
+fn count_surplus(state: &Metadata, leader_view: &LeaderView) -> u64 {
+    let mut copies = BTreeMap::<_, usize>::new();
+    for held in leader_view.nodes.values().flat_map(|last| last.held.values()).filter(|held| !held.filling) {
+        *copies.entry(held.id).or_default() += 1;
+    }
+    copies.values().map(|count| count.saturating_sub(state.replication_factor()) as u64).sum()
 }
 
 fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Extension> {
@@ -259,6 +271,7 @@ fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<R
         tokens_unconfirmed,
         refusals: Vec::new(),
         not_serving: None,
+        surplus_copies: None,
         must_stop: nodes_to_stop(plan),
     })
 }

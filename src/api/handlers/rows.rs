@@ -36,8 +36,7 @@ pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &Le
     if let Some((shown, split)) = shard.split.as_mut().zip(state.split_of(row.id)) {
         shown.ready =
             Some(row.copies().filter(|node| splits::is_ready(leader_view, node, split)).cloned().collect());
-        shown.waits_for =
-            Some(splits::waits_for(state, leader_view, row, split).unwrap_or_else(|| "its turn".to_owned()));
+        shown.waits_for = Some(splits::describe_wait(state, leader_view, row, split));
     }
     shard
 }

@@ -16,7 +16,7 @@ use crate::api::extract::{NoBody, Write};
 use crate::api::response::{self, HandlerResult};
 use crate::coordinator::splits::{node_without_space, unable_nodes};
 use crate::leader_view::LeaderView;
-use crate::metadata::{Extension, Metadata, Rejection, RejectionCode, SplitCommand};
+use crate::metadata::{Answer, Extension, Metadata, Rejection, RejectionCode, SplitCommand};
 use crate::text::some;
 
 /// `POST /v1/shards/{id}/split`.
@@ -36,9 +36,10 @@ pub(crate) async fn start(
         shard,
         if_epoch: write.body.if_epoch,
         reason: "an operator requested it".to_owned(),
+        is_automatic: false,
     };
-    let (revision, _) = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
-    accepted(&app, shard, revision)
+    let outcome = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
+    accepted(&app, shard, outcome)
 }
 
 fn check_nodes(state: &Metadata, view: &LeaderView, id: ShardId) -> Result<(), ApiError> {
@@ -68,12 +69,16 @@ pub(crate) async fn cancel(
 ) -> HandlerResult {
     let shard = shard_id(&id)?;
     let command = SplitCommand::Cancel { shard, into: None, reason: "an operator cancelled it".to_owned() };
-    let (revision, _) = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
-    accepted(&app, shard, revision)
+    let outcome = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
+    accepted(&app, shard, outcome)
 }
 
-fn accepted(app: &App, id: ShardId, revision: Revision) -> HandlerResult {
+fn accepted(app: &App, id: ShardId, (revision, answer): (Revision, Answer)) -> HandlerResult {
     let state = app.published();
     let row = state.shard(id).ok_or_else(|| no_shard(&state, id))?;
-    response::json(StatusCode::ACCEPTED, revision, &rows::shard_now(app, &state, row))
+    let mut details = rows::shard_now(app, &state, row);
+    if let Answer::Shard { shard } = answer {
+        details.requested = Some(shard.id);
+    }
+    response::json(StatusCode::ACCEPTED, revision, &details)
 }

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::wire::SplitPhase;
 
 use super::{Case, at};
-use crate::coordinator::splits::{unable_nodes, waits_for, wanted_splits};
+use crate::coordinator::splits::{MIN_KEYS, describe_wait, unable_nodes, waits_for, wanted_splits};
 use crate::metadata::ActiveSplit;
 use crate::text::{bytes, bytes_needed, some};
 
@@ -32,8 +32,8 @@ impl Case<'_> {
         if self.view.nodes.is_empty() {
             return sentence;
         }
-        let awaited = waits_for(self.metadata, self.view, self.row, split);
-        format!("{sentence} The split waits for {}.", awaited.as_deref().unwrap_or("its turn"))
+        let awaited = describe_wait(self.metadata, self.view, self.row, split);
+        format!("{sentence} The split waits for {awaited}.")
     }
 
     /// Returns `None` unless the shard is large or hot enough to split.
@@ -50,7 +50,7 @@ impl Case<'_> {
         let held = view.held(row.primary.as_ref()?, row.id)?;
         let limit = metadata.split_policy().bytes.filter(|limit| held.size_bytes > *limit)?;
         let obstacle = if view.has_heard_primary(metadata, row, 0) {
-            format!("it has too few keys ({}) for an automatic split", held.vectors)
+            format!("it has too few keys ({}) for an automatic split, which needs {MIN_KEYS}", held.vectors)
         } else {
             "its primary has not reported a size since the shard's last change".to_owned()
         };
@@ -81,8 +81,13 @@ impl Case<'_> {
                 at(metadata, due_ms)
             )
         } else {
-            let queued =
-                ActiveSplit { into, phase: SplitPhase::Queued, since_ms: self.now_ms, reason: String::new() };
+            let queued = ActiveSplit {
+                into,
+                is_automatic: true,
+                phase: SplitPhase::Queued,
+                since_ms: self.now_ms,
+                reason: String::new(),
+            };
             format!("it waits for {}", waits_for(metadata, view, row, &queued)?)
         })
     }

@@ -28,6 +28,7 @@ fn queue(world: &mut World, shard: u32) {
         shard: ShardId(shard),
         if_epoch: None,
         reason: "test".to_owned(),
+        is_automatic: false,
     }));
 }
 
@@ -155,4 +156,22 @@ fn a_reported_cut_cannot_use_up_the_ids_of_a_restored_cluster() {
         .map(|(from, into)| Cut::new(ShardId(from), ShardId(into), Epoch(5)));
     world.extend(Extension::Split(SplitCommand::Restore(cuts.collect())));
     assert_eq!((world.metadata.shard_counts().total, world.metadata.next_shard_id()), (4, Some(next)));
+}
+
+#[test]
+fn a_higher_limit_cancels_only_automatic_splits() {
+    let mut world = world();
+    let limit = |bytes| SplitPolicyChange { bytes: Some(bytes), ..SplitPolicyChange::default() };
+    world.sizes = [(ShardId(0), 300)].into();
+    world.run_ms(1_000);
+    set(&mut world, limit(100));
+    world.extend(Extension::Split(
+        plan_automatic_splits(&world.metadata, &world.leader_view, world.now()).remove(0),
+    ));
+    queue(&mut world, 1);
+    for (bytes, remaining) in [(50, 2), (1_000, 1)] {
+        set(&mut world, limit(bytes));
+        assert_eq!(step(&mut world).len(), remaining);
+    }
+    assert!(world.metadata.split_of(ShardId(1)).is_some());
 }

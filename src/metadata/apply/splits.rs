@@ -14,39 +14,48 @@ use crate::metadata::splits::{
     ActiveSplit, SplitCommand, SplitPolicy, SplitPolicyChange, SplitRow, SplitStep,
 };
 use crate::metadata::state::ShardEntry;
-use crate::metadata::{Rejection, RowKey, ShardRow};
+use crate::metadata::{Answer, Rejection, RowKey, ShardRow};
 
 impl Tx<'_> {
-    pub(super) fn run_split(&mut self, command: &SplitCommand) -> Result<(), Rejection> {
+    /// The answer to `Queue` names the new shard, so that a retry learns which split it requested.
+    pub(super) fn run_split(&mut self, command: &SplitCommand) -> Result<Answer, Rejection> {
         match command {
-            SplitCommand::Queue { shard, if_epoch, reason } => self.queue_split(*shard, *if_epoch, reason),
-            SplitCommand::Step { shard, into, step } => self.step_split(*shard, *into, *step),
+            SplitCommand::Queue { shard, if_epoch, reason, is_automatic } => {
+                let into = self.queue_split(*shard, *if_epoch, reason, *is_automatic)?;
+                return Ok(Answer::Shard { shard: ShardRow::unassigned(into) });
+            }
+            SplitCommand::Step { shard, into, step } => self.step_split(*shard, *into, *step)?,
             SplitCommand::Cancel { shard, into, reason } => {
                 self.active_split(*shard, *into)?;
-                self.split_event("split_cancelled", *shard, reason);
-                let ended = SplitRow {
-                    cuts: self.state.cuts_of(*shard),
-                    ended_ms: Some(self.now_ms()),
-                    active: None,
-                };
-                self.put_split(self.shard(*shard)?, ended);
-                Ok(())
+                self.cancel_split(self.shard(*shard)?, reason);
             }
-            SplitCommand::Restore(cuts) => self.restore_cuts(cuts),
+            SplitCommand::Restore(cuts) => self.restore_cuts(cuts)?,
         }
+        Ok(Answer::Done)
     }
 
-    fn queue_split(&mut self, id: ShardId, if_epoch: Option<Epoch>, reason: &str) -> Result<(), Rejection> {
+    fn cancel_split(&mut self, shard: ShardRow, reason: &str) {
+        self.split_event("split_cancelled", shard.id, reason);
+        let ended =
+            SplitRow { cuts: self.state.cuts_of(shard.id), ended_ms: Some(self.now_ms()), active: None };
+        self.put_split(shard, ended);
+    }
+
+    fn queue_split(
+        &mut self,
+        id: ShardId,
+        if_epoch: Option<Epoch>,
+        reason: &str,
+        is_automatic: bool,
+    ) -> Result<ShardId, Rejection> {
         self.require_serving()?;
         let shard = if_epoch.map_or_else(|| self.shard(id), |epoch| self.shard_at(id, epoch))?;
-        if self.state.split_of(id).is_some() {
-            return Ok(());
+        if let Some(split) = self.state.split_of(id) {
+            return Ok(split.into);
         }
         if !shard.was_opened() || shard.lost {
-            return Err(reject(
-                Invalid,
-                format!("shard {id} can't split, because it is not initialized or has lost its data"),
-            ));
+            let why = if shard.lost { "has lost its data" } else { "is not initialized yet" };
+            return Err(reject(Invalid, format!("shard {id} can't split, because it {why}")));
         }
         if self.state.cuts_of(id).len() >= MAX_CUTS {
             return Err(reject(
@@ -66,15 +75,23 @@ impl Tx<'_> {
         let reason = truncated(reason.to_owned());
         self.put_active(
             shard,
-            ActiveSplit { into, phase: SplitPhase::Queued, since_ms: self.now_ms(), reason },
+            ActiveSplit { into, phase: SplitPhase::Queued, since_ms: self.now_ms(), reason, is_automatic },
         );
-        Ok(())
+        Ok(into)
     }
 
     fn active_split(&self, id: ShardId, into: Option<ShardId>) -> Result<ActiveSplit, Rejection> {
         self.shard(id)?;
         let split = self.state.split_of(id).filter(|split| into.is_none_or(|into| into == split.into));
-        split.cloned().ok_or_else(|| reject(TooLate, format!("shard {id} has no such split in progress")))
+        split.cloned().ok_or_else(|| {
+            let which = into.map(|into| format!(" into shard {into}")).unwrap_or_default();
+            reject(
+                TooLate,
+                format!(
+                    "shard {id} has no split{which} in progress; its events show how earlier splits ended"
+                ),
+            )
+        })
     }
 
     fn step_split(&mut self, id: ShardId, into: ShardId, step: SplitStep) -> Result<(), Rejection> {
@@ -143,6 +160,7 @@ impl Tx<'_> {
         self.put_split(ShardRow { id: into, ..shard.clone() }, row.clone());
         self.put_split(shard, row);
         self.split_event("split", from, &format!("shard {into} was split off from shard {from}: {reason}"));
+        self.split_event("split_off", into, &format!("created by the split of shard {from}"));
     }
 
     fn use_shard_id(&mut self, id: ShardId) {
@@ -183,6 +201,13 @@ impl Tx<'_> {
             self.with_changes(Edit::of("split_bytes", old.bytes, new.bytes));
             self.with_changes(Edit::of("split_hot", Some(old.hot), Some(new.hot)));
             self.with_changes(Edit::of("split_interval_ms", Some(old.interval_ms), Some(new.interval_ms)));
+        }
+        // A cut can't be undone, so correcting a mistyped setting also stops the splits that it started.
+        if new.bytes.unwrap_or(u64::MAX) > old.bytes.unwrap_or(u64::MAX) || (old.hot && !new.hot) {
+            let automatic = self.state.active_splits().filter(|(_, split)| split.is_automatic);
+            for shard in automatic.filter_map(|(id, _)| self.shard(id).ok()).collect::<Vec<_>>() {
+                self.cancel_split(shard, "the settings for splits were changed");
+            }
         }
     }
 }

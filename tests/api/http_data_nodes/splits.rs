@@ -69,7 +69,8 @@ async fn a_split_is_shown_until_it_ends_and_a_cancelled_one_leaves_a_gap() {
 
     world.run("shards split 0 --cancel");
     assert_eq!(world.run("shards list --splitting -o name"), "");
-    world.run("shards split 0");
+    let keyed = "shards split 0 --idempotency-key second -o name";
+    world.run(keyed);
     world.report_copy(1_000, json!({"splits": {"halves": {"into": 2, "rows_left": 0}}})).await;
     world.until(SHARD, |shard| shard["into"] == json!([2]) && shard["split"].is_null()).await;
     assert_eq!(world.run("shards list -o name"), "0\n2\n");
@@ -83,6 +84,11 @@ async fn a_split_is_shown_until_it_ends_and_a_cancelled_one_leaves_a_gap() {
     for end in ["done", "cancelled"] {
         let counted = format!("splits_ended_total{{end=\"{end}\"}} 1");
         world.until("/metrics", |text| text.as_str().unwrap().contains(&counted)).await;
+    }
+    assert_says(&world.run("events --shard 2"), "created by the split of shard 0");
+    for later in ["shards split 0", "shards split 0 --cancel"] {
+        world.run(later);
+        assert_eq!(world.run(keyed), "2\n");
     }
 }
 
@@ -151,7 +157,10 @@ async fn the_rust_client_requests_and_cancels_a_split() {
     let client = ControlClient::new(ControlOptions::new(vec![world.cluster.addr(0)])).unwrap();
     assert_eq!(client.split_shard(ShardId(0), None).await.unwrap().split.unwrap().into, ShardId(1));
     assert!(client.cancel_split(ShardId(0)).await.unwrap().split.is_none());
-    assert_says(&client.cancel_split(ShardId(0)).await.unwrap_err().to_string().into(), "no such split");
+    assert_says(
+        &client.cancel_split(ShardId(0)).await.unwrap_err().to_string().into(),
+        "no split in progress",
+    );
     client.split_shard(ShardId(0), None).await.unwrap();
     world.report_copy(1_000, json!({"splits": {"halves": {"into": 2, "rows_left": 0}}})).await;
     world.until(SHARD, |shard| shard["split"].is_null()).await;

@@ -70,6 +70,7 @@ async fn each_command_answers_and_mistakes_are_named() {
         ("shards split 0 --idempotency-key k", 0, "Shard 8 was split off from shard 0"),
         ("shards show 8", 0, "parent:    0"),
         ("status", 0, "9 shards"),
+        ("settings set replication_factor=1", 2, "needs --yes"),
         ("settings set replication_factor=two", 2, "not a number of copies"),
         ("settings set replication-factor=7", 1, "needs 7 data nodes"),
         ("settings set Without-Quorum=stop", 0, "stop serving"),

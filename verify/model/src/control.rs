@@ -110,7 +110,12 @@ impl Control {
     pub(crate) fn split(&mut self, now_ms: u64, shard: ShardId, ghost: &mut Ghost) -> Option<ShardId> {
         self.commit_split(
             now_ms,
-            SplitCommand::Queue { shard, if_epoch: None, reason: "requested".to_owned() },
+            SplitCommand::Queue {
+                shard,
+                if_epoch: None,
+                reason: "requested".to_owned(),
+                is_automatic: false,
+            },
             ghost,
         );
         let into = self.metadata.split_of(shard)?.into;

@@ -52,12 +52,23 @@ pub struct ShardDetails {
     /// The split in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<super::Split>,
+    /// Only in the response to a request for a split: the id of its new shard. After a retry, that split may have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<ShardId>,
 }
 
 impl ShardDetails {
     /// Combines a shard with the reports that it is waiting for.
     pub fn new(shard: Shard, waiting_for: Vec<AwaitedReport>) -> Self {
-        Self { shard, waiting_for, must_stop: Vec::new(), from: None, into: Vec::new(), split: None }
+        Self {
+            shard,
+            waiting_for,
+            must_stop: Vec::new(),
+            from: None,
+            into: Vec::new(),
+            split: None,
+            requested: None,
+        }
     }
 }
 

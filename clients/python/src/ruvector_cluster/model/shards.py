@@ -65,6 +65,8 @@ class Shard:
     into: tuple[int, ...] = field(default=(), compare=False)
     #: The split in progress. None in watches.
     split: Optional[Split] = field(default=None, compare=False)
+    #: Only from `split_shard`: the id of the new shard. After a retry, that split may have ended.
+    requested: Optional[int] = field(default=None, compare=False)
 
     @property
     def must_stop(self) -> tuple[str, ...]:
