@@ -93,6 +93,13 @@ async fn partly_failed_batch_lists_unwritten_ids() {
     let ids: Vec<String> = (0..40).map(|n| format!("p{n}")).collect();
     let refused: Vec<&String> = ids.iter().filter(|id| shard_of_key(id, SHARDS as u32).0 == 0).collect();
     let points: Vec<Value> = ids.iter().map(|id| json!({"id": id, "vector": point(0).vector})).collect();
+    // A node compares the epoch with that in its map, which may lag behind the migration.
+    let (url, began) =
+        (cluster.url("d1", &format!("/v1/vectors/{}", refused[0])), tokio::time::Instant::now());
+    while cluster.http.get(&url).header("x-shard-epoch", stale.0).send().await.unwrap().status() != 409 {
+        assert!(began.elapsed() < Duration::from_secs(30), "d1 never rejected the old epoch");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     for (path, body, verb, left) in [
         ("/v1/vectors", json!({ "points": points }), "written", 40 - refused.len()),
         ("/v1/delete", json!({ "ids": ids }), "deleted", 0),
