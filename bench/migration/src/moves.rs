@@ -158,9 +158,13 @@ pub(crate) fn pause(acknowledged: &[Acknowledged]) -> Option<Micros> {
     Some(after.returned - before.returned)
 }
 
+pub(crate) fn latencies_ms(acknowledged: &[Acknowledged]) -> Vec<f64> {
+    acknowledged.iter().map(|write| (write.returned - write.called) as f64 / 1e3).collect()
+}
+
 /// The median latency of the writes, in milliseconds.
 pub(crate) fn median_ms(acknowledged: &[Acknowledged]) -> f64 {
-    Spread::of(acknowledged.iter().map(|write| (write.returned - write.called) as f64 / 1e3).collect()).p50
+    Spread::of(latencies_ms(acknowledged)).p50
 }
 
 fn transfer_ms(entered: &[Entered]) -> Option<u64> {

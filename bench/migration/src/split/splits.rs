@@ -19,7 +19,7 @@ use super::scroll::Scrolls;
 use super::{COPIES, Run, cut, nodes};
 use crate::cluster::follow_watch;
 use crate::finding::Finding;
-use crate::moves::{AFTER, Writer, median_ms, pause};
+use crate::moves::{AFTER, Writer, latencies_ms, median_ms, pause};
 use crate::record::Spread;
 use crate::testbed::Testbed;
 
@@ -115,7 +115,7 @@ impl Totals {
             turn + 1
         ));
         self.pauses_ms.push(pause_ms);
-        self.usual_ms.push(usual_ms);
+        self.usual_ms.extend(latencies_ms(&acknowledged));
         self.durations_s.push(took_s);
         Ok(())
     }
@@ -131,7 +131,10 @@ impl Totals {
             Finding::new("splits: duration", format!("p50 {:.1} s, p99 {:.1} s", took.p50, took.p99)),
             Finding::new("splits: write pause", format!("p50 {:.1} ms, p99 {:.1} ms", pause.p50, pause.p99))
                 .require(format!("p99 under {MAX_P99_MS} ms"), pause.p99 < MAX_P99_MS),
-            Finding::new("splits: that writer's median latency", format!("{:.1} ms", usual.p50)),
+            Finding::new(
+                "splits: that writer's latency",
+                format!("p50 {:.1} ms, p99 {:.1} ms", usual.p50, usual.p99),
+            ),
             Finding::new("splits: recall before / after", format!("{before:.4} / {after:.4}"))
                 .require(format!("falls by at most {RECALL_TOLERANCE}"), after >= before - RECALL_TOLERANCE),
             Finding::new(
