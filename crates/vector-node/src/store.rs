@@ -256,6 +256,12 @@ impl ShardStore for Points {
         self.memory.is_half.store(is_half, std::sync::atomic::Ordering::Relaxed);
     }
 
+    fn before_cut(options: &StoreOptions) {
+        if let Some(indexer) = options.indexer() {
+            indexer.counts.pause();
+        }
+    }
+
     fn before_shutdown(&self) {
         self.memory.save();
     }

@@ -106,6 +106,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// the writes of another database.
     fn set_half(&self, _is_half: bool) {}
 
+    /// Called repeatedly for a few seconds while a cut is near, and at the cut. Requests wait for a cut, so the node's background work
+    /// should pause for a moment.
+    fn before_cut(_options: &Self::Options) {}
+
     /// Called when the node shuts down gracefully. A database may save what shortens its next [`open`](ShardStore::open), such as
     /// a search index. `open` must check that against the rows, since writes may follow this call, and a crash skips it.
     fn before_shutdown(&self) {}

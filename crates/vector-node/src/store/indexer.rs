@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
 use super::memory::Memory;
 
@@ -25,6 +26,8 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 const ADMIT_POLL: Duration = Duration::from_millis(10);
 /// How long a thread sleeps if no shard has work.
 const IDLE_POLL: Duration = Duration::from_millis(200);
+/// How long indexing pauses for a cut. Despite their low priority, busy threads delay each step of it.
+const PAUSE_MS: u64 = 300;
 /// The nice increment of the threads. Under contention, they get a third of the CPU time of a search.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
@@ -48,6 +51,19 @@ pub(super) struct Counts {
     pub(super) indexed: AtomicU64,
     /// All vectors that were ever added to a graph, except in the halves of a split.
     pub(super) added: AtomicU64,
+    paused_until_ms: AtomicU64,
+}
+
+impl Counts {
+    pub(super) fn pause(&self) {
+        self.paused_until_ms.store(SystemClock.boot_ms() + PAUSE_MS, Ordering::Relaxed);
+    }
+
+    /// Indexing never pauses while writes wait for it.
+    pub(super) fn is_paused(&self, now_ms: u64) -> bool {
+        now_ms < self.paused_until_ms.load(Ordering::Relaxed)
+            && self.backlog.load(Ordering::Relaxed) <= MAX_BACKLOG
+    }
 }
 
 impl Indexer {
@@ -135,6 +151,15 @@ fn run(indexer: &Weak<Indexer>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_ends_by_itself_or_once_writes_wait() {
+        let (counts, before_ms) = (Counts::default(), SystemClock.boot_ms());
+        counts.pause();
+        assert!(counts.is_paused(before_ms) && !counts.is_paused(SystemClock.boot_ms() + PAUSE_MS));
+        counts.backlog.store(MAX_BACKLOG + 1, Ordering::Relaxed);
+        assert!(!counts.is_paused(before_ms));
+    }
 
     #[test]
     fn forwarded_writes_cannot_outpace_the_indexer_forever() {

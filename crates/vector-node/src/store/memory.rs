@@ -123,6 +123,9 @@ impl Memory {
     /// Runs one turn of the indexer. Returns whether vectors were indexed.
     pub(super) fn maintain(&self) -> bool {
         let Some(indexing) = &self.indexing else { return false };
+        if indexing.counts.is_paused(SystemClock.boot_ms()) {
+            return false;
+        }
         let indexed = self.index_some(indexing).unwrap_or_else(|error| {
             if let Some(times) = indexing.failures.came(SystemClock.boot_ms()) {
                 let file = indexing.file.display();
@@ -143,6 +146,9 @@ impl Memory {
         let (mut added, credit) = (0, u64::from(!self.is_half.load(Ordering::Relaxed)));
         while added < VECTORS_PER_TURN && indexing.backlog.load(Ordering::Relaxed) > 0 {
             let (asked_ms, at_least) = (SystemClock.boot_ms(), added + VECTORS_PER_LOCK);
+            if indexing.counts.is_paused(asked_ms) {
+                break;
+            }
             self.change(|table| {
                 let locked_ms = SystemClock.boot_ms();
                 let until_ms = locked_ms + locked_ms.saturating_sub(asked_ms).min(MAX_HOLD_MS);

@@ -34,6 +34,9 @@ const READY_BACKLOG: u64 = 512;
 /// The halves fail below this much free space, so that they don't make the node's copies fail.
 const MIN_FREE_BYTES: u64 = 16 << 20;
 
+/// How many steps with ready halves announce the cut: about 5 s. Another node may need much longer for its halves.
+const MAX_ANNOUNCEMENTS: u32 = 200;
+
 enum Walk {
     After(Option<Key>),
     Done,
@@ -50,6 +53,7 @@ pub(super) struct Division<S: ShardStore> {
     rows_walked: u64,
     /// The copy's size at the last step.
     last_bytes: u64,
+    announcements: u32,
     is_cut: bool,
 }
 
@@ -113,6 +117,7 @@ impl<S: ShardStore> Division<S> {
             upper: None,
             walk: Walk::After(None),
             rows_walked: 0,
+            announcements: 0,
             last_bytes,
             is_cut: false,
         };
@@ -181,7 +186,12 @@ impl<S: ShardStore> Division<S> {
             Walk::After(_) => self.whole.size().vectors.abs_diff(self.rows_walked) + 1,
             Walk::Done => 0,
         };
-        Ok(to_walk + self.extra_backlog(idle).saturating_sub(READY_BACKLOG))
+        let rows_left = to_walk + self.extra_backlog(idle).saturating_sub(READY_BACKLOG);
+        if rows_left == 0 && self.announcements < MAX_ANNOUNCEMENTS {
+            self.announcements += 1;
+            S::before_cut(&self.from.options);
+        }
+        Ok(rows_left)
     }
 
     fn extra_backlog(&self, idle: Idle) -> u64 {
@@ -210,6 +220,7 @@ impl<S: ShardStore> Division<S> {
     }
 
     pub(super) fn cut(&mut self, cut: Cut) -> Result<(), StoreError> {
+        S::before_cut(&self.from.options);
         self.complete_upper(cut)?;
         fail_point::pass("split", "upper");
         let _changing = unpoison(self.from.actions.lock());
