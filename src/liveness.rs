@@ -443,6 +443,11 @@ impl Liveness {
         Some(lease.incarnation)
     }
 
+    /// Whether the node has sent a heartbeat or registered after `at_ms`, which is a time during this leadership.
+    pub(crate) fn is_heard_after(&self, node: &NodeId, at_ms: u64) -> bool {
+        self.nodes.get(node).is_some_and(|lease| lease.heard_ms > at_ms)
+    }
+
     /// Returns whether the node has missed more than two heartbeats, or is suspected of having failed. No lease or verdict depends
     /// on this.
     pub fn is_suspect(&self, node: &NodeId, now_ms: u64) -> bool {

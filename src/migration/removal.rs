@@ -36,10 +36,9 @@ pub(crate) fn hold(
     if staying().count() < needed {
         return Some(Hold::Needed);
     }
-    let has_reported = |node: &&NodeId| {
-        leader_view.nodes.get(*node).is_some_and(|last| last.last_heartbeat_wall_ms > row.created_ms)
-    };
-    let idle_ms = leader_view.progress.get(&row.id).map_or(0, |progress| progress.idle_ms(now.boot_ms));
+    let Some(progress) = leader_view.progress.get(&row.id) else { return Some(Hold::Unconfirmed) };
+    let has_reported = |node: &&NodeId| leader_view.liveness.is_heard_after(node, progress.changed_boot_ms);
+    let idle_ms = progress.idle_ms(now.boot_ms);
     let is_confirmed = staying().filter(has_reported).count() >= needed
         && leader_view.has_heard_primary(metadata, shard, idle_ms);
     (!is_confirmed).then_some(Hold::Unconfirmed)
