@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::{BEYOND_LEASES_MS, Faults};
 use crate::data::node::{DataMachine, DataNode};
@@ -50,7 +51,8 @@ impl Faults {
     }
 
     /// Whether the node's data can be destroyed safely: each shard where it is in sync has another live in-sync copy. Checks the
-    /// disks too, since the control cluster may not know of an earlier wipe yet.
+    /// disks too, since the control cluster may not know of an earlier wipe yet. A copy whose removal is queued does not count: the
+    /// leader may have proposed its last step already.
     pub(super) fn can_be_spared(&self, at: usize) -> bool {
         let name = self.cluster.with_data(at, |node| node.machine().node.clone());
         let (Some(name), Some(state)) = (name, self.cluster.newest_state()) else { return false };
@@ -72,8 +74,14 @@ impl Faults {
             });
         }
         state.shards().all(|row| {
+            let migration = row.migration.and_then(|id| state.migration(id));
+            let leaving =
+                migration.filter(|row| row.kind == MigrationKind::Remove).and_then(|row| row.from.as_ref());
             let other = |member: &NodeId| {
-                *member != name && state.is_alive(member) && held.contains(&(row.id, member.clone()))
+                Some(member) != leaving
+                    && *member != name
+                    && state.is_alive(member)
+                    && held.contains(&(row.id, member.clone()))
             };
             !row.in_sync.contains(&name) || row.in_sync.iter().any(other)
         })
