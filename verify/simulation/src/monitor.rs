@@ -217,8 +217,16 @@ impl Monitor {
             let Some((had, gets)) = planned(before, now, shard) else { continue };
             // The plan may be based on any recent state, so it is enough if one of them justifies it.
             let states = self.recent.iter().map(|(_, state)| state.as_ref()).chain([now]);
-            let judged =
-                states.map(|state| racks::judge(&sites(state), state.replication_factor(), &had, &gets));
+            let judged = states.map(|state| {
+                // A copy that has become a learner since then was lost, which that plan could not know.
+                let then = state.shard(shard.id).into_iter().flat_map(ShardRow::full_copies);
+                let lost: Vec<NodeId> = then
+                    .filter(|node| shard.learners.contains(node) && !gets.contains(node))
+                    .cloned()
+                    .collect();
+                let [had, gets] = [&had, &gets].map(|copies| [&copies[..], &lost].concat());
+                racks::judge(&sites(state), state.replication_factor(), &had, &gets)
+            });
             if let Some(broken) = judged.collect::<Option<Vec<String>>>().as_deref().and_then(<[_]>::last) {
                 let nodes: Vec<String> = now.nodes().map(summary).collect();
                 let detail = format!("at {}: {broken}; {shard:?}, nodes {}", now.revision(), nodes.join(" "));
