@@ -7,6 +7,10 @@
 //! The links that led to the old vector then lead somewhere else, which lowers the recall. So searches keep more candidates in
 //! such a graph.
 //!
+//! A vector next to a removed one, such as its own earlier version, may link to little else, and become unreachable once that
+//! node is reused. So it takes over that node itself. usearch reuses the node that it removed first, so it learns of a removal
+//! only when the node is reused.
+//!
 //! If a graph held many equal vectors, they would link only to each other, and a search that reached them could not leave. So a
 //! graph accepts only a few duplicates of a vector. Further duplicates stay outside the graph, where searches scan them.
 
@@ -15,6 +19,7 @@ mod file;
 use std::collections::hash_map::{Entry, HashMap};
 use std::num::NonZeroUsize;
 
+use roaring::RoaringBitmap;
 use ruvector_cluster_data_node::node::StoreFault;
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
@@ -26,6 +31,8 @@ pub(super) use file::Saved;
 const CONNECTIVITY: usize = 16;
 /// The number of candidates for a new vector's links, called efConstruction in the paper.
 const EXPANSION_ADD: usize = 128;
+/// The number of candidates in the search for a removed vector next to a new one.
+const EXPANSION_REUSE: usize = 32;
 /// The largest squared length for which no distance overflows an `f32`. usearch can't order infinite distances.
 const MAX_SQUARED_LENGTH: f32 = f32::MAX / 8.0;
 /// The smallest squared length for the dot product. usearch subtracts a product from 1, which rounds smaller ones away.
@@ -40,7 +47,7 @@ pub(super) struct Graph {
     index: Index,
     /// By label. `None` for a label in `free`.
     owners: Vec<Option<Slot>>,
-    free: Vec<Label>,
+    free: RoaringBitmap,
     /// How many vectors took over the node of a removed one.
     reused: usize,
     /// The number of owned vectors with each [`checksum`].
@@ -74,12 +81,12 @@ impl Graph {
             expansion_search: 1,
             multi: false,
         })?;
-        Ok(Self { index, owners: Vec::new(), free: Vec::new(), reused: 0, equal: HashMap::new() })
+        Ok(Self { index, owners: Vec::new(), free: RoaringBitmap::new(), reused: 0, equal: HashMap::new() })
     }
 
     /// Returns the number of vectors.
     pub(super) fn len(&self) -> usize {
-        self.owners.len() - self.free.len()
+        self.owners.len() - self.free.len() as usize
     }
 
     /// Returns the number of vectors, including the removed ones that searches still pass through.
@@ -105,18 +112,28 @@ impl Graph {
     }
 
     pub(super) fn add(&mut self, owner: Slot, vector: &[f32]) -> Result<Label, StoreFault> {
-        if self.free.is_empty() {
+        let label = if let Some(any) = self.free.max() {
+            let nearest = self
+                .index
+                .search(vector, EXPANSION_REUSE)?
+                .keys
+                .first()
+                .and_then(|key| Label::try_from(*key).ok());
+            let label = nearest.filter(|label| self.free.contains(*label)).unwrap_or(any);
+            self.index.remove(label.into())?;
+            self.reused += 1;
+            label
+        } else {
             if self.nodes() >= self.index.capacity() {
                 self.reserve(self.nodes() + self.nodes() / 4 + 1_024)?;
             }
-            self.free.push(self.nodes().try_into()?);
+            let label = self.nodes().try_into()?;
+            self.free.insert(label);
             self.owners.push(None);
-        } else {
-            self.reused += 1;
-        }
-        let label = self.free[self.free.len() - 1];
+            label
+        };
         self.index.add(label.into(), vector)?;
-        self.free.pop();
+        self.free.remove(label);
         self.set_owner(label, owner, vector);
         Ok(label)
     }
@@ -132,10 +149,7 @@ impl Graph {
                 count.remove();
             }
         }
-        // A removal fails only without memory. Searches skip the vector then, since its label has no owner.
-        if self.index.remove(label.into()).is_ok() {
-            self.free.push(label);
-        }
+        self.free.insert(label);
     }
 
     /// Copies a vector into `buffer`. Returns false if the graph has none with this label.
@@ -157,13 +171,45 @@ impl Graph {
         Ok(hits.filter_map(|(label, distance)| Some((self.owner(label)?, distance))).collect())
     }
 
-    /// Returns the owners of the `count` nearest vectors by usearch's arithmetic, nearest first. Ties are in no particular order.
+    /// Returns the owners of about `count` nearest vectors by usearch's arithmetic, nearest first. Ties are in no particular order.
     pub(super) fn scan(&self, query: &[f32], count: usize) -> Result<Vec<Slot>, StoreFault> {
-        let matches = self.index.exact_search(query, count)?;
+        let matches =
+            self.index.exact_search(query, (count * self.nodes() / self.len().max(1)).min(self.nodes()))?;
         Ok(matches.keys.into_iter().filter_map(|label| self.owner(label)).collect())
     }
 
     fn owner(&self, label: u64) -> Option<Slot> {
         *self.owners.get(usize::try_from(label).ok()?)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slightly_changed_vectors_stay_reachable() {
+        let mut seed = 1_u64;
+        let mut random = || {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 54) as f32
+        };
+        let mut vectors: Vec<[f32; 16]> = (0..3_000).map(|_| std::array::from_fn(|_| random())).collect();
+        // The change then moves a vector away from all others, as noise does in many dimensions.
+        vectors.iter_mut().for_each(|vector| vector[0] = 0.0);
+        let mut graph = Graph::new(16, Metric::Euclidean).unwrap();
+        let mut labels: Vec<Label> =
+            (0..).zip(&vectors).map(|(slot, vector)| graph.add(slot, vector).unwrap()).collect();
+        for first in (0..500).step_by(25) {
+            (first..first + 25).for_each(|n| graph.remove(labels[n]));
+            for n in (first..first + 25).rev() {
+                vectors[n][0] += 1.0;
+                labels[n] = graph.add(n as Slot, &vectors[n]).unwrap();
+            }
+        }
+        let missed = (0..)
+            .zip(&vectors)
+            .filter(|(slot, vector)| graph.search(*vector, 64, |_| true).unwrap()[0].0 != *slot);
+        assert_eq!((missed.count(), graph.nodes()), (0, 3_000));
     }
 }
