@@ -123,7 +123,8 @@ impl Table {
     /// fast as it hands them out, but without a filter and without an order of ties. Returns `None` if that rules it out.
     fn scan_graph(&self, graph: &Graph, k: usize, query: &[f32], slots: &RoaringBitmap) -> Option<Vec<Slot>> {
         let (matching, all) = (usize::try_from(slots.len()).ok()?, usize::try_from(self.used.len()).ok()?);
-        if matching <= all / 2 {
+        // usearch would also scan and rank the removed vectors.
+        if matching <= all / 2 || graph.len() <= graph.nodes() / 2 {
             return None;
         }
         let mut nearest = graph.scan(query, (k + EXTRA_CANDIDATES) * (2 * all / matching - 1)).ok()?;
