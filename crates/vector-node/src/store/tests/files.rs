@@ -124,29 +124,29 @@ impl Indexed {
         paths.filter(|path| path.extension().is_some_and(|extension| extension == "hnsw")).collect()
     }
 
+    /// Returns all points that match, nearest first, by brute force.
+    fn ranked(&self, query: &[f32], matches: impl Fn(u64) -> bool) -> Vec<Found> {
+        let found = |(n, vector): (&u64, &Vec<f32>)| Found {
+            id: n.to_string(),
+            score: Metric::Euclidean.score(query, vector),
+        };
+        nearest_of(self.model.iter().filter(|(n, _)| matches(**n)).map(found).collect(), usize::MAX)
+    }
+
+    fn search(&self, search: Search) -> Vec<Found> {
+        let reply = self.store.try_search(&Query(Request::Search(vec![search]))).unwrap().0;
+        let Reply::Hits(mut hits) = reply else { panic!("not hits") };
+        hits.remove(0)
+    }
+
     /// Checks that searches return 10 current points, and nearly always the nearest.
     fn assert_recall(&self, filter: &str, matches: impl Fn(u64) -> bool) {
         let mut right = 0;
-        for query in (0..20).map(|n| scattered(1_000_000 + n, WIDE)) {
-            let found = |(n, vector): (&u64, &Vec<f32>)| Found {
-                id: n.to_string(),
-                score: Metric::Euclidean.score(&query, vector),
-            };
-            let all =
-                nearest_of(self.model.iter().filter(|(n, _)| matches(**n)).map(found).collect(), usize::MAX);
-            let search = Search {
-                vector: query,
-                k: 10,
-                filter: serde_json::from_str(filter).unwrap(),
-                exact: false,
-                ef: Some(20),
-            };
-            let Reply::Hits(hits) = self.store.try_search(&Query(Request::Search(vec![search]))).unwrap().0
-            else {
-                panic!()
-            };
-            assert!(hits[0].len() == 10 && hits[0].iter().all(|hit| all.contains(hit)), "{hits:?}");
-            right += hits[0].iter().filter(|hit| all[..10].contains(hit)).count();
+        for vector in (0..20).map(|n| scattered(1_000_000 + n, WIDE)) {
+            let (all, filter) = (self.ranked(&vector, &matches), serde_json::from_str(filter).unwrap());
+            let hits = self.search(Search { vector, k: 10, filter, exact: false, ef: Some(20) });
+            assert!(hits.len() == 10 && hits.iter().all(|hit| all.contains(hit)), "{hits:?}");
+            right += hits.iter().filter(|hit| all[..10].contains(hit)).count();
         }
         assert!(right >= 190, "{right} of 200 with the filter {filter}");
     }
@@ -169,6 +169,18 @@ fn indexed_search_keeps_its_recall_with_filters_overwrites_and_deletes() {
     assert_eq!(shard.counts(), (POINTS, 0), "an unchanged vector stays indexed");
     shard.write((1..POINTS).step_by(2).map(|n| (n, None)));
     shard.assert_recall("null", |_| true);
+}
+
+/// The removed vectors stay in the graph, and are nearer to the query than all others.
+#[test]
+fn exact_search_skips_any_share_of_removed_vectors() {
+    let (mut shard, query) = (Indexed::new(), scattered(1_000_000, WIDE));
+    let all = shard.ranked(&query, |_| true);
+    for removed in [5, 100, all.len() / 2 - 1, all.len() / 2, all.len() - 3, all.len()] {
+        shard.write(all[..removed].iter().map(|hit| (hit.id.parse().unwrap(), None)));
+        let hits = shard.search(Search { vector: query.clone(), k: 10, filter: None, exact: true, ef: None });
+        assert_eq!(hits, all[removed..all.len().min(removed + 10)], "{removed} removed");
+    }
 }
 
 #[test]
