@@ -33,8 +33,10 @@ mod calls;
 mod endpoints;
 mod exchange;
 mod gzip;
+mod hedge;
 mod history;
 mod http_client;
+mod retry;
 #[cfg(any(test, feature = "mock"))]
 #[doc(hidden)]
 pub mod scripted;
@@ -47,7 +49,6 @@ use std::time::Duration;
 use http::{StatusCode, header};
 use ruvector_cluster_security::{Access, Credentials, SecurityError};
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use crate::ids::NodeId;
 use crate::wire::Problem;
@@ -288,86 +289,6 @@ impl ControlClient {
     fn parse<T: DeserializeOwned>(&self, body: &[u8], by: usize) -> Result<T, ControlError> {
         serde_json::from_slice(body)
             .map_err(|e| ControlError::Malformed { url: self.url_of(by), why: e.to_string() })
-    }
-
-    async fn send_raw(&self, call: &Call) -> Result<(Raw, usize), ControlError> {
-        let inner = &self.inner;
-        let deadline_ms = call.deadline_ms.unwrap_or(inner.options.deadline_ms);
-        let begun = Instant::now();
-        let deadline = begun + Duration::from_millis(deadline_ms);
-        let mut backoff = Backoff::new(50, 2_000);
-        let mut last = String::from("none was made");
-        let (mut tries, mut rounds) = (0_u32, 0_u32);
-        while Instant::now() < deadline {
-            let attempt_ms = call.attempt_ms(inner.options.attempt_timeout_ms, rounds);
-            let (mut retry_after_ms, mut responsive) = (0_u64, None);
-            let mut round = inner.endpoints.round(call);
-            while let Some(by) = round.next().filter(|_| Instant::now() < deadline) {
-                if !call.urgent
-                    && !if tries == 0 { inner.retries.record_call() } else { inner.retries.try_retry() }
-                {
-                    return Err(ControlError::RetriesExhausted { tries, last });
-                }
-                tries += 1;
-                let until = deadline.min(Instant::now() + Duration::from_millis(attempt_ms));
-                match self.attempt(call, by, until).await {
-                    Attempt::Answer(raw) => {
-                        inner.endpoints.note_response(by);
-                        return Ok((raw, by));
-                    }
-                    Attempt::Refused(problem) => return Err(ControlError::Refused(problem)),
-                    Attempt::Retryable { why, retry_after_ms: wait, leader_url } => {
-                        last = format!("{}: {why}", self.url_of(by));
-                        tracing::debug!(last, path = call.path, "trying the next control node");
-                        retry_after_ms = retry_after_ms.max(wait);
-                        inner.endpoints.note_failure(by);
-                        if let Some(leader) = leader_url.and_then(|url| inner.endpoints.set_leader(&url)) {
-                            round.redirect(leader);
-                        }
-                        responsive = responsive.or(Some(by));
-                    }
-                    Attempt::NoResponse { why } => {
-                        // An attempt that the deadline cut short must not hide why the one before it failed.
-                        let is_cut_short = tries > 1 && Instant::now() >= deadline;
-                        let failure = format!("{}: {why}", self.url_of(by));
-                        last = if is_cut_short && failure != last {
-                            format!("{last}; then {failure}")
-                        } else {
-                            failure
-                        };
-                        tracing::debug!(last, path = call.path, "trying the next control node");
-                        inner.endpoints.note_failure(by);
-                    }
-                }
-            }
-            if let Some(by) = responsive.filter(|_| !call.urgent) {
-                // A control node that is reachable but can't serve the request may know members that can.
-                self.refresh_members(by, deadline).await;
-            }
-            rounds = rounds.saturating_add(1);
-            let wait = Duration::from_millis(backoff.next_ms().saturating_add(retry_after_ms));
-            tokio::time::sleep_until(deadline.min(Instant::now() + wait)).await;
-        }
-        Err(ControlError::Unavailable { waited_ms: millis(begun.elapsed()), last })
-    }
-
-    async fn attempt(&self, call: &Call, by: usize, until: Instant) -> Attempt {
-        let url = self.url_of(by);
-        let exchange = async {
-            self.verify_cluster(&url).await?;
-            self.exchange(call, &url).await
-        };
-        match tokio::time::timeout_at(until, exchange).await {
-            Ok(Ok(attempt)) => attempt,
-            Ok(Err(error)) => {
-                self.inner.binding.drop_proof(&url);
-                Attempt::NoResponse { why: error.to_string() }
-            }
-            Err(_) => {
-                self.inner.binding.drop_proof_of_older_build(&url);
-                Attempt::NoResponse { why: "timed out waiting for a response".to_owned() }
-            }
-        }
     }
 
     /// Checks that the control node at `url` belongs to the client's cluster. Requests its cluster id unless it is already

@@ -194,7 +194,7 @@ impl Session<'_> {
     }
 
     /// Returns the timeouts of one attempt and of a whole heartbeat. After half an interval without a response, the next control
-    /// node is tried.
+    /// node is tried too.
     pub(super) fn timeouts_ms(&self) -> (u64, u64) {
         let attempt_ms = (self.heartbeat_interval_ms / 2).max(5);
         (attempt_ms, attempt_ms.saturating_mul(2 * self.agent.control.coordinators() as u64))

@@ -44,6 +44,8 @@ struct Control {
     rejecting: AtomicU64,
     /// The number, counted from 1, of the control node that hangs: its connections stay open, and it never responds.
     paused: AtomicU64,
+    /// Requests for assignments get no response.
+    withholds_assignments: AtomicBool,
     /// The node's lease, and whether it was still valid each time the node reported its stop.
     lease: Mutex<Option<LeaseWatch>>,
     ran_as_it_stopped: Mutex<Vec<bool>>,
@@ -141,9 +143,9 @@ impl Control {
             );
         }
         if request.target.contains("/assignments") {
-            if request.target.contains(&format!("since={published}&"))
-                && !request.target.contains("wait_ms=0")
-            {
+            let waits = request.target.contains(&format!("since={published}&"))
+                && !request.target.contains("wait_ms=0");
+            if waits || self.withholds_assignments.load(Ordering::SeqCst) {
                 return Response::Silence;
             }
             let answer = AssignmentsResponse {

@@ -25,6 +25,7 @@ pub struct Call {
     pub(super) if_match: Option<Revision>,
     pub(super) urgent: bool,
     pub(super) is_long: bool,
+    pub(super) is_hedged: bool,
 }
 
 impl Call {
@@ -50,6 +51,7 @@ impl Call {
             if_match: None,
             urgent: false,
             is_long: false,
+            is_hedged: false,
         }
     }
 
@@ -122,6 +124,13 @@ impl Call {
     #[must_use]
     pub(super) fn long(mut self) -> Self {
         self.is_long = true;
+        self
+    }
+
+    /// Keeps attempts in flight after their timeout, and accepts a late response. Concurrent duplicates must be harmless.
+    #[must_use]
+    pub(super) fn hedged(mut self) -> Self {
+        self.is_hedged = true;
         self
     }
 

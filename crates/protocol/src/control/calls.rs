@@ -41,7 +41,8 @@ impl ControlClient {
         Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), &request)?.urgent())
     }
 
-    /// Sends `POST /v1/nodes/{id}/heartbeat` with the given timeouts.
+    /// Sends `POST /v1/nodes/{id}/heartbeat`. After `attempt_timeout_ms`, the next control node is tried too. A late response
+    /// still counts until `deadline_ms`.
     ///
     /// # Errors
     /// [`ControlError`]. After 404 or 409 `stale_incarnation`, the node must register again.
@@ -271,7 +272,10 @@ impl ControlClient {
 }
 
 fn heartbeat_call(node: &NodeId, heartbeat: &FullHeartbeat) -> Result<Call, ControlError> {
-    Ok(Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?.unkeyed().urgent())
+    Ok(Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?
+        .unkeyed()
+        .urgent()
+        .hedged())
 }
 
 fn map_call(stale: StaleReads) -> Call {

@@ -310,3 +310,54 @@ async fn map_timeout_grows_with_each_round() {
         "other calls keep their fixed timeout: {refused}"
     );
 }
+
+/// Control nodes that respond with a status, each after its own delay in milliseconds. Node `n` has the port `n + 1`.
+struct Slow {
+    nodes: [(u64, u16); 3],
+    /// Each request in flight holds a clone.
+    in_flight: Arc<()>,
+}
+
+#[async_trait::async_trait]
+impl Exchange for Slow {
+    async fn exchange(
+        &self,
+        request: http::Request<bytes::Bytes>,
+    ) -> Result<http::Response<Body>, ExchangeError> {
+        let held = self.in_flight.clone();
+        assert!(Arc::strong_count(&held) - 1 <= self.nodes.len() + 1, "too many requests in flight");
+        let (delay_ms, status) = self.nodes[usize::from(request.uri().port_u16().unwrap()) - 1];
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        let body = match problem(status, "code") {
+            Response::Json(400.., body) => body,
+            _ => r#"{"lease_ms":4000,"assigned_revision":1,"generation":1,"revision":1,"want_all":false}"#
+                .to_owned(),
+        };
+        let body: Body = Box::pin(futures::stream::iter([Ok(body.into())]));
+        Ok(http::Response::builder().status(status).body(body).unwrap())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_skips_hung_nodes_and_accepts_late_responses() {
+    const HUNG: (u64, u16) = (60_000, 200);
+    for (nodes, expected, expected_ms) in [
+        ([HUNG, (10, 200), HUNG], Ok(1), 510),
+        ([(700, 200); 3], Ok(0), 700),
+        ([HUNG, (2_200, 200), HUNG], Ok(1), 2_700),
+        ([(501, 200), (0, 503), (0, 503)], Ok(0), 501),
+        ([(600, 503), (700, 200), HUNG], Ok(1), 1_200),
+        ([(700, 409), HUNG, HUNG], Err(Some(409)), 700),
+        ([HUNG; 3], Err(None), 3_000),
+    ] {
+        let options = ControlOptions::new((1..=3).map(|port| format!("h:{port}")).collect());
+        let client =
+            ControlClient::over(options, Arc::new(Slow { nodes, in_flight: Arc::default() })).unwrap();
+        client.prefer(0);
+        let heartbeat = FullHeartbeat::new(crate::ids::Incarnation(1), Revision(1), Vec::new());
+        let started = tokio::time::Instant::now();
+        let result = client.send_heartbeat(&NodeId::new("d1").unwrap(), &heartbeat, 500, 3_000).await;
+        let result = result.map(|answered| answered.by).map_err(|error| error.status());
+        assert_eq!((result, millis(started.elapsed())), (expected, expected_ms), "{nodes:?}");
+    }
+}

@@ -49,3 +49,15 @@ async fn heartbeats_restart_a_lost_poll() {
     until("an installation", || rig.host.installed.lock().unwrap().last().is_some_and(|u| u.revision.0 == 9))
         .await;
 }
+
+#[tokio::test]
+async fn hung_fetch_does_not_stop_heartbeats() {
+    let rig = rig().await;
+    until("a lease", || rig.lease.runs()).await;
+    rig.control.withholds_assignments.store(true, Ordering::SeqCst);
+    rig.control.assigned.store(9, Ordering::SeqCst);
+    let beats =
+        || rig.node.requests().iter().filter(|request| request.target.ends_with("/heartbeat")).count();
+    let before = beats();
+    until("more heartbeats", || beats() > before + 3).await;
+}
