@@ -9,6 +9,7 @@ use std::time::Duration;
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard, WithoutQuorum};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{AgentError, Session, SessionEnd, is_unknown};
@@ -18,6 +19,9 @@ const FULL_EVERY_MS: u64 = 60_000;
 
 /// A heartbeat for new primaries is delayed this long, so that it covers all primaries that start within that time.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
+
+/// The revision that a grant waits for, and the index of the control node that named it.
+type Wanted = (Revision, usize);
 
 /// The state of this node's copies that the control nodes have acknowledged. Heartbeats list only what differs from it.
 #[derive(Default)]
@@ -37,7 +41,17 @@ struct Acknowledged {
 impl Session<'_> {
     /// Sends a heartbeat at each interval, until the session ends. Also sends one immediately when this node has become a shard's
     /// primary and persisted the epoch, because the control nodes keep the replaced copies until they learn that.
+    ///
+    /// Assignments that a grant waits for are fetched concurrently, so that a slow fetch or installation delays no heartbeat.
     pub(super) async fn heartbeats(&self) -> Result<SessionEnd, AgentError> {
+        let ((behind, wanted), caught_up) = (watch::channel((Revision(0), 0)), Notify::new());
+        tokio::select! {
+            ended = self.send_heartbeats(&behind, &caught_up) => Ok(ended),
+            ended = self.fetch_wanted(wanted, &caught_up) => ended,
+        }
+    }
+
+    async fn send_heartbeats(&self, behind: &watch::Sender<Wanted>, caught_up: &Notify) -> SessionEnd {
         let mut ticks = tokio::time::interval(Duration::from_millis(self.heartbeat_interval_ms));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut acknowledged = Acknowledged::default();
@@ -45,14 +59,32 @@ impl Session<'_> {
             tokio::select! {
                 _ = ticks.tick() => {}
                 () = self.agent.lease.renewal_requested() => tokio::time::sleep(BATCH_DELAY).await,
+                // Only a heartbeat reports the installed revision, which the leader needs to mark a down node as alive.
+                () = caught_up.notified() => {}
             }
-            // If the response showed that the node was behind, send another heartbeat once it has caught up. Only that one
-            // reports the installed revision, which the leader needs to mark a down node as alive.
-            while let Beat::CaughtUp = match self.heartbeat(&mut acknowledged).await? {
-                Ok(beat) => beat,
-                Err(ended) => return Ok(ended),
-            } {}
+            match self.heartbeat(&mut acknowledged).await {
+                Ok(Some(wanted)) => _ = behind.send_replace(wanted),
+                Ok(None) => {}
+                Err(ended) => return ended,
+            }
         }
+    }
+
+    async fn fetch_wanted(
+        &self,
+        mut wanted: watch::Receiver<Wanted>,
+        caught_up: &Notify,
+    ) -> Result<SessionEnd, AgentError> {
+        while wanted.changed().await.is_ok() {
+            let (assigned, by) = *wanted.borrow_and_update();
+            if let Some(ended) = self.catch_up(assigned, by).await? {
+                return Ok(ended);
+            }
+            if self.installer.revision() >= assigned {
+                caught_up.notify_one();
+            }
+        }
+        std::future::pending().await
     }
 
     /// Has the host persist the session's incarnation. Runs separately from heartbeats, so that a slow disk doesn't delay the
@@ -122,10 +154,8 @@ impl Session<'_> {
         tracing::warn!(%node, reason, "the lease has expired, and this node stops serving until the control cluster renews it");
     }
 
-    async fn heartbeat(
-        &self,
-        acknowledged: &mut Acknowledged,
-    ) -> Result<Result<Beat, SessionEnd>, AgentError> {
+    /// Sends one heartbeat. If the response shows that the node was behind, returns what to fetch.
+    async fn heartbeat(&self, acknowledged: &mut Acknowledged) -> Result<Option<Wanted>, SessionEnd> {
         // Read the revision first, so that the state of the copies reflects at least these assignments.
         let installed = self.installer.revision();
         let now = self.agent.host.held();
@@ -152,15 +182,17 @@ impl Session<'_> {
         // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();
         let (attempt_ms, call_ms) = self.timeouts_ms();
+        // Even a single control node gets two intervals to respond, which is half of a default lease.
+        let call_ms = call_ms.max(self.heartbeat_interval_ms.saturating_mul(2));
         let node = &self.agent.config.node;
         let answered = match self.agent.control.send_heartbeat(node, &request, attempt_ms, call_ms).await {
             Ok(answered) => answered,
-            Err(error) if is_unknown(&error) => return Ok(Err(SessionEnd::Unknown)),
+            Err(error) if is_unknown(&error) => return Err(SessionEnd::Unknown),
             Err(error) => {
                 if let Some(times) = self.agent.failed_heartbeats.came(self.agent.clock.boot_ms()) {
                     tracing::warn!(%node, %error, times, "heartbeat failed");
                 }
-                return Ok(Ok(Beat::Unanswered));
+                return Ok(None);
             }
         };
         if let Some(times) = self.agent.failed_heartbeats.passed() {
@@ -171,7 +203,7 @@ impl Session<'_> {
         let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
         if !self.agent.generation_is_current(answer.generation).await {
-            return Ok(Ok(Beat::Unanswered));
+            return Ok(None);
         }
         if request.fenced_by_copies {
             self.agent.lease.set_without_quorum(without_quorum);
@@ -179,7 +211,7 @@ impl Session<'_> {
         }
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         acknowledged.set(now, full, answer.want_all);
-        self.catch_up_after(installed, answer.assigned_revision, answered.by).await
+        Ok((installed < answer.assigned_revision).then_some((answer.assigned_revision, answered.by)))
     }
 
     /// Fills in the fields that don't depend on earlier heartbeats.
@@ -198,23 +230,6 @@ impl Session<'_> {
     pub(super) fn timeouts_ms(&self) -> (u64, u64) {
         let attempt_ms = (self.heartbeat_interval_ms / 2).max(5);
         (attempt_ms, attempt_ms.saturating_mul(2 * self.agent.control.coordinators() as u64))
-    }
-
-    /// Fetches assignments if the heartbeat's response names a newer revision.
-    async fn catch_up_after(
-        &self,
-        sent_installed: Revision,
-        assigned: Revision,
-        by: usize,
-    ) -> Result<Result<Beat, SessionEnd>, AgentError> {
-        if sent_installed >= assigned {
-            return Ok(Ok(Beat::Answered));
-        }
-        if let Some(ended) = self.catch_up(assigned, by).await? {
-            return Ok(Err(ended));
-        }
-        let caught_up = self.installer.revision() >= assigned;
-        Ok(Ok(if caught_up { Beat::CaughtUp } else { Beat::Answered }))
     }
 }
 
@@ -237,12 +252,4 @@ impl Acknowledged {
         self.copies = sent.into_iter().map(|held| (held.id, Some(held))).collect();
         self.want_all = want_all;
     }
-}
-
-/// The result of a heartbeat.
-enum Beat {
-    Unanswered,
-    Answered,
-    /// The node was behind when it sent the heartbeat, and has caught up.
-    CaughtUp,
 }

@@ -108,7 +108,7 @@ impl Session<'_> {
     }
 
     /// Fetches assignments of at least the revision `assigned`. Tries the control node `by` first, since it returned that
-    /// revision. Heartbeats wait meanwhile, so after one interval it leaves the fetch to the long poll.
+    /// revision.
     pub(super) async fn catch_up(
         &self,
         assigned: Revision,
@@ -116,11 +116,8 @@ impl Session<'_> {
     ) -> Result<Option<SessionEnd>, AgentError> {
         let mut since = self.installer.revision();
         let mut backoff = Backoff::new(10, 200);
-        let deadline = tokio::time::Instant::now() + Duration::from_millis(self.heartbeat_interval_ms);
         while self.installer.revision() < assigned {
-            let fetch = self.agent.control.full_assignments(&self.agent.config.node, since, 0, Some(by));
-            let Ok(fetched) = tokio::time::timeout_at(deadline, fetch).await else { break };
-            match fetched {
+            match self.agent.control.full_assignments(&self.agent.config.node, since, 0, Some(by)).await {
                 Ok(answered) => match self.install(answered.body).await? {
                     Installed::Unknown => return Ok(Some(SessionEnd::Unknown)),
                     Installed::Yes | Installed::Older | Installed::Failed => {

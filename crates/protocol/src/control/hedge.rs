@@ -25,8 +25,8 @@ impl<'a> LateAttempts<'a> {
     ) -> Option<(usize, Attempt)> {
         let first = tokio::select! {
             biased;
-            late = self.wait(until) => late,
             result = &mut attempt => Some((by, result)),
+            late = self.wait(until) => late,
         };
         if first.is_none() && self.0.iter().all(|(other, _)| *other != by) {
             self.0.push((by, attempt));

@@ -60,4 +60,8 @@ async fn hung_fetch_does_not_stop_heartbeats() {
         || rig.node.requests().iter().filter(|request| request.target.ends_with("/heartbeat")).count();
     let before = beats();
     until("more heartbeats", || beats() > before + 3).await;
+    rig.control.published.store(9, Ordering::SeqCst);
+    rig.control.withholds_assignments.store(false, Ordering::SeqCst);
+    until("an installation", || rig.host.installed.lock().unwrap().last().is_some_and(|u| u.revision.0 == 9))
+        .await;
 }
