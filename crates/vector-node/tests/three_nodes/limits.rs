@@ -43,8 +43,7 @@ fn large(id: &str, bytes: usize) -> IdPoint {
 }
 
 impl Cluster {
-    /// Starts a cluster with the production lease and heartbeat interval. CPU-heavy requests must not let that lease expire. An attempt
-    /// at a heartbeat times out after half an interval.
+    /// Starts a cluster with the production lease and heartbeat interval. CPU-heavy requests must not let that lease expire.
     pub(crate) async fn start_for_load() -> Self {
         Self::start_with(CoordinatorOptions {
             lease_ms: LEASE_MS,
