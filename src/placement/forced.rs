@@ -52,18 +52,7 @@ pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Un
                 force.lead();
                 added
             }
-            ShardUse::Open => {
-                force.remove_surplus();
-                let blocked = force.settle();
-                if force.has_surplus() {
-                    // Each copy was needed for spreading. Try again now that the copies have moved.
-                    force.remove_surplus();
-                    let blocked = force.settle();
-                    blocked.or_else(|| force.has_surplus().then(|| force.why_not(None)))
-                } else {
-                    blocked
-                }
-            }
+            ShardUse::Open => force.repair(),
         };
         unplaced.extend(blocked.map(|why| (shard, why)));
     }
@@ -105,6 +94,13 @@ pub(crate) fn remove_idle(layout: &mut Layout<'_>) {
             }
         }
     }
+}
+
+/// Whether removing a surplus copy may reduce fault tolerance ([`Layout::narrows`]).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Narrowing {
+    Forbidden,
+    Allowed,
 }
 
 /// One shard whose rules are being restored.
@@ -159,6 +155,38 @@ impl Force<'_, '_> {
         Blocked::TooFewNodes
     }
 
+    /// Restores all rules of an open shard, or returns why it can't.
+    fn repair(&mut self) -> Option<Blocked> {
+        // A surplus copy that is needed for spreading may be removable once the others have moved.
+        for _ in 0..2 {
+            self.remove_surplus(Narrowing::Forbidden);
+            let blocked = self.settle();
+            if !self.has_surplus() {
+                return blocked;
+            }
+        }
+        self.shrink_and_spread()
+    }
+
+    /// Removes the surplus and spreads the remaining copies, or does neither. Each can block the other: with two copies in each
+    /// of two racks and a factor of 3, any removal narrows, and any move exceeds the zone's cap of 3. The steps move copies
+    /// before they remove any, so the shard is never in the narrow placement.
+    fn shrink_and_spread(&mut self) -> Option<Blocked> {
+        let before = self.layout.copies[self.shard].clone();
+        self.remove_surplus(Narrowing::Allowed);
+        let blocked = self.settle();
+        let is_placed = |node| self.usage(node).is_up() && self.layout.crowding(self.shard, node) == 0;
+        if blocked.is_none() && !self.has_surplus() && self.copies().all(is_placed) {
+            return None;
+        }
+        let changed: Vec<NodeIndex> = self.copies().chain(before.iter().map(|copy| copy.node)).collect();
+        self.layout.restore(self.shard, before);
+        for node in changed {
+            self.candidates.update(self.layout, node);
+        }
+        blocked.or_else(|| Some(self.why_not(None)))
+    }
+
     /// Replaces, adds and spreads copies as the rules require.
     fn settle(&mut self) -> Option<Blocked> {
         let replaced = self.replace_bad();
@@ -171,9 +199,8 @@ impl Force<'_, '_> {
         self.layout.copies[self.shard].len() > self.layout.problem.replication_factor.max(1)
     }
 
-    /// Removes copies down to the replication factor. Keeps a surplus copy while it is needed to spread over racks or zones.
-    /// Removes a working copy only if enough working ones stay.
-    fn remove_surplus(&mut self) {
+    /// Removes copies down to the replication factor. Removes a working copy only if enough working ones stay.
+    fn remove_surplus(&mut self, narrowing: Narrowing) {
         while self.has_surplus() {
             let worth = |copy: &Copy| {
                 let usage = self.usage(copy.node);
@@ -210,7 +237,7 @@ impl Force<'_, '_> {
             };
             let copies = self.layout.copies[self.shard].iter().filter(may_go);
             let Some(worst) = copies.min_by_key(|copy| worth(copy)).map(|copy| copy.node) else { return };
-            if self.layout.narrows(self.shard, worst, None) {
+            if narrowing == Narrowing::Forbidden && self.layout.narrows(self.shard, worst, None) {
                 return;
             }
             if let Some(successor) = successor.filter(|_| self.layout.leads(self.shard, worst)) {

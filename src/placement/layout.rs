@@ -1,6 +1,6 @@
 //! Defines `Layout`, the planner's working state. A layout says which node would hold which copy after the changes chosen so far.
 //!
-//! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], which maintain each
+//! Every change goes through a method such as [`Layout::put`], [`Layout::take`] or [`Layout::relocate`], which maintains each
 //! node's numbers of copies and primaries. The layout doesn't record these changes as steps of the plan. The steps are derived at
 //! the end, by comparing the initial and the final placement ([`super::steps`]). So a plan never moves a copy twice, and never
 //! moves a copy away and back.
@@ -351,6 +351,18 @@ impl<'a> Layout<'a> {
             self.copies[shard].remove(place + 1);
             self.uncount(shard, from);
         }
+    }
+
+    /// Undoes changes to a shard that has a primary, given its earlier `copies`.
+    pub(crate) fn restore(&mut self, shard: usize, copies: Copies) {
+        let undone = std::mem::take(&mut self.copies[shard]);
+        if let (Some(from), Some(to)) = (undone.first(), copies.first()) {
+            self.primaries[from.node] -= 1;
+            self.primaries[to.node] += 1;
+        }
+        undone.iter().for_each(|copy| self.uncount(shard, copy.node));
+        copies.iter().for_each(|copy| self.recount(shard, copy.node));
+        self.copies[shard] = copies;
     }
 
     /// Removes an idle copy.

@@ -2,6 +2,7 @@
 //! and input order.
 
 mod bytes;
+mod convergence;
 mod eligibility;
 mod guarantees;
 mod hashing;
