@@ -175,8 +175,10 @@ impl Force<'_, '_> {
         let before = self.layout.copies[self.shard].clone();
         self.remove_surplus(Narrowing::Allowed);
         let blocked = self.settle();
-        let is_placed = |node| self.usage(node).is_up() && self.layout.crowding(self.shard, node) == 0;
-        if blocked.is_none() && !self.has_surplus() && self.copies().all(is_placed) {
+        let is_placed = |copy: &Copy| {
+            copy.in_sync && self.usage(copy.node).is_up() && self.layout.crowding(self.shard, copy.node) == 0
+        };
+        if blocked.is_none() && !self.has_surplus() && self.layout.copies[self.shard].iter().all(is_placed) {
             return None;
         }
         let changed: Vec<NodeIndex> = self.copies().chain(before.iter().map(|copy| copy.node)).collect();

@@ -105,10 +105,21 @@ impl<'a> Layout<'a> {
         spec.usage.takes() && spec.weight > 0
     }
 
-    /// Whether `node` has space for the shard, and is not still deleting an earlier copy of it.
+    /// Whether `node` has space for the shard, and need not first delete an earlier copy of it.
     pub(crate) fn has_space(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
-        self.free_bytes[node].is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&node)
+        self.free_bytes[node].is_none_or(|free| free >= spec.bytes)
+            && !spec.barred.contains(&node)
+            && !self.is_discarded(shard, node)
+    }
+
+    /// Whether the plan removes a surplus, out-of-sync copy from `node`. A move to that node would cancel out against the
+    /// removal, so the steps would keep the out-of-sync copy and remove a working one.
+    fn is_discarded(&self, shard: usize, node: NodeIndex) -> bool {
+        let before = &self.problem.shards[shard].copies;
+        before.len() > self.problem.replication_factor
+            && before.contains(&Copy { node, in_sync: false })
+            && !self.stands_on(shard, node)
     }
 
     /// Creates the initial layout, but with the free space that remains after a plan.
@@ -257,7 +268,8 @@ impl<'a> Layout<'a> {
         let spec = &self.problem.shards[shard];
         let has_space = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
         let usage = self.problem.nodes[node].usage;
-        usage.keeps() && usage.is_up() && self.had(shard, node) && !self.stands_on(shard, node) && has_space
+        let has_left = self.had(shard, node) && !self.stands_on(shard, node);
+        usage.keeps() && usage.is_up() && has_left && has_space && !self.is_discarded(shard, node)
     }
 
     /// Whether the shard gets its first copies here, which cost nothing.

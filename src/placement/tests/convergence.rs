@@ -43,22 +43,28 @@ fn assert_converges(start: &Problem, balancing: Option<Balancing>, steps: usize)
     panic!("the plans never end: {start:?}");
 }
 
-#[test]
-fn every_placement_is_repaired() {
+/// Returns every set of holders on each cluster, with each holder as the primary, at factors 1 to 5.
+fn placements() -> impl Iterator<Item = Problem> {
+    let mut problems = Vec::new();
     for cluster in CLUSTERS {
         let nodes = cluster.0.len();
         for set in 1..1_usize << nodes {
             let mut holders: Vec<usize> = (0..nodes).filter(|node| set >> node & 1 == 1).collect();
             for _ in 0..holders.len() {
                 holders.rotate_left(1);
-                for factor in 1..=5 {
-                    let problem = one_shard(cluster, &holders, factor);
-                    // The coordinator plans again after each step of a shard.
-                    assert_converges(&problem, None, 1);
-                    assert_converges(&problem, Some(Balancing::FULL), usize::MAX);
-                }
+                problems.extend((1..=5).map(|factor| one_shard(cluster, &holders, factor)));
             }
         }
+    }
+    problems.into_iter()
+}
+
+#[test]
+fn every_placement_is_repaired() {
+    for problem in placements() {
+        // The coordinator plans again after each step of a shard.
+        assert_converges(&problem, None, 1);
+        assert_converges(&problem, Some(Balancing::FULL), usize::MAX);
     }
 }
 
@@ -69,4 +75,30 @@ fn two_pairs_of_copies_stay_while_the_third_rack_is_full() {
     let solution = solve(&problem, Some(Balancing::FULL));
     assert_eq!(solution.steps, []);
     assert_eq!(solution.unplaced, [(0, Blocked::NoSpace)]);
+}
+
+#[test]
+fn working_copies_are_not_removed_in_favor_of_one_that_is_out_of_sync() {
+    for holders in [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 4]] {
+        let mut problem = one_shard((&[0, 0, 1, 1, 2], &[0, 0, 0]), holders, 3);
+        problem.shards[0].copies.last_mut().unwrap().in_sync = false;
+        let solution = solve(&problem, Some(Balancing::FULL));
+        carry_out(&mut problem, &solution);
+        assert_eq!(answering(&problem, 0), holders.len() - 1, "{:?}", solution.steps);
+    }
+}
+
+#[test]
+fn no_plan_leaves_fewer_working_copies_than_the_factor() {
+    for mut start in placements().filter(|problem| problem.shards[0].copies.len() > 1) {
+        start.shards[0].copies[1].in_sync = false;
+        for balancing in [None, Some(Balancing::FULL)] {
+            let mut problem = start.clone();
+            carry_out(&mut problem, &solve(&start, balancing));
+            assert!(
+                answering(&problem, 0) >= answering(&start, 0).min(start.replication_factor),
+                "{start:?}"
+            );
+        }
+    }
 }
