@@ -5,7 +5,7 @@
 #   scripts/simulate.sh --seed S        runs one seed twice, and lists all violations (--print: also each event)
 #   scripts/simulate.sh --table         tests each migration phase with each fault, as a Markdown table (subset: --only TEXT, --every N)
 #   scripts/simulate.sh --model [...]   explores the protocol with the model checker (verify/README.md)
-#   scripts/simulate.sh --mutants       runs the simulation and the model checker against each mutant, and prints a table
+#   scripts/simulate.sh --mutants       runs the model checker against the mutants, then the simulation against those left
 #   scripts/simulate.sh --built DIR ..  uses the binaries in DIR instead of building optimized ones
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -33,8 +33,6 @@ shift
 build --features ruvector-cluster-simulation/mutants,ruvector-cluster-model/mutants
 results="$(mktemp)"
 trap 'rm -f "$results"' EXIT
-say "== simulation"
-"$built/ruvector-cluster-simulation" --mutant all "$@" | tee "$results" || true
 say "== model checker (mutants of the protocol)"
 while read -r mutant scenario states; do
     "$built/ruvector-cluster-model" --mutant "$mutant" --scenario "$scenario" --states "$states" | tee -a "$results" || true
@@ -68,6 +66,12 @@ adopt-before-cut split 100000
 keys-unchecked split-reads 100000
 promise-binds-one-half split-promises 100000
 MUTANTS
+# The simulation spends minutes on each mutant that it misses, and it misses most of those above.
+say "== simulation (the remaining mutants)"
+while read -r mutant result _; do
+    if [ "$result" = killed ]; then set -- "$@" --skip "$mutant"; fi
+done <"$results"
+"$built/ruvector-cluster-simulation" --mutant all "$@" | tee -a "$results" || true
 grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
 # Only a test in raft/ detects this mutant: verify/README.md says why.
 unfenced="unfenced-proposals"

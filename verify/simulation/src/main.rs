@@ -53,6 +53,10 @@ struct Options {
     #[cfg(feature = "mutants")]
     #[arg(long, value_delimiter = ',')]
     without: Vec<u64>,
+    /// With --mutant all: skips this mutant. May be repeated.
+    #[cfg(feature = "mutants")]
+    #[arg(long)]
+    skip: Vec<String>,
 }
 
 fn main() -> ExitCode {
@@ -68,8 +72,7 @@ fn main() -> ExitCode {
     }
     #[cfg(feature = "mutants")]
     if let Some(name) = &options.mutant {
-        let (seeds, from) = (options.seeds.unwrap_or(60), options.from.unwrap_or(1));
-        return mutated::run(name, seeds, from, options.jobs, options.without);
+        return mutated::run(name, &options);
     }
     if options.table {
         return table(&options);
@@ -162,15 +165,15 @@ mod mutated {
 
     use mutants::Mutant;
 
-    use super::{Campaign, campaign};
+    use super::{Campaign, Options, campaign};
 
     /// A real-time limit. Some mutants make the leader repeat a decision forever, so that the simulation never finishes.
     const TIMEOUT: Duration = Duration::from_secs(600);
 
     /// Runs one mutant in this process, or for `all`, each mutant in its own process.
-    pub(super) fn run(name: &str, seeds: u64, from: u64, jobs: usize, without: Vec<u64>) -> ExitCode {
+    pub(super) fn run(name: &str, options: &Options) -> ExitCode {
         if name == "all" {
-            return table(&plan(seeds, from, jobs, without));
+            return table(&plan(options), &options.skip);
         }
         let Some(mutant) = Mutant::named(name) else {
             eprintln!("there is no mutant {name}");
@@ -183,7 +186,7 @@ mod mutated {
             println!("{mutant_name:<30} SURVIVED  {} s", TIMEOUT.as_secs());
             std::process::exit(1);
         });
-        let outcome = campaign(&Campaign { stops_at_first: true, ..plan(seeds, from, jobs, without) });
+        let outcome = campaign(&Campaign { stops_at_first: true, ..plan(options) });
         match outcome.failed.first() {
             Some((seed, rule)) => {
                 println!("{name:<30} killed    after {:>3} seeds, by seed {seed}: {rule}", outcome.runs);
@@ -196,29 +199,30 @@ mod mutated {
         }
     }
 
-    fn plan(seeds: u64, from: u64, jobs: usize, without: Vec<u64>) -> Campaign {
-        let regressions = Vec::new();
+    fn plan(options: &Options) -> Campaign {
         Campaign {
-            without,
-            regressions,
-            from,
-            seeds,
+            without: options.without.clone(),
+            regressions: Vec::new(),
+            from: options.from.unwrap_or(1),
+            seeds: options.seeds.unwrap_or(60),
             minutes: None,
-            jobs,
+            jobs: options.jobs,
             stops_at_first: false,
             prints: false,
         }
     }
 
-    fn table(plan: &Campaign) -> ExitCode {
+    fn table(plan: &Campaign, skip: &[String]) -> ExitCode {
         let Ok(own) = std::env::current_exe() else { return ExitCode::from(2) };
         // Exclude the seeds that fail without a mutant, since they say nothing about mutants.
         let baseline = campaign(plan);
         let without: Vec<String> = baseline.failed.iter().map(|(seed, _)| seed.to_string()).collect();
         println!("no mutant: {} of {} seeds fail [{}]", without.len(), baseline.runs, without.join(","));
         let (seeds, from, jobs) = (plan.seeds.to_string(), plan.from.to_string(), plan.jobs.to_string());
+        let mutants: Vec<&Mutant> =
+            Mutant::ALL.iter().filter(|mutant| !skip.iter().any(|name| name == mutant.name())).collect();
         let mut survived = 0;
-        for mutant in Mutant::ALL {
+        for mutant in &mutants {
             let mut command = Command::new(&own);
             command.args(["--mutant", mutant.name(), "--seeds", &seeds, "--from", &from, "--jobs", &jobs]);
             if !without.is_empty() {
@@ -233,7 +237,7 @@ mod mutated {
                 Ok(_) | Err(_) => survived += 1,
             }
         }
-        println!("{} mutants, {survived} survived the simulation", Mutant::ALL.len());
+        println!("{} mutants, {survived} survived the simulation", mutants.len());
         if survived == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
