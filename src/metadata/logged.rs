@@ -11,6 +11,7 @@
 
 use std::marker::PhantomData;
 
+use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{
     Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths,
 };
@@ -97,6 +98,19 @@ pub(super) struct InSyncSet {
 pub(super) struct InSyncMember {
     node: NodeId,
     incarnation: Incarnation,
+}
+
+/// Decodes a list of cuts. serde's `remote` can't build them, since the type is not exhaustive.
+pub(super) fn cuts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cut>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Fields {
+        from: ShardId,
+        into: ShardId,
+        epoch: Epoch,
+    }
+    let cuts = Vec::deserialize(deserializer)?.into_iter();
+    Ok(cuts.map(|Fields { from, into, epoch }| Cut::new(from, into, epoch)).collect())
 }
 
 /// The result of a report.

@@ -55,7 +55,7 @@ pub enum SplitCommand {
         reason: String,
     },
     /// Adds the cuts that the backup of a suspended cluster lacks, oldest first.
-    Restore(Vec<Cut>),
+    Restore(#[serde(deserialize_with = "super::logged::cuts")] Vec<Cut>),
 }
 
 /// A step of a split.

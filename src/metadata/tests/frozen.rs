@@ -1,7 +1,8 @@
-//! Replays logs that the released build wrote. Commands of versions 1 and 2 must keep their encoding, outcomes and effect on the
-//! state, so that different builds can run in one cluster.
+//! Replays logs that the releases wrote. Released commands must keep their encoding, outcomes and effect on the state, so that
+//! different builds can run in one cluster.
 //!
-//! `tests/golden/log/version-*.log` were written by commit 1089ecb, and are never regenerated. `begin` starts a new log. Each
+//! The files in `tests/golden/log/` are never regenerated. Commit 1089ecb wrote versions 1 and 2, and commit 296cfed version 7.
+//! `begin` starts a new log, `restored as` restores its state under a cluster id, and `index` gives the next entry's index. Each
 //! entry has its log time and command, then its outcome after `->`, and a hash of all rows after `==`.
 
 use std::collections::BTreeSet;
@@ -12,9 +13,10 @@ use twox_hash::XxHash64;
 
 use super::super::*;
 
-const LOGS: [&str; 2] = [
+const LOGS: [&str; 3] = [
     include_str!("../../../tests/golden/log/version-1.log"),
     include_str!("../../../tests/golden/log/version-2.log"),
+    include_str!("../../../tests/golden/log/version-7.log"),
 ];
 
 fn digest(state: &Metadata) -> String {
@@ -43,17 +45,23 @@ fn released_log_replays_to_same_outcomes_and_states() {
             match word {
                 "begin" => (state, index, about) = (Metadata::new(), 0, rest),
                 "restored" => {
-                    state = state.restored_as("c2").unwrap().unwrap();
+                    state = state.restored_as(rest.strip_prefix("as ").unwrap()).unwrap().unwrap();
                     index = state.revision().0;
                 }
+                "index" => index = rest.parse::<u64>().unwrap() - 1,
                 "->" => assert_eq!(outcome, rest, "{about}, entry {index}"),
                 "==" => assert_eq!(digest(&state), rest, "{about}, entry {index}"),
                 time_ms => {
                     index += 1;
-                    let envelope: Envelope = serde_json::from_str(rest).unwrap();
-                    assert_eq!(serde_json::to_string(&envelope).unwrap(), rest, "{about}, entry {index}");
-                    assert!(envelope.is_of_its_version());
-                    let applied = apply(&mut state, index, time_ms.parse().unwrap(), &envelope);
+                    let entry: Entry = serde_json::from_str(rest).unwrap();
+                    assert_eq!(serde_json::to_string(&entry).unwrap(), rest, "{about}, entry {index}");
+                    assert!(entry.operation.since() <= entry.version, "{about}, entry {index}");
+                    if entry.operation.as_command().is_some() {
+                        let envelope: Envelope = serde_json::from_str(rest).unwrap();
+                        assert_eq!(serde_json::to_string(&envelope).unwrap(), rest, "{about}, entry {index}");
+                        assert!(envelope.is_of_its_version());
+                    }
+                    let applied = apply_entry(&mut state, index, time_ms.parse().unwrap(), &entry);
                     outcome = serde_json::to_string(&applied.outcome).unwrap();
                 }
             }
@@ -104,7 +112,8 @@ fn unknown_field_at_any_depth_is_rejected() {
             let place: String = path.chars().filter(|letter| !letter.is_ascii_digit()).collect();
             if seen.insert((place, names, format!("{kind:?}"))) {
                 object.insert("unheard_of".to_owned(), Value::from(1));
-                let refused = serde_json::from_value::<Envelope>(changed);
+                assert!(serde_json::from_value::<Envelope>(changed.clone()).is_err(), "{path:?} of {entry}");
+                let refused = serde_json::from_value::<Entry>(changed);
                 assert!(refused.is_err(), "an unknown field at {path:?} of {entry} was ignored");
                 tried += 1;
             }
@@ -145,7 +154,7 @@ fn logs_cover_every_command_of_versions_1_and_2() {
         "abort",
         "lead",
     ];
-    for log in LOGS {
+    for log in &LOGS[..2] {
         let missing: Vec<&str> =
             names.into_iter().filter(|name| !log.contains(&format!("\":\"{name}\""))).collect();
         assert!(missing.is_empty(), "{missing:?}");
@@ -153,4 +162,13 @@ fn logs_cover_every_command_of_versions_1_and_2() {
             assert!(log.contains(&format!(r#""wish":{wish}"#)), "{wish}");
         }
     }
+}
+
+#[test]
+fn log_covers_every_command_of_versions_3_to_7() {
+    let names = "found_secure secure set_day record_members raise_checkpoints set_without_quorum set queue start requeue cut \
+                 cancel restore raise_generation epoch_seen adopt await store_kept roster_seen compare_roster";
+    let missing: Vec<&str> =
+        names.split(' ').filter(|name| !LOGS[2].contains(&format!("\"{name}\""))).collect();
+    assert!(missing.is_empty(), "{missing:?}");
 }

@@ -10,3 +10,4 @@ use ruvector_cluster_security as security;
 use ruvector_cluster_storage as storage;
 
 include!("../api/443464f.api");
+include!("../api/296cfed.api");
