@@ -18,9 +18,9 @@
 //! 3. The cheapest chain of moves through other nodes ([`super::chain`]), if the rules for zones, racks or free space forbid a
 //!    direct move.
 //!
-//! If a search finds no chain, none of the nodes that it visited has a path to a node that can take another copy. No later chain
-//! can pass through the visited nodes, so their copies stay the same. A second search from them would therefore fail too, and is
-//! not needed.
+//! If an unrestricted search finds no chain, none of the nodes that it visited has a path to a node that can take another copy. No
+//! later chain can pass through the visited nodes, so a second search from them would fail too. That doesn't hold for a search that
+//! is limited to one transfer, so the searches are repeated until they improve nothing.
 //!
 //! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 

@@ -165,14 +165,23 @@ impl Force<'_, '_> {
                 return blocked;
             }
         }
-        self.shrink_and_spread()
+        let blocked = self.shrink_and_spread(None)?;
+        // The primary's copy is never removed, but it may be the one that has to go.
+        let replicas = self.layout.copies[self.shard].iter().skip(1);
+        let successors: Vec<NodeIndex> =
+            replicas.filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node).collect();
+        let is_repaired = successors.into_iter().any(|node| self.shrink_and_spread(Some(node)).is_none());
+        (!is_repaired).then_some(blocked)
     }
 
     /// Removes the surplus and spreads the remaining copies, or does neither. Each can block the other: with two copies in each
     /// of two racks and a factor of 3, any removal narrows, and any move exceeds the zone's cap of 3. The steps move copies
-    /// before they remove any, so the shard is never in the narrow placement.
-    fn shrink_and_spread(&mut self) -> Option<Blocked> {
+    /// before they remove any, so the shard is never in the narrow placement. `new_primary` is promoted as part of the attempt.
+    fn shrink_and_spread(&mut self, new_primary: Option<NodeIndex>) -> Option<Blocked> {
         let before = self.layout.copies[self.shard].clone();
+        if let Some(node) = new_primary {
+            self.layout.promote(self.shard, node);
+        }
         self.remove_surplus(Narrowing::Allowed);
         let blocked = self.settle();
         let is_placed = |copy: &Copy| {

@@ -108,8 +108,14 @@ fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: boo
     }
     balancer.give();
     balancer.receive();
-    if balancer.is_uneven() {
+    // A search that is limited in cost can fail for a node, and succeed after a later chain has made room. Each pass but the last
+    // reduces the imbalance, so this ends.
+    while balancer.is_uneven() {
+        let imbalance = balancer.too_many + balancer.too_few;
         chain::balance_by_chains(&mut balancer, if may_chain { u32::MAX } else { 1 });
+        if balancer.too_many + balancer.too_few >= imbalance {
+            break;
+        }
     }
 }
 
@@ -221,6 +227,10 @@ fn balance(
         let most = cancel::transfers(layout).saturating_sub(needed);
         if most > 0 {
             cancel::cancel_transfers(layout, &targets, most);
+            // As in `balance_to`, a copy that stays after all may change the shares.
+            if Shares::of_copies(layout.problem, &layout.caps, &layout.count) != shares {
+                return (balance_to(layout, balancing.stop, unplaced), true);
+            }
         }
     }
     (shares, true)
@@ -239,10 +249,12 @@ fn balance_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced)
         let still = forced::force_these(layout, spaceless.iter().map(|(shard, _)| *shard).collect());
         let is_settled = still.len() == spaceless.len();
         *unplaced = others.into_iter().chain(still).collect();
-        if is_settled {
+        // Balancing may cancel the removal of a copy from a node that can't take any. That raises its share, and lowers the others.
+        let previous =
+            std::mem::replace(&mut shares, Shares::of_copies(problem, &layout.caps, &layout.count));
+        if is_settled && shares == previous {
             break;
         }
-        shares = Shares::of_copies(problem, &layout.caps, &layout.count);
     }
     shares
 }

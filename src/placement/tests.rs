@@ -6,6 +6,7 @@ mod convergence;
 mod eligibility;
 mod guarantees;
 mod hashing;
+mod idempotence;
 mod load;
 mod oracle;
 mod quality;
