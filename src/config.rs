@@ -261,9 +261,13 @@ fn timing(values: &Values) -> Result<Timing, ConfigError> {
             format!("{election_max_ms}ms is shorter than three Raft heartbeats of {heartbeat_ms}ms"),
         ));
     }
+    // Exactly the default range follows the network, and `Timing` can't get a field to say otherwise. So an explicit timeout that
+    // equals the default gets a range that is 1 ms shorter.
+    let fixes_default =
+        values.is_explicit("election-timeout") && election_max_ms == Timing::default().election_max_ms;
     Ok(Timing {
         heartbeat_ms,
-        election_min_ms: election_max_ms / 3 * 2,
+        election_min_ms: election_max_ms / 3 * 2 + u64::from(fixes_default),
         election_max_ms,
         ..Timing::default()
     })

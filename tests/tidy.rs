@@ -20,7 +20,6 @@ const PACKAGES: &[(&str, &[&str])] = &[
     (".", &["check", "client", "data-node", "protocol", "raft", "storage", "axum"]),
     ("raft", &["openraft", "storage", "axum"]),
     ("storage", &["sled"]),
-    ("crates/base2histogram", &[]),
     ("crates/data-node", &["protocol"]),
     ("crates/mutants", &[]),
     ("crates/process", &["axum"]),

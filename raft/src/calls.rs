@@ -76,11 +76,12 @@ impl Lane {
         }
     }
 
-    /// Returns the timeout for opening the stream. It ignores the deadlines of waiting calls, which may be too short to ever
-    /// reach a busy node.
-    fn open_timeout(self) -> Duration {
+    /// Returns the timeout for opening the stream. It has a minimum, since the first call's timeout may be too short to ever reach
+    /// a busy node.
+    fn open_timeout(self, call_timeout: Duration) -> Duration {
         match self {
-            Self::Urgent => Duration::from_millis(500),
+            // These calls' timeouts follow the round trip, of which a TLS connection takes three.
+            Self::Urgent => call_timeout.clamp(Duration::from_millis(500), Duration::from_secs(2)),
             Self::App => Duration::from_secs(2),
         }
     }
@@ -128,14 +129,14 @@ impl Calls {
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let lane = Lane::of(kind).filter(|_| body.len() <= REQUEST_LIMIT_BYTES);
         if let Some(lane) = lane
-            && let Some((mut stream, origin)) = self.get_or_open(to, lane, peer_url, &envelope)
+            && let Some((mut stream, origin)) = self.get_or_open(to, lane, peer_url, &envelope, timeout)
         {
             let mut result = stream.call(kind, body.clone(), timeout).await;
             // An existing stream may have been about to fail. Its error is stale and the request was not written, so retry once.
             if matches!(result, Err(TransportError::Unreachable { .. }))
                 && origin == Origin::Reused
                 && !remaining().is_zero()
-                && let Some((another, _)) = self.get_or_open(to, lane, peer_url, &envelope)
+                && let Some((another, _)) = self.get_or_open(to, lane, peer_url, &envelope, timeout)
             {
                 stream = another;
                 result = stream.call(kind, body.clone(), remaining()).await;
@@ -157,6 +158,7 @@ impl Calls {
         lane: Lane,
         peer_url: &str,
         envelope: &Envelope,
+        call_timeout: Duration,
     ) -> Option<(Arc<CallStream>, Origin)> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         let version = self.transport.credentials_version();
@@ -183,7 +185,7 @@ impl Calls {
         });
         streams.insert((to, lane), stream.clone());
         let (guard, transport) = (CloseGuard(stream.clone()), self.transport.clone());
-        let running = client::run(guard, transport, envelope.clone(), lane.open_timeout());
+        let running = client::run(guard, transport, envelope.clone(), lane.open_timeout(call_timeout));
         drop(self.scope.spawn(running));
         Some((stream, Origin::New))
     }

@@ -50,13 +50,16 @@ pub struct NodeConfig {
 }
 
 /// Raft's intervals and timeouts.
+///
+/// With the default election timeouts, followers wait longer on a slow network. With any others, they wait as configured.
+/// Candidates and leaders always allow for the network's round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The leader's heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
     /// The minimum election timeout, in milliseconds.
     pub election_min_ms: u64,
-    /// The maximum election timeout, which is also the length of the leader lease, in milliseconds.
+    /// The maximum election timeout, which is also the least length of the leader lease, in milliseconds.
     pub election_max_ms: u64,
     /// A proposal without an outcome after this time is reported as unknown. Milliseconds.
     pub propose_timeout_ms: u64,
@@ -64,6 +67,13 @@ pub struct Timing {
     pub read_timeout_ms: u64,
     /// The timeout for sending and installing a snapshot, in milliseconds.
     pub snapshot_timeout_ms: u64,
+}
+
+impl Timing {
+    pub(crate) fn has_default_election_timeouts(&self) -> bool {
+        let default = Self::default();
+        (self.election_min_ms, self.election_max_ms) == (default.election_min_ms, default.election_max_ms)
+    }
 }
 
 impl Default for Timing {
@@ -87,7 +97,7 @@ pub struct Compaction {
     /// The number of entries between snapshots. If the log since the last snapshot is still smaller than that snapshot, the next
     /// one is postponed by another interval.
     pub snapshot_every_entries: u64,
-    /// The number of entries retained below a snapshot, for slightly lagging followers and to work around openraft issue 2116.
+    /// The number of entries retained below a snapshot, for slightly lagging followers.
     pub keep_entries: u64,
 }
 

@@ -10,16 +10,12 @@
 //! - A starting member waits briefly for contact with a leader before it accepts clients. The application implements that wait,
 //!   not this crate.
 //! - A stopping node finishes the requests that other control nodes have forwarded to it.
-//! - Appends are pipelined, but a follower's response to one append never counts as acknowledging a later append. Otherwise a
-//!   deposed leader could take an old response as proof of its leadership, and serve a stale read.
-//! - If a snapshot covers only entries that a follower already has, the follower applies them from its log instead of installing
-//!   the snapshot.
+//! - Timeouts follow the network. Safety never depends on them: reads use a read index, and not the leader lease.
 
 pub mod bootstrap;
 mod calls;
 mod codec;
 pub mod config;
-mod consensus;
 pub mod error;
 pub mod http;
 mod log_store;
@@ -42,9 +38,11 @@ pub mod restore;
 mod rows_writer;
 mod rpc_error;
 mod runtime;
+mod timeouts;
 pub mod transport;
 mod types;
 mod voters;
+mod wire;
 
 pub use bootstrap::{Phase, greet};
 pub use config::{Compaction, NodeConfig, Timing};

@@ -123,10 +123,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read(start, end, READ_BYTES).await?;
-        // A concurrent purge would leave a gap after the previous entry, and a follower with an empty log would accept it.
-        let follows = entries.first().is_some_and(|entry| entry.log_id.index() == start);
-        Ok(if follows { entries } else { Vec::new() })
+        self.read(start, end, READ_BYTES).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -33,7 +33,7 @@ use crate::position::Position;
 use crate::rows_writer::{RowsWriter, StoreError};
 use crate::runtime::{block_in_place, blocking};
 use crate::types::{
-    CommittedLeaderId, Entry, LogId, Outcome, Payload, Peer, SnapshotMeta, StoredMembership, TypeConfig,
+    CommittedLeaderId, Entry, LogId, Membership, Outcome, Payload, SnapshotMeta, StoredMembership, TypeConfig,
 };
 
 /// The maximum number of entries applied before the state is published and their proposers get responses.
@@ -41,7 +41,7 @@ const BATCH_ENTRIES: usize = 512;
 /// Rows are written to a snapshot file in chunks of this size.
 const CHUNK_BYTES: usize = 256 << 10;
 
-type MachineSnapshot = Snapshot<CommittedLeaderId, u64, Peer, SnapshotFile>;
+type MachineSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotFile>;
 
 fn term(position: &Position) -> u64 {
     position.applied.map_or(0, |applied| applied.committed_leader_id().term)

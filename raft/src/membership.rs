@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::Instant;
 
 use crate::bootstrap::messages::{JoinRequest, JoinResponse};
@@ -23,7 +23,7 @@ use crate::member::{Greeting, Leadership, Member, MemberInfo, MemberRole};
 use crate::node::Node;
 use crate::node::core::Core;
 use crate::transport::Envelope;
-use crate::types::{Peer, TypeConfig};
+use crate::types::{LogId, Peer, TypeConfig};
 use crate::voters::{self, CAUGHT_UP_ENTRIES, REACHABLE_MS, Step};
 
 pub use crate::voters::Seat;
@@ -37,6 +37,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the previous one.
 const IN_PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 const IN_PROGRESS_RETRY: Duration = Duration::from_millis(20);
+/// How long openraft may take to finish one pass of its loop, and to publish its metrics.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Adds a control node as a learner. The leader promotes it once it has caught up and a voter slot is available.
@@ -131,15 +133,21 @@ impl Node {
     /// [`MembershipError`]. `Unknown` means that the transfer started but did not finish in time.
     pub async fn transfer(&self, to: Option<u64>) -> Result<(), MembershipError> {
         let core = &self.core;
+        let before = core.require_leadership()?;
         let Some(target) = self.successor(to).await? else { return Ok(()) };
-        core.raft.transfer_leader(target).await.map_err(|_| MembershipError::Unknown)?;
+        core.raft.trigger().transfer_leader(target).await.map_err(|_| MembershipError::Unknown)?;
         let mut leadership = self.leadership();
-        let other = |state: &crate::member::LeadershipState| {
-            state.leader.as_ref().is_some_and(|leader| leader.raft_id != core.raft_id)
+        let has_ended = |state: &crate::member::LeadershipState| {
+            state.mine > Some(before)
+                || state.leader.as_ref().is_some_and(|leader| leader.raft_id != core.raft_id)
         };
-        match tokio::time::timeout(TRANSFER_TIMEOUT, leadership.wait_for(other)).await {
+        match tokio::time::timeout(TRANSFER_TIMEOUT, leadership.wait_for(has_ended)).await {
+            // After an election timeout, the transfer expires, and this node campaigns too.
+            Ok(Ok(state)) if state.mine > Some(before) => Err(MembershipError::NotTransferred {
+                why: "the target did not take over in time".to_owned(),
+            }),
             Ok(Ok(_)) => Ok(()),
-            // A transfer can't be cancelled: the target or a third node may still take over.
+            // The election has not ended, so the target or a third node may still take over.
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
         }
     }
@@ -186,7 +194,7 @@ impl Core {
         furthest.ok_or(MembershipError::NotTransferred { why })
     }
 
-    /// Rejects a target that can't take over soon, because a transfer can't be cancelled once it has started.
+    /// Rejects a target that can't take over soon, because a failed transfer costs an election.
     async fn check_successor(&self, raft_id: u64) -> Result<(), MembershipError> {
         let members = self.members();
         let found = members.iter().find(|member| member.info.raft_id == raft_id);
@@ -231,16 +239,18 @@ impl Core {
     ) -> Result<(), MembershipError> {
         let begun = Instant::now();
         loop {
-            // A removed node may briefly remain the leader, but openraft accepts no change from it. And a change before this
-            // leader's first entry could conflict with an uncommitted change from the previous term.
-            if !self.is_member() || self.leadership().mine.is_none() {
+            // A removed node may briefly remain the leader, but openraft accepts no change from it.
+            if !self.is_member() {
                 return Err(MembershipError::NotLeader { leader: self.leader() });
             }
             let (raft, change) = (self.raft.clone(), change.clone());
             let changing =
                 self.scope.spawn(async move { raft.change_membership(change, keep_as_learner).await });
             let error = match tokio::time::timeout(CHANGE_TIMEOUT, changing).await {
-                Ok(Ok(Ok(_))) => return Ok(()),
+                Ok(Ok(Ok(response))) => {
+                    self.wait_for_membership(response.log_id).await;
+                    return Ok(());
+                }
                 Ok(Ok(Err(RaftError::APIError(error)))) => membership_error(error, self.leader()),
                 // The core may have stopped after it appended the change.
                 Ok(Ok(Err(RaftError::Fatal(_))) | Err(_)) | Err(_) => MembershipError::Unknown,
@@ -251,6 +261,21 @@ impl Core {
             }
             tokio::time::sleep(IN_PROGRESS_RETRY).await;
         }
+    }
+
+    /// Waits until the metrics show a committed change. Callers read the members from them, and openraft publishes them after it
+    /// has responded.
+    async fn wait_for_membership(&self, changed: LogId) {
+        let is_shown =
+            move |metrics: &RaftMetrics<TypeConfig>| *metrics.membership_config.log_id() >= Some(changed);
+        // The change is committed, even if the core stops or hangs before it publishes.
+        drop(
+            tokio::time::timeout(
+                PUBLISH_TIMEOUT,
+                self.raft.wait(None).metrics(is_shown, "the membership is published"),
+            )
+            .await,
+        );
     }
 
     /// Completes a joint change that a previous leader left unfinished. Keeps an outgoing voter that is to become a learner,
@@ -364,6 +389,10 @@ fn membership_error(error: ClientWriteError<TypeConfig>, leader: Option<MemberIn
             ChangeMembershipError::EmptyMembership(_) => {
                 MembershipError::QuorumLost { why: "no voter would remain".to_owned() }
             }
+            // Only custom quorum rules cause these.
+            ChangeMembershipError::UnprovenReadWriteIntersection(_)
+            | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+            | ChangeMembershipError::UserDefined(_) => MembershipError::QuorumLost { why: error.to_string() },
             ChangeMembershipError::InProgress(_)
             | ChangeMembershipError::UncommittedLeaderLog(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_)

@@ -7,8 +7,8 @@
 //! Heartbeats share a long-lived stream with other small RPCs (see [`crate::calls`]). Each vote request is a separate HTTP
 //! request.
 //!
-//! Caveat: openraft passes the heartbeat interval as the deadline of an append. That interval is too short for the follower to
-//! sync its disk. So the streams that replicate log entries use their own timeout (see [`crate::pipeline`]).
+//! Caveat: openraft suggests deadlines that ignore the network and the follower's disk, but it accepts late responses. So
+//! heartbeats and votes take their deadlines from [`crate::timeouts`], and streams of entries from [`crate::pipeline`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,13 +16,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use ruvector_cluster_storage::SnapshotFile;
 use serde::Serialize;
@@ -31,20 +31,24 @@ use tokio::time::Instant;
 
 use crate::calls::Calls;
 use crate::codec;
+use crate::config::Timing;
 use crate::outage::Outage;
 use crate::pipeline;
 use crate::runtime::Scope;
+use crate::timeouts::{Observation, Timeouts};
 use crate::transport::{Envelope, Messages, RpcKind, Transport, TransportError};
-use crate::types::{Peer, TypeConfig, Vote};
+use crate::types::{Membership, Peer, TypeConfig, Vote};
+use crate::wire::{AppendResponse, RequestVote};
 
-type Snapshot = openraft::Snapshot<crate::types::CommittedLeaderId, u64, Peer, SnapshotFile>;
+type Snapshot = openraft::Snapshot<crate::types::CommittedLeaderId, Membership, SnapshotFile>;
 
 /// The size of one snapshot chunk on the wire.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// This node's transport and peer addresses.
+/// This node's transport, peer addresses and timeouts.
 pub(crate) struct Links {
+    pub(crate) timeouts: Timeouts,
     transport: Arc<dyn Transport>,
     calls: Calls,
     raft_id: u64,
@@ -61,12 +65,14 @@ impl Links {
     pub(crate) fn new(
         transport: Arc<dyn Transport>,
         scope: Arc<Scope>,
+        timing: &Timing,
         raft_id: u64,
         cluster_id: Option<String>,
     ) -> Arc<Self> {
         let state = LinksState { cluster_id, peers: BTreeMap::new() };
+        let timeouts = Timeouts::new(timing, scope.clone());
         let calls = Calls::new(transport.clone(), scope);
-        Arc::new(Self { transport, calls, raft_id, state: RwLock::new(state) })
+        Arc::new(Self { timeouts, transport, calls, raft_id, state: RwLock::new(state) })
     }
 
     pub(crate) fn transport(&self) -> &Arc<dyn Transport> {
@@ -184,15 +190,21 @@ impl Link {
         self.links.peer(self.target).map_or_else(|| self.node.peer_url.clone(), |peer| peer.peer_url)
     }
 
+    /// Must precede openraft's handling of the response, so that a slow one lengthens the lease that it renews.
+    fn record_response(&self, round_trip: Option<Duration>) {
+        self.links.timeouts.observe(Observation::Response { peer: self.target, round_trip });
+    }
+
     async fn rpc<Q: Serialize, A: DeserializeOwned>(
         &self,
         kind: RpcKind,
         request: &Q,
-        timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
         let body = codec::encode(kind.name(), request)?;
         let envelope = self.links.envelope(Some(self.target));
+        let (sent, timeout) = (Instant::now(), self.links.timeouts.request(self.target));
         let response = self.links.transport.rpc(&self.url(), kind, envelope, body, timeout).await?;
+        self.record_response(Some(sent.elapsed()));
         Ok(codec::decode(kind.name(), &response)?)
     }
 }
@@ -203,13 +215,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        _option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let body = codec::encode_append(&request)?;
-        let (url, timeout) = (self.url(), option.hard_ttl());
+        let (url, sent, timeout) = (self.url(), Instant::now(), self.links.timeouts.request(self.target));
         let response = self.links.call(self.target, &url, RpcKind::Append, body, timeout).await;
         self.log_outage(response.as_ref().err());
-        Ok(codec::decode(RpcKind::Append.name(), &response?)?)
+        let response: AppendResponse = codec::decode(RpcKind::Append.name(), &response?)?;
+        self.record_response(Some(sent.elapsed()));
+        let invalid =
+            || NetworkError::from_string("the follower reported a conflict before the first entry").into();
+        response.into_result(&request).ok_or_else(invalid)
     }
 
     fn stream_append<'s, S>(
@@ -218,10 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -244,25 +257,25 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.rpc(RpcKind::Vote, &request, option.hard_ttl()).await
+        self.rpc(RpcKind::Vote, &RequestVote::from(request)).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.rpc(RpcKind::PreVote, &request, option.hard_ttl()).await
+        self.rpc(RpcKind::PreVote, &RequestVote::from(request)).await
     }
 
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.rpc(RpcKind::TransferLeader, &request, option.hard_ttl()).await
+        self.rpc(RpcKind::TransferLeader, &request).await
     }
 
     async fn full_snapshot(
@@ -285,15 +298,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
 impl Link {
     /// Streams requests to the follower and returns the responses. Yields a single error if the follower is unreachable.
-    async fn stream_entries<S>(&self, requests: S) -> BoxStream<'static, pipeline::Response>
+    async fn stream_entries<S>(self, requests: S) -> BoxStream<'static, pipeline::Response>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let (send, messages) = pipeline::channel();
         let (url, envelope) = (self.url(), self.links.envelope(Some(self.target)));
-        let transport = &self.links.transport;
+        let transport = self.links.transport.clone();
         match transport.duplex(&url, RpcKind::AppendStream, envelope, messages, OPEN_TIMEOUT).await {
-            Ok(responses) => pipeline::run(requests, send, responses),
+            Ok(responses) => pipeline::run(requests, send, responses)
+                .inspect_ok(move |_| self.record_response(None))
+                .boxed(),
             Err(error) => futures::stream::iter([Err(error.into())]).boxed(),
         }
     }
@@ -344,7 +359,13 @@ mod tests {
     /// Connecting eagerly would bypass the backoff, and retry a dead follower thousands of times a second.
     #[tokio::test(start_paused = true)]
     async fn connects_to_follower_only_on_first_request() {
-        let links = Links::new(MemoryNetwork::new().transport("leader:1"), Scope::new(Some(1)), 1, None);
+        let links = Links::new(
+            MemoryNetwork::new().transport("leader:1"),
+            Scope::new(Some(1)),
+            &Timing::default(),
+            1,
+            None,
+        );
         let node = Peer { peer_url: "http://nobody:1".to_owned(), ..Peer::default() };
         let mut link = Network::new(links).new_client(2, &node).await;
         let (send, requests) = futures::channel::mpsc::unbounded();

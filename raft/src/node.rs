@@ -13,8 +13,10 @@
 mod batcher;
 pub(crate) mod core;
 mod full_disk;
+mod heartbeats;
 mod membership_query;
 mod peers;
+mod probes;
 mod propose;
 mod raft_config;
 mod read_queue;
@@ -150,7 +152,8 @@ impl Node {
         }
         core.stopping.send_replace(true);
         match tokio::time::timeout(CLOSE_TIMEOUT, core.raft.shutdown()).await {
-            Ok(()) => {}
+            // An error means that the core was aborted, so it has stopped too.
+            Ok(_) => {}
             // The core is waiting for a vote to be persisted.
             Err(_) => tracing::warn!("timed out waiting for the Raft core to stop"),
         }

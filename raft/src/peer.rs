@@ -13,7 +13,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::ReadPolicy;
-use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{SnapshotResponse, StreamAppendError, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +24,8 @@ use crate::codec::{self, CodecError};
 use crate::machine_store::describe;
 use crate::node::core::Core;
 use crate::transport::{Envelope, Messages, PeerHandler, Refusal, RpcKind, TransportError};
-use crate::types::Vote;
+use crate::types::{TypeConfig, Vote};
+use crate::wire::{AppendResponse, RequestVote};
 
 /// The handler of the peer listener. Refuses all messages until its node is set.
 #[derive(Default)]
@@ -116,6 +118,10 @@ impl PeerHandler for PeerService {
 }
 
 impl Core {
+    fn vote_request(&self, request: RequestVote) -> VoteRequest<TypeConfig> {
+        request.into_request(self.raft.server_metrics().borrow_watched().vote)
+    }
+
     /// Processes one admitted message.
     async fn handle(
         self: &Arc<Self>,
@@ -151,13 +157,19 @@ impl Core {
             RpcKind::Append => {
                 self.record_leader_contact();
                 let request = codec::decode_append(body).map_err(malformed)?;
-                let result: AppendEntriesResponse<_> = raft.append_entries(request).await.map_err(unable)?;
-                encode(kind, &result)
+                let result = raft.append_entries(request).await.map_err(unable)?;
+                encode(kind, &AppendResponse::from(result))
             }
-            RpcKind::Vote => encode(kind, &raft.vote(decode(kind, &body)?).await.map_err(unable)?),
-            RpcKind::PreVote => encode(kind, &raft.pre_vote(decode(kind, &body)?).await.map_err(unable)?),
+            RpcKind::Vote => {
+                encode(kind, &raft.vote(self.vote_request(decode(kind, &body)?)).await.map_err(unable)?)
+            }
+            RpcKind::PreVote => {
+                encode(kind, &raft.pre_vote(self.vote_request(decode(kind, &body)?)).await.map_err(unable)?)
+            }
             RpcKind::TransferLeader => {
-                encode(kind, &raft.handle_transfer_leader(decode(kind, &body)?).await.map_err(unable)?)
+                // The target waits for the leader's last entries, and that wait must follow the node's clock.
+                let handling = self.scope.enter(raft.handle_transfer_leader(decode(kind, &body)?));
+                encode(kind, &handling.await.map_err(unable)?)
             }
             RpcKind::ReadIndex => {
                 let round = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(unable)?;
@@ -196,7 +208,7 @@ fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
     let responses = raft.stream_append(requests);
     responses
         .map(move |result| {
-            let result = result.map_err(|fatal| broken(fatal.to_string()))?;
+            let result = result.map_err(|fatal| broken(fatal.to_string()))?.map_err(StreamAppendError::from);
             codec::encode(RpcKind::AppendStream.name(), &result).map_err(|error| broken(error.to_string()))
         })
         .boxed()

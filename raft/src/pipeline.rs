@@ -2,9 +2,8 @@
 //! responses.
 //!
 //! openraft passes in a stream of requests, and gets back a stream of responses. The response stream owns the request stream, and
-//! requests are sent only while openraft polls the response stream. openraft drops the response stream when the leadership or the
-//! follower's state changes. Dropping the response stream also drops the request stream, which holds openraft's log reader. So
-//! the reader is immediately free for the next pipeline to that follower.
+//! requests are sent only while openraft polls the response stream. That keeps the request stream in openraft's
+//! task, where it timestamps requests with the node's clock (see [`crate::runtime::clock`]).
 //!
 //! Invariants:
 //! - Responses are returned in request order. If the follower doesn't accept a request in full, the response to that request ends
@@ -13,21 +12,9 @@
 //!   failure, openraft backs off before each request until a request succeeds.
 //! - The response stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
 //!
-//! A request *ends at* its last entry or, if it has no entries, at the entry in its field `prev_log_id`. If several requests end
-//! at the same entry, only the response to the last of those requests is returned to openraft. Returning an earlier response
-//! could cause a stale read:
-//! 1. The leader sends request A, with entries.
-//! 2. The leader's process is paused, and another node becomes leader.
-//! 3. The old leader continues, and sends request B, which carries only the commit index. So B ends at the same entry as A.
-//! 4. The response to A arrives. The response identifies the last entry that the follower accepted. openraft (0.10.0-alpha.37)
-//!    counts every request that ends at or before that entry as acknowledged. So openraft would count B too, and conclude that
-//!    the old leader was still the leader when it sent B.
-//!
 //! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. If a request with entries
 //! follows within that time, that request carries the commit index too, and the deferred request is dropped. Deferring halves the
-//! messages of a busy leader. openraft treats a deferred request as already sent, so it could wrongly count that request as
-//! acknowledged, like request B. So if an earlier request ends at the same entry as the deferred request, the response to the
-//! earlier request is not returned.
+//! messages of a busy leader. openraft allows a transport to merge requests.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,7 +23,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult, StreamAppendResult};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -56,7 +43,7 @@ const STEADY_GAP: Duration = Duration::from_millis(10);
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 /// openraft's result of one request.
-pub(crate) type Response = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(crate) type Response = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Creates the channel that feeds requests to a transport's stream.
 pub(crate) fn channel() -> (mpsc::Sender<Bytes>, BoxStream<'static, Bytes>) {
@@ -77,8 +64,6 @@ struct Pipeline<S> {
     /// When the last request with entries was sent.
     entries_sent: Option<Instant>,
     is_steady: bool,
-    /// When openraft last got a response.
-    last_returned: Instant,
     /// A request without entries that is not sent yet, and when it is due.
     deferred: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
     ended: bool,
@@ -102,7 +87,6 @@ where
         deadline: Instant::now(),
         entries_sent: None,
         is_steady: false,
-        last_returned: Instant::now(),
         deferred: None,
         ended: false,
     };
@@ -159,16 +143,7 @@ where
                     self.send = None;
                     self.ended = self.in_flight.is_empty();
                 }
-                Step::Response(response) => {
-                    let end = self.in_flight.front().cloned();
-                    let response = self.receive(response);
-                    let is_full_success = !self.ended && matches!(response, Some(Ok(Ok(_))));
-                    let deferred_end = self.deferred.as_ref().map(|(request, _)| &request.prev_log_id);
-                    if !is_full_success || self.in_flight.front().or(deferred_end) != end.as_ref() {
-                        self.last_returned = Instant::now();
-                        return response;
-                    }
-                }
+                Step::Response(response) => return self.receive(response),
                 Step::TimedOut => {
                     return Some(Err(self.end(
                         NetworkError::from_string(
@@ -184,12 +159,7 @@ where
 
     /// Returns whether a request has no entries, and everything before it is committed. No write then waits for a response.
     fn may_defer(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        // Deferring discards an outstanding response. If that always happened, a slow follower would seem to make no progress.
-        let may_discard = self.in_flight.is_empty() || self.last_returned.elapsed() < STEADY_GAP;
-        self.is_steady
-            && may_discard
-            && request.entries.is_empty()
-            && request.leader_commit >= request.prev_log_id
+        self.is_steady && request.entries.is_empty() && request.leader_commit >= request.prev_log_id
     }
 
     async fn send_deferred(&mut self) -> Option<RPCError<TypeConfig>> {
@@ -253,7 +223,7 @@ where
         let is_full_success = matches!((&result, &last), (Ok(matched), Some(last)) if matched == last);
         let is_drained = self.send.is_none() && self.in_flight.is_empty();
         self.ended = !is_full_success || is_drained;
-        Some(Ok(result))
+        Some(Ok(result.map_err(Into::into)))
     }
 
     fn end(&mut self, error: RPCError<TypeConfig>) -> RPCError<TypeConfig> {
@@ -314,31 +284,6 @@ mod tests {
         assert_eq!([next_index(&mut results).await, next_index(&mut results).await], [6, 7]);
     }
 
-    /// A response from before a leader's pause must not confirm its leadership afterwards, or it would serve stale reads.
-    #[tokio::test(start_paused = true)]
-    async fn response_is_not_credited_to_later_request_with_same_last_entry() {
-        let (send, mut messages) = channel();
-        let (response, responses) = mpsc::channel(8);
-        let committed = AppendEntriesRequest { entries: vec![], ..request(6) };
-        let requests = futures::stream::iter([request(4), request(5), committed, request(6)]);
-        let requests = requests.chain(futures::stream::pending());
-        let mut results = run(requests, send, ReceiverStream::new(responses).map(Ok).boxed());
-        assert!(futures::poll!(results.next()).is_pending());
-        messages.next().await.unwrap();
-        response.send(matched(4)).await.unwrap();
-        assert_eq!(next_index(&mut results).await, 4);
-        assert!(futures::poll!(results.next()).is_pending());
-        for _ in 0..3 {
-            messages.next().await.unwrap();
-        }
-        response.send(matched(5)).await.unwrap();
-        assert!(futures::poll!(results.next()).is_pending(), "the second request is not answered yet");
-        response.send(matched(5)).await.unwrap();
-        assert_eq!(next_index(&mut results).await, 5);
-        response.send(matched(6)).await.unwrap();
-        assert_eq!(next_index(&mut results).await, 6);
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_partial_success_ends_the_stream() {
         let (send, _messages) = channel();
@@ -387,11 +332,7 @@ mod tests {
         assert_eq!(step(Some(commit(4)), Some(4)).await, (vec![0], vec![4]), "a single write is not delayed");
         assert_eq!(step(Some(request(5)), Some(4)).await, (vec![1], vec![4]));
         assert_eq!(step(Some(commit(5)), None).await, (vec![], vec![]));
-        assert_eq!(
-            step(None, Some(5)).await,
-            (vec![], vec![]),
-            "openraft would credit it to the deferred request"
-        );
+        assert_eq!(step(None, Some(5)).await, (vec![], vec![5]));
         assert_eq!(step(Some(request(6)), None).await, (vec![1], vec![]));
         assert_eq!(step(Some(commit(6)), Some(6)).await, (vec![], vec![6]));
         tokio::time::sleep(COMMIT_DELAY).await;
@@ -407,7 +348,7 @@ mod tests {
             for _ in 0..=sent.len() {
                 reported = step(None, Some(index)).await.1.pop().unwrap_or(reported);
             }
-            assert!(index - reported <= 11, "{reported} was reported at {index}");
+            assert!(index == reported, "{reported} was reported at {index}");
             step(Some(request(index + 1)), None).await;
         }
     }

@@ -1,27 +1,32 @@
 //! Runs openraft on tokio in a way that a simulation can control. Randomness is seeded, blocking work runs inline, and all tasks
 //! of a node can be aborted or paused together.
 //!
-//! Each control node has a task-local [`Scope`], which holds its random number generator and tracks its tasks. The node's tasks
+//! Each control node has a task-local [`Scope`], which holds its clock and its random number generator. The node's tasks
 //! draw random numbers from the scope. The scope also tracks every task that they spawn. A spawned task inherits the scope,
 //! and openraft spawns tasks only from its own tasks. So the node needs to enter the scope only once, when it starts.
 //!
 //! Caveat: some code runs outside any scope, such as a request handler that awaits a call into openraft. In such code, randomness
-//! comes from the system, and spawned tasks belong to no node. That is harmless, because openraft neither draws random numbers
-//! nor spawns tasks when such code calls it.
+//! and time come from the system, and spawned tasks belong to no node. That is harmless: openraft draws no random numbers there,
+//! and compares the time only with deadlines that the same call has set.
+
+pub(crate) mod clock;
 
 use std::future::Future;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
-use openraft_rt_tokio::TokioRuntime;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft::{AsyncRuntime, TokioRuntime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{AbortHandle, JoinHandle};
+
+use clock::{Clock, RaftInstant};
 
 tokio::task_local! {
     static SCOPE: Arc<Scope>;
@@ -29,12 +34,13 @@ tokio::task_local! {
     static IN_CALLERS_TASK: ();
 }
 
-/// The RNG and the abort handles of one node's tasks.
+/// The clock, the RNG and the abort handles of one node's tasks.
 #[derive(Debug)]
 pub(crate) struct Scope {
     /// Whether the node is simulated, possibly with a whole cluster in one process. The RNG is then seeded, and no work leaves
     /// the thread.
     simulated: bool,
+    pub(crate) clock: Clock,
     inner: Mutex<Inner>,
 }
 
@@ -61,7 +67,7 @@ impl Scope {
         };
         let inner =
             Inner { rng, tasks: Vec::new(), sweep_at: 64, ended: false, paused: false, held: Vec::new() };
-        Arc::new(Self { simulated: seed.is_some(), inner: Mutex::new(inner) })
+        Arc::new(Self { simulated: seed.is_some(), clock: Clock::new(), inner: Mutex::new(inner) })
     }
 
     /// Runs `future` in this scope.
@@ -143,6 +149,29 @@ impl Scope {
     }
 }
 
+type Sleep = BoxFuture<'static, ()>;
+
+/// Runs a future until a sleep ends. Unlike tokio's timeout, it also takes a sleep on the node's clock.
+pub(crate) struct Timeout<F> {
+    future: Pin<Box<F>>,
+    sleep: Sleep,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("timed out")]
+pub(crate) struct TimedOut;
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, TimedOut>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.future.poll_unpin(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => self.sleep.poll_unpin(context).map(|()| Err(TimedOut)),
+        }
+    }
+}
+
 /// Adapts tokio to openraft's runtime trait.
 #[derive(Debug)]
 pub(crate) struct Runtime {
@@ -152,10 +181,10 @@ pub(crate) struct Runtime {
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: Send + 'static> = JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
+    type Sleep = Sleep;
+    type Instant = RaftInstant;
+    type TimeoutError = TimedOut;
+    type Timeout<R, T: Future<Output = R> + Send> = Timeout<T>;
     type ThreadLocalRng = StdRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
@@ -174,22 +203,22 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
+        tokio::time::sleep(duration).boxed()
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        clock::sleep_until(deadline).boxed()
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        Timeout { future: Box::pin(future), sleep: Self::sleep(duration) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        Timeout { future: Box::pin(future), sleep: Self::sleep_until(deadline) }
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

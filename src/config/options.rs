@@ -84,7 +84,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         "election-timeout",
         "DURATION",
         Some("150ms"),
-        "Followers start an election after at most this long without a heartbeat; at least three times --raft-heartbeat",
+        "Followers start an election after at most this long without a heartbeat; at least three times --raft-heartbeat. \
+         Unless set, it grows with the round trip between control nodes",
     ),
     option("raft-heartbeat", "DURATION", Some("30ms"), "How often the Raft leader sends heartbeats"),
     option(

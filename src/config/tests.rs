@@ -211,3 +211,12 @@ fn durations_have_units() {
         assert!(parse_duration_ms(bad).is_err(), "{bad}");
     }
 }
+
+#[test]
+fn only_an_unset_election_timeout_follows_the_network() {
+    let timing = |flags| Config::from_sources(&sources(flags, &[], None)).unwrap().timing;
+    assert_eq!(timing(&[]), Timing::default());
+    let explicit = timing(&[("election-timeout", "150ms")]);
+    assert_eq!(explicit.election_max_ms, 150);
+    assert_ne!(explicit, Timing::default());
+}

@@ -90,6 +90,11 @@ impl Values {
         self.0.get(key).map(|v| v.text.trim()).filter(|t| !t.is_empty())
     }
 
+    /// Returns whether the operator has set an option.
+    pub(super) fn is_explicit(&self, key: &'static str) -> bool {
+        self.0.get(key).is_some_and(|value| !matches!(value.origin, Origin::Default))
+    }
+
     /// Creates an error that names the option as the operator typed it.
     pub fn refuse(&self, key: &'static str, why: impl fmt::Display) -> ConfigError {
         let flag = || format!("--{key}");

@@ -40,7 +40,14 @@ pub(super) async fn run(core: Arc<Core>, mut proposals: mpsc::Receiver<Proposal>
             // A leader with a full disk relies on an unchanged log when it picks a successor.
             if *core.space.borrow() == Space::Full {
                 responder.on_complete(Err(retry_later()));
-            } else if core.raft.write(command, responder, fence).await.is_err() {
+                continue;
+            }
+            let request = core.raft.write(command).responder(responder);
+            let submitted = match fence {
+                Some(term) => request.with_leader(term).await,
+                None => request.await,
+            };
+            if submitted.is_err() {
                 return;
             }
         }

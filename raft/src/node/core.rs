@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{InitializeError, RaftError};
+use openraft::errors::{Fatal, InitializeError, RaftError};
 use ruvector_cluster_storage::{SnapshotStore, Space, Storage, Wal};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -25,15 +25,18 @@ use crate::bootstrap::messages::{Hello, Opaque, Proposal};
 use crate::bootstrap::phase::Phase;
 use crate::bootstrap::promise::{BootstrapState, PromiseError};
 use crate::config::NodeConfig;
-use crate::consensus::Consensus;
 use crate::error::FatalError;
 use crate::log_store::SavedVote;
+use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
 use crate::network::Links;
 use crate::rows_writer::RowsWriter;
 use crate::runtime::Scope;
 use crate::transport::{Listening, RpcKind, TransportError};
-use crate::types::Peer;
+use crate::types::{Peer, TypeConfig};
+
+/// A running openraft instance. Clones are handles to the same instance.
+pub(crate) type Raft = openraft::Raft<TypeConfig, MachineStore>;
 
 /// The timeout for probing a member.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
@@ -49,7 +52,7 @@ pub trait AppHandler: Send + Sync + 'static {
 pub(crate) struct Core {
     pub(crate) config: NodeConfig,
     pub(crate) raft_id: u64,
-    pub(crate) raft: Consensus,
+    pub(crate) raft: Raft,
     pub(crate) saved_vote: SavedVote,
     pub(crate) links: Arc<Links>,
     pub(crate) bootstrap: BootstrapState,
@@ -148,8 +151,12 @@ impl Core {
             replication.get(&raft_id).copied().flatten().map(|log_id| log_id.index())
         };
         let last_contact = |raft_id: u64| {
-            let contact = (*metrics.heartbeat.as_ref()?.get(&raft_id)?)?;
-            u64::try_from(openraft::Instant::elapsed(&*contact).as_millis()).ok()
+            // The metrics say whether the member has responded in this term. Their times are not real time.
+            (*metrics.heartbeat.as_ref()?.get(&raft_id)?)?;
+            if raft_id == self.raft_id {
+                return Some(0);
+            }
+            u64::try_from(self.links.timeouts.last_response(raft_id)?.elapsed().as_millis()).ok()
         };
         let describe = |(raft_id, peer): (&u64, &Peer)| Member {
             info: peer.info(*raft_id),
@@ -160,6 +167,11 @@ impl Core {
             last_contact_ms: last_contact(*raft_id),
         };
         membership.nodes().map(describe).collect()
+    }
+
+    /// Returns the last index of the log, including all proposals sent so far. The metrics may not show those yet.
+    pub(super) async fn last_log_index(&self) -> Result<Option<u64>, Fatal<TypeConfig>> {
+        self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index())).await
     }
 
     /// Sends a member a hello to check that it is reachable now, instead of relying on its last contact.

@@ -1,7 +1,7 @@
 //! Transfers leadership from a leader with a full disk to a voter with free space.
 //!
 //! A leader with a full disk can't accept writes, but it still serves reads and grants leases to data nodes. A leadership
-//! transfer is risky, because it can't be cancelled: only a new term ends a transfer. From the start of the transfer until a new
+//! transfer is risky, because only an election ends it, even after it has expired. From the start of the transfer until a new
 //! leader is elected, openraft serves no read and doesn't confirm the leadership, so no lease can be granted. The leader
 //! therefore probes the voters first, and keeps the leadership in either of these cases:
 //! - No other voter can take over. To take over, a voter must respond, have free space, and have the whole log.
@@ -71,7 +71,7 @@ async fn successor(core: &Core) -> Option<u64> {
     };
     let voters: Vec<Member> = core.members().into_iter().filter(is_candidate).collect();
     let have_space = join_all(voters.iter().map(|voter| has_space(core, voter))).await;
-    if core.raft.last_log_index().await.ok()? != Some(last) {
+    if core.last_log_index().await.ok()? != Some(last) {
         return None;
     }
     let with_space = voters.iter().zip(have_space).filter(|(_, has_space)| *has_space);
@@ -81,13 +81,14 @@ async fn successor(core: &Core) -> Option<u64> {
 /// Waits until the whole log is committed, and returns its last index.
 async fn committed_end(core: &Core) -> Option<u64> {
     // The write that filled the disk may be missing from the metrics, which would then show a committed log.
-    let appended = core.raft.last_log_index().await.ok()?;
+    let appended = core.last_log_index().await.ok()?;
     let settled = |metrics: &openraft::RaftMetrics<_>| {
         let committed = metrics.cluster_committed.as_ref().max(metrics.local_committed.as_ref());
         committed.map(|committed| committed.index()) >= metrics.last_log_index.max(appended)
     };
-    let waiting = core.raft.wait(Some(COMMIT_TIMEOUT)).metrics(settled, "all of the log is committed").await;
-    waiting.ok()?.last_log_index
+    let wait = core.raft.wait(None);
+    let committed = tokio::time::timeout(COMMIT_TIMEOUT, wait.metrics(settled, "the log is committed")).await;
+    committed.ok()?.ok()?.last_log_index
 }
 
 async fn has_space(core: &Core, voter: &Member) -> bool {

@@ -5,9 +5,6 @@ use openraft::SnapshotPolicy;
 use crate::config::NodeConfig;
 use crate::error::StartError;
 
-/// Far more than can be in flight. The queue allocates memory only for what it holds.
-const NOTIFICATIONS: u64 = 1 << 20;
-
 pub(super) fn of(config: &NodeConfig) -> Result<openraft::Config, StartError> {
     let (timing, compaction) = (&config.timing, &config.compaction);
     let raft = openraft::Config {
@@ -21,14 +18,14 @@ pub(super) fn of(config: &NodeConfig) -> Result<openraft::Config, StartError> {
         max_in_snapshot_log_to_keep: compaction.keep_entries,
         replication_lag_threshold: compaction.snapshot_every_entries * 2 + compaction.keep_entries,
         // A follower that restarts is back within tens of milliseconds; a dead one costs ten attempts a second.
-        backoff: "20ms 40ms 80ms ..100ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms ..100ms".to_owned()),
         enable_pre_vote: Some(true),
         // A leader without a quorum would keep renewing its lease on the followers that it reaches, whose votes the other nodes
         // may need. So it alternates between silence and probing, each for one lease plus one election.
         quorum_loss_probe_interval: Some(timing.election_max_ms.saturating_mul(2)),
-        // The core and the state machine would deadlock if both of their channels were full.
-        notification_channel_size: Some(NOTIFICATIONS),
-        // A leader that lost its log tail in a power failure must not resume its term.
+        // The module `heartbeats` has the timer.
+        enable_tick: false,
+        // A restarted leader would campaign without a pre-vote, and could depose its successor.
         enable_leader_restore: Some(mutants::is_on(mutants::Mutant::LeaderRestore)),
         allow_log_reversion: Some(false),
         ..openraft::Config::default()

@@ -154,7 +154,7 @@ impl Core {
         };
         let leader = leader.filter(|leader| *leader != self.raft_id).ok_or(NoReadIndex::NoLeader)?;
         let peer = self.links.peer(leader).ok_or(NoReadIndex::NoLeader)?;
-        let timeout = Duration::from_millis(self.config.timing.election_max_ms * 2);
+        let timeout = self.links.timeouts.read_index(leader);
         let request = self.links.call(leader, &peer.peer_url, RpcKind::ReadIndex, Bytes::new(), timeout);
         let response = request.await.map_err(|_| NoReadIndex::NoQuorum)?;
         codec::decode(RpcKind::ReadIndex.name(), &response).map_err(|_| NoReadIndex::NoQuorum)

@@ -6,6 +6,8 @@
 //! - write the state machine's changed key-value pairs to disk,
 //! - bootstrap or join the cluster,
 //! - notify subscribers when the leader changes,
+//! - trigger heartbeats while this node is the leader,
+//! - measure the round trips to the other members,
 //! - transfer leadership when the disk is full,
 //! - obtain read indices for linearizable reads,
 //! - promote learners while this node is the leader,
@@ -16,6 +18,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use futures::future::BoxFuture;
 use openraft::Raft;
 use ruvector_cluster_storage::Storage;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -23,13 +26,12 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
-use super::{Node, batcher, full_disk, raft_config, reads, removed, watch_leader};
+use super::{Node, batcher, full_disk, heartbeats, probes, raft_config, reads, removed, watch_leader};
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
 use crate::bootstrap::promise::BootstrapState;
 use crate::bootstrap::{self, announce};
 use crate::config::NodeConfig;
-use crate::consensus::Consensus;
 use crate::error::{FatalError, StartError};
 use crate::machine::StateMachine;
 use crate::member::{LeadershipState, MemberInfo};
@@ -59,13 +61,25 @@ impl Node {
         app: Arc<dyn AppHandler>,
     ) -> Result<Self, StartError> {
         let wal = storage.wal.clone();
-        let started = Self::start_on(config, storage, machine, transport, app).await;
+        let started = Self::start_boxed(config, storage, machine, transport, app).await;
         if started.is_err()
             && let Err(error) = wal.close().await
         {
             tracing::warn!(%error, "cannot close the log");
         }
         started
+    }
+
+    /// An `async fn` is compiled in each crate that polls it, and this one instantiates all of openraft. Boxing compiles it here.
+    #[inline(never)]
+    fn start_boxed(
+        config: NodeConfig,
+        storage: Storage,
+        machine: Box<dyn StateMachine>,
+        transport: Arc<dyn Transport>,
+        app: Arc<dyn AppHandler>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_on(config, storage, machine, transport, app))
     }
 
     async fn start_on(
@@ -90,14 +104,13 @@ impl Node {
             peer_url: with_port(&config.peer_url, listening.addr),
         };
         let scope = Scope::new(config.seed);
-        let links = Links::new(transport, scope.clone(), identity.raft_id, identity.cluster_id);
+        let links =
+            Links::new(transport, scope.clone(), &config.timing, identity.raft_id, identity.cluster_id);
         let (published_term, applied) = (recovered.machine.published_term(), recovered.machine.applied());
         let network = Network::new(links.clone());
         let saved_vote = recovered.log.saved_vote();
         let starting = Raft::new(identity.raft_id, raft_config, network, recovered.log, recovered.machine);
         let raft = scope.enter(starting).await.map_err(storage_failed("start the Raft core"))?;
-        let stopping = watch::Sender::new(false);
-        let raft = Consensus::new(raft, stopping.subscribe());
         let (settings, diff) = (config.bootstrap_settings.clone(), config.settings_diff.clone());
         let (identity_file, promise) = (storage.identity.clone(), storage.promise.clone());
         let draft = u128::from(scope.next_random()) << 64 | u128::from(scope.next_random());
@@ -125,7 +138,7 @@ impl Node {
             applied,
             published_term,
             fatal: watch::Sender::new(None),
-            stopping,
+            stopping: watch::Sender::new(false),
             proposals: Semaphore::new(MAX_PROPOSALS),
             batcher,
             read_queue,
@@ -155,6 +168,8 @@ fn spawn_tasks(
     });
     scope.spawn(batcher::run(core.clone(), proposals));
     scope.spawn(watch_leader::run(core.clone()));
+    scope.spawn(heartbeats::run(core.clone()));
+    scope.spawn(probes::run(core.clone()));
     scope.spawn(full_disk::run(core.clone()));
     scope.spawn(removed::run(core.clone()));
     scope.spawn(removed::save_membership(core.clone()));

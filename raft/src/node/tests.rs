@@ -3,8 +3,10 @@
 mod address_change;
 mod batching;
 mod bootstrap;
+mod cancellation;
 mod cluster;
 mod damage;
+mod delay;
 mod disk_use;
 mod durability;
 mod failover;
@@ -13,6 +15,7 @@ mod joint_change;
 mod lifecycle;
 mod read_limit;
 mod restored;
+mod slow_links;
 mod snapshot_install;
 mod versions;
 

@@ -11,20 +11,25 @@ use openraft::vote::RaftLeaderId;
 use super::core::Core;
 use crate::error::FatalError;
 use crate::member::{Leadership, LeadershipState};
+use crate::timeouts::{Observation, Role};
 
-/// Watches openraft's server metrics until openraft stops. They change with the cluster's state, not with every entry.
+type ServerMetrics = openraft::metrics::RaftServerMetrics<crate::types::TypeConfig>;
+
+/// Watches openraft's server metrics until openraft stops.
 pub(super) async fn run(core: Arc<Core>) {
     let mut server = core.raft.server_metrics();
     let mut term = core.published_term.clone();
+    let mut previous = None;
     loop {
         let published = *term.borrow_and_update();
-        let next = state(&core, &server.borrow_and_update(), published);
-        core.leadership.send_if_modified(|state| {
-            *state != next && {
-                *state = next;
-                true
-            }
-        });
+        // The last contact changes with every message from the leader, and matters to nothing here.
+        let metrics = ServerMetrics { last_leader_contact: None, ..server.borrow_and_update().clone() };
+        if previous.as_ref().is_none_or(|(seen, seen_term)| (seen, *seen_term) != (&metrics, published)) {
+            core.links.timeouts.observe(observation(&metrics, published));
+            let next = state(&core, &metrics, published);
+            core.leadership.send_if_modified(|state| std::mem::replace(state, next) != *state);
+            previous = Some((metrics, published));
+        }
         let changed = tokio::select! {
             changed = server.changed() => changed.is_ok(),
             changed = term.changed() => changed.is_ok(),
@@ -40,11 +45,7 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-fn state(
-    core: &Core,
-    server: &openraft::metrics::RaftServerMetrics<crate::types::TypeConfig>,
-    published_term: u64,
-) -> LeadershipState {
+fn state(core: &Core, server: &ServerMetrics, published_term: u64) -> LeadershipState {
     let peers: BTreeMap<_, _> =
         server.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect();
     let leader = server.current_leader.and_then(|id| peers.get(&id).map(|peer| peer.info(id)));
@@ -54,4 +55,20 @@ fn state(
     // The first entry of a term is its no-op, so the no-op is applied if any entry of the term is.
     let mine = (leading && published_term == term).then_some(Leadership { term });
     LeadershipState { term, leader, mine }
+}
+
+fn observation(server: &ServerMetrics, published_term: u64) -> Observation {
+    let (term, membership) = (server.vote.leader_id.term(), server.membership_config.membership());
+    let role = match server.current_leader {
+        Some(leader) if leader == server.id => Role::Leader,
+        Some(leader) => Role::Follower { leader },
+        None => Role::Electing,
+    };
+    Observation::State {
+        term,
+        is_established: published_term == term,
+        role,
+        voters: membership.voter_ids().collect(),
+        members: membership.nodes().map(|(id, _)| *id).collect(),
+    }
 }

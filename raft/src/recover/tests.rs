@@ -277,18 +277,6 @@ async fn full_disk_leaves_rows_unchanged_and_node_running() {
     assert_eq!(view.get("a"), Some(Bytes::from_static(b"1")), "the log has the rest");
 }
 
-/// If the log is purged during a read for a follower, the entries after the gap must not be sent as if they were contiguous.
-#[tokio::test]
-async fn replication_read_starts_at_requested_index_or_is_empty() {
-    let (mut first, _storage) =
-        open(Arc::new(SimDisk::new()), Arc::new(MemRows::new()), KvView::default()).await;
-    append(&mut first.log, (1..=4).map(|index| entry(1, index, "a=1")).collect()).await;
-    assert_eq!(first.log.limited_get_log_entries(1, 5).await.unwrap().len(), 4);
-    first.log.purge(LogId::new(1.into(), 2)).await.unwrap();
-    assert_eq!(first.log.limited_get_log_entries(1, 5).await.unwrap(), []);
-    assert_eq!(first.log.limited_get_log_entries(3, 5).await.unwrap().len(), 2);
-}
-
 #[tokio::test]
 async fn missing_snapshot_is_rebuilt_from_rows() {
     let (disk, rows) = (SimDisk::new(), MemRows::new());

@@ -14,7 +14,7 @@ async fn proposals_wait_for_the_batch_in_flight_and_keep_their_order() {
     cluster.start_all(&[0]).await;
     let first = cluster.put("first", "1").await.index;
     let (node, disk) = (cluster.node(0), &cluster.members[&0].disk);
-    let last_index = async || node.core.raft.last_log_index().await.unwrap().unwrap();
+    let last_index = async || node.core.last_log_index().await.unwrap().unwrap();
     let propose = |n: u64| {
         let mut proposal = node.propose(Bytes::from(format!("k={n}"))).boxed();
         assert!((&mut proposal).now_or_never().is_none());

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use ruvector_cluster_storage::{MemRows, OpenError, OpenOptions, RealDisk, SimDisk, SledRows, Storage};
 use tokio::time::Instant;
 
+use super::delay::{Delayed, RoundTrips};
 use crate::config::{Compaction, NodeConfig, Timing};
 use crate::error::{ProposeError, StartError};
 use crate::http::HttpTransport;
@@ -44,6 +45,7 @@ pub(super) struct Member {
 /// Nodes indexed from 0. Their client ports are unused: discovery finds each peer port at the client port + 1,000.
 pub(super) struct Cluster {
     network: TestNetwork,
+    round_trips: RoundTrips,
     base_port: u16,
     pub(super) size: usize,
     pub(super) members: BTreeMap<usize, Member>,
@@ -100,6 +102,7 @@ impl Cluster {
         let segment_bytes = 256 << 10;
         Self {
             network,
+            round_trips: RoundTrips::default(),
             base_port,
             size,
             members: BTreeMap::new(),
@@ -125,6 +128,13 @@ impl Cluster {
             TestNetwork::Memory(network) => network.set_isolated(&self.peer(at), isolated),
             TestNetwork::Http(_) => panic!("sockets are not cut here"),
         }
+    }
+
+    /// Sets the round trip of each node's links. The first call must precede the start of the nodes.
+    pub(super) fn set_round_trips(&self, ms: &[u64]) {
+        let by_url =
+            |(at, ms): (usize, &u64)| (format!("http://{}", self.peer(at)), Duration::from_millis(*ms));
+        *self.round_trips.lock().unwrap() = ms.iter().enumerate().map(by_url).collect();
     }
 
     pub(super) fn cut(&self, one: usize, other: usize) {
@@ -199,7 +209,14 @@ impl Cluster {
     pub(super) async fn start_on(&mut self, at: usize, storage: Storage) -> Result<(), StartError> {
         let peer = self.peer(at);
         let transport: Arc<dyn Transport> = match &mut self.network {
-            TestNetwork::Memory(network) => network.transport(&peer),
+            TestNetwork::Memory(network) if self.round_trips.lock().unwrap().is_empty() => {
+                network.transport(&peer)
+            }
+            TestNetwork::Memory(network) => Arc::new(Delayed::new(
+                network.transport(&peer),
+                format!("http://{peer}"),
+                self.round_trips.clone(),
+            )),
             TestNetwork::Http(held) => {
                 let port = self.base_port + 1_000 + at as u16;
                 held.retain(|listener| listener.local_addr().unwrap().port() != port);

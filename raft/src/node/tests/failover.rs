@@ -57,20 +57,24 @@ async fn majority_elects_leader_while_old_leader_reaches_one_follower() {
     cluster.put("a", "2").await;
 }
 
-/// With two voters, the target of a transfer dies and restarts. openraft can't cancel a transfer, so the old leader serves
-/// nothing, and its heartbeats must not keep the target from campaigning.
+/// With two voters, the target of a transfer dies and restarts. The old leader serves nothing during the transfer, so an
+/// election must end it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crashed_transfer_target_leads_after_restart() {
+async fn election_ends_a_transfer_whose_target_crashed() {
     let mut cluster = Cluster::in_memory(2);
     cluster.start_all(&[0, 1]).await;
     cluster.put("a", "1").await;
     cluster.converge("a", "1").await;
     let (old, next) = (cluster.leader().await, 1 - cluster.leader().await);
     let raft_id = cluster.node(next).raft_id();
+    let before = cluster.node(old).leadership().borrow().mine;
     cluster.crash(next, 1);
-    cluster.node(old).core.raft.transfer_leader(raft_id).await.unwrap();
+    cluster.node(old).core.raft.trigger().transfer_leader(raft_id).await.unwrap();
     cluster.start(next).await;
-    eventually("the other one leads", async || cluster.node(next).leads()).await;
+    eventually("a leader in a later term", async || {
+        cluster.running().any(|(_, node)| node.leadership().borrow().mine > before)
+    })
+    .await;
     cluster.put("a", "2").await;
 }
 

@@ -1,6 +1,6 @@
 //! A joint membership change has two steps, and the leader may crash between them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
@@ -8,29 +8,22 @@ use openraft::async_runtime::WatchReceiver;
 use super::*;
 use crate::member::MemberRole;
 use crate::node::Node;
-use crate::types::Peer;
+use crate::types::{Membership, Payload, Peer};
 
 pub(super) fn is_joint(node: &Node) -> bool {
     let metrics = node.core.raft.server_metrics();
     metrics.borrow_watched().membership_config.membership().get_joint_config().len() > 1
 }
 
-/// Starts removing a voter, and stops at the joint configuration. Needs a runtime with one thread: on others, Raft may commit
-/// the first step during the poll that proposes it.
-async fn begin_voter_removal(node: &Node, voter: u64, keep_as_learner: bool) {
+/// Commits the first step of a voter's removal by joint consensus, as a leader of 0.1.9 does. This build needs two steps only to
+/// replace a voter.
+async fn begin_voter_removal(node: &Node, voter: u64) {
     let raft = &node.core.raft;
-    let mut metrics = raft.server_metrics();
-    let begun = async {
-        while !is_joint(node) {
-            metrics.changed().await.unwrap();
-        }
-    };
-    let change = ChangeMembers::RemoveVoters(BTreeSet::from([voter]));
-    tokio::select! {
-        biased;
-        () = begun => {}
-        done = raft.change_membership(change, keep_as_learner) => panic!("both steps at once: {done:?}"),
-    }
+    let current = raft.server_metrics().borrow_watched().membership_config.membership().clone();
+    let configs =
+        vec![current.voter_ids().collect(), current.voter_ids().filter(|id| *id != voter).collect()];
+    let nodes: BTreeMap<u64, Peer> = current.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
+    raft.append_membership(Membership::new(configs, nodes).unwrap(), Payload::Blank, []).await.unwrap();
 }
 
 /// Crashes the leader during a joint change, and lets the next leader complete it. Returns the outgoing voter if it is still a
@@ -52,7 +45,7 @@ async fn crash_leader_during_joint_change(keep_as_learner: bool) -> Vec<(String,
             let change = ChangeMembers::SetNodes([(gone, learner)].into());
             node.core.raft.change_membership(change, true).await.unwrap();
         }
-        begin_voter_removal(&node, gone, keep_as_learner).await;
+        begin_voter_removal(&node, gone).await;
         eventually("the others have the first step", async || {
             others.iter().all(|at| is_joint(cluster.node(*at)))
         })

@@ -9,8 +9,8 @@ use ruvector_cluster_storage::{SimDisk, SnapshotStore};
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::consensus::Consensus;
 use crate::machine_store::describe;
+use crate::node::core::Raft;
 use crate::position::Position;
 use crate::types::{LogId, Vote};
 
@@ -18,7 +18,7 @@ use crate::types::{LogId, Vote};
 struct Deposed {
     cluster: Cluster,
     at: usize,
-    raft: Consensus,
+    raft: Raft,
     successor: Vote,
     last: LogId,
     calls: JoinSet<()>,
@@ -95,13 +95,16 @@ async fn snapshot_ending_inside_log_rolls_nothing_back() {
     assert_eq!(deposed.cluster.members[&deposed.at].view.get("a"), Some(Bytes::from_static(b"1")));
 }
 
-/// openraft panics if it applies an entry that a snapshot has purged and whose proposal is pending.
+/// Every pending proposal gets a response, and the node survives, although snapshots purge the entries as they commit.
 #[tokio::test(start_paused = true)]
-async fn pending_proposals_are_applied_before_snapshots_purge_them() {
+async fn snapshots_may_purge_pending_proposals() {
     let mut deposed = Deposed::new().await;
     deposed.heartbeat(None).await;
     let disks = [deposed.send_snapshot(2).await, deposed.send_snapshot(4).await];
-    assert_eq!(deposed.cluster.node(deposed.at).status().applied, deposed.last.index());
+    assert!(
+        deposed.cluster.node(deposed.at).status().applied <= deposed.last.index(),
+        "no snapshot is installed yet"
+    );
     assert_eq!(deposed.commit_during_install(&disks).await, Some(4));
 }
 
