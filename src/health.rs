@@ -6,10 +6,12 @@
 //!
 //! Invariants:
 //! - Each finding has a remedy, and no remedy discards data.
+//! - No remedy says to start a node that is running. A node that doesn't respond may be running behind a broken link.
 //! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
 //!   scripts that wait for a healthy cluster.
 
 pub(crate) mod certificates;
+pub(crate) mod control_links;
 pub(crate) mod control_nodes;
 pub(crate) mod data_nodes;
 pub(crate) mod drain_plan;

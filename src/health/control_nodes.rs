@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{Member, MemberRole, WithoutQuorum};
 
 use super::Remedy;
+use super::control_links::ControlLinks;
 use crate::metadata::Metadata;
 use crate::text::some;
 
@@ -67,7 +68,25 @@ fn describe(members: &[&Member]) -> String {
     }))
 }
 
-pub(super) fn gone(gone: &[&Member]) -> Option<Finding> {
+/// Returns the findings for the members with which the leader has lost contact.
+pub(super) fn gone(gone: &[&Member], links: &ControlLinks) -> impl Iterator<Item = Finding> + use<> {
+    let (running, silent): (Vec<&Member>, _) = gone.iter().partition(|member| links.is_running(&member.id));
+    unresponsive(&silent).into_iter().chain(cut_off(&running))
+}
+
+fn cut_off(running: &[&Member]) -> Option<Finding> {
+    running.first()?;
+    let detail =
+        format!("control nodes that are running, but do not respond to the leader: {}", describe(running));
+    let finding =
+        Finding::new(Degraded, "control_nodes_gone", detail).about(running.iter().map(|member| &member.id));
+    Some(
+        finding
+            .remedy("Check their logs, and their links to the leader. To list the addresses", "members list"),
+    )
+}
+
+fn unresponsive(gone: &[&Member]) -> Option<Finding> {
     let Member { id, role, .. } = gone.first()?;
     let detail = format!("control nodes that do not respond: {}", describe(gone));
     let finding = Finding::new(Degraded, "control_nodes_gone", detail).about([id]);
@@ -77,20 +96,26 @@ pub(super) fn gone(gone: &[&Member]) -> Option<Finding> {
         }
         MemberRole::Learner => "",
     };
-    let advice = format!("Start them again. If {id} or its disk is permanently lost, remove it{then}");
+    let advice = format!(
+        "Check their network, or start them again if they have stopped. If {id} or its disk is permanently lost, remove it{then}"
+    );
     Some(finding.remedy_for_nodes(&advice, "members remove").about(gone[1..].iter().map(|member| &member.id)))
 }
 
-/// Returns the finding for a cluster without a leader. `unresponsive` are the members that this control node can't reach.
-pub(crate) fn no_leader(state: &Metadata, why: &str, unresponsive: &[&Member]) -> Finding {
-    let detail = match unresponsive {
-        [] => why.to_owned(),
-        _ => format!("{why}; control nodes that do not respond: {}", describe(unresponsive)),
-    };
-    let detail = detail + data_nodes_without_leader(state);
-    Finding::new(Unavailable, "no_leader", detail).about(unresponsive.iter().map(|member| &member.id)).remedy(
-        "Start the missing control nodes with their data directories; no data is lost. If a majority of the disks is \
-         lost, save a surviving node's state for `snapshot restore`",
+/// Returns the finding for a cluster without a leader.
+pub(crate) fn no_leader(state: &Metadata, why: &str, members: &[Member], links: &ControlLinks) -> Finding {
+    let silent: Vec<&Member> = members.iter().filter(|member| !links.is_running(&member.id)).collect();
+    let data_nodes = data_nodes_without_leader(state);
+    if silent.is_empty() {
+        return Finding::new(Unavailable, "no_leader", format!("{why}{data_nodes}")).remedy(
+            "All control nodes are running. If no leader is elected within seconds, check their links, CPUs and disks. Then",
+            "health --wait healthy",
+        );
+    }
+    let detail = format!("{why}; control nodes that do not respond: {}{data_nodes}", describe(&silent));
+    Finding::new(Unavailable, "no_leader", detail).about(silent.iter().map(|member| &member.id)).remedy(
+        "Check their network, or start them with their data directories if they have stopped; no data is lost. If a \
+         majority of the disks is lost, save a surviving node's state for `snapshot restore`",
         "snapshot save survivor.snapshot --stale",
     )
 }
@@ -111,8 +136,10 @@ fn data_nodes_without_leader(state: &Metadata) -> &'static str {
 }
 
 pub(crate) fn bootstrapping(code: &str, detail: String) -> Finding {
-    Finding::new(Unavailable, code, detail)
-        .remedy("Start all control nodes listed in --seeds. Then", "health --wait healthy")
+    Finding::new(Unavailable, code, detail).remedy(
+        "Check that all control nodes in --seeds run and reach each other. Then",
+        "health --wait healthy",
+    )
 }
 
 pub(crate) fn removed(detail: String) -> Finding {

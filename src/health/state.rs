@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailab
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{Intent, Member, ShardStatus};
 
+use super::control_links::ControlLinks;
 use super::remedy::{Blocker, RAISE_WATERMARK};
 use super::{Remedy, control_nodes, must_stop};
 use crate::leader_view::HeardOf;
@@ -25,6 +26,7 @@ pub(crate) fn assess(
     state: &Metadata,
     leader: Option<NodeId>,
     members: &[Member],
+    links: &ControlLinks,
     heard_of: &HeardOf,
     (findings, targets): (Vec<Finding>, usize),
     now_ms: u64,
@@ -47,7 +49,8 @@ pub(crate) fn assess(
     health.extend(alive_by_gossip(&down, heard_of, blocker));
     health.extend(findings);
     health.extend(shards(state, targets, blocker));
-    health.extend(control_nodes::gone(&gone));
+    health.extend(control_nodes::gone(&gone, links));
+    health.extend(links.slow());
     health.extend(paused(state));
     health.extend(without_quorum_unset(state));
     health
@@ -173,8 +176,8 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blocker: Option<Blocker>) -> 
     let status = if are_drained { Healthy } else { Degraded };
     let finding = Finding::new(status, "nodes_down", format!("data nodes down: {}", names.join(", ")));
     let finding = finding.about(down.iter().map(|row| &row.id));
-    let start =
-        format!("Start or resume {}", some(down.iter().map(|row| format!("{} at {}", row.id, row.addr))));
+    let addresses = some(down.iter().map(|row| format!("{} at {}", row.id, row.addr)));
+    let start = format!("Check the network of {addresses}, or start or resume them if they have stopped");
     Some(if are_drained {
         finding.remedy_for_nodes("They are drained. Unless they will come back", "nodes remove")
     } else if down.iter().all(|row| state.copies_of(&row.id) == 0) {

@@ -141,8 +141,15 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
                 .result
                 .unwrap();
         }
-        let health =
-            assess(&state, None, &[], &HeardOf::default(), (findings(&state, &leader_view), targets), 0);
+        let health = assess(
+            &state,
+            None,
+            &[],
+            &Default::default(),
+            &HeardOf::default(),
+            (findings(&state, &leader_view), targets),
+            0,
+        );
         health.reasons.into_iter().find(|reason| reason.code == "nodes_down").unwrap().remedy
     };
     assert_eq!(first_remedy(false, 3, 10), "ruvector-cluster nodes drain --wait d3");
@@ -221,12 +228,28 @@ fn silent_voter_lowers_failures_tolerated() {
     let leader = || Some(NodeId::new("a").unwrap());
     let all = [voter("a", None), voter("b", Some(20)), voter("c", Some(30))];
     assert_eq!(
-        assess(&Metadata::new(), leader(), &all, &HeardOf::default(), Default::default(), 0)
-            .failures_tolerated,
+        assess(
+            &Metadata::new(),
+            leader(),
+            &all,
+            &Default::default(),
+            &HeardOf::default(),
+            Default::default(),
+            0
+        )
+        .failures_tolerated,
         1
     );
     let less = [voter("a", None), voter("b", Some(20)), voter("c", Some(60_000))];
-    let health = assess(&Metadata::new(), leader(), &less, &HeardOf::default(), Default::default(), 0);
+    let health = assess(
+        &Metadata::new(),
+        leader(),
+        &less,
+        &Default::default(),
+        &HeardOf::default(),
+        Default::default(),
+        0,
+    );
     assert_eq!(health.failures_tolerated, 0);
     assert!(health.reasons.iter().any(|r| r.code == "control_nodes_gone" && r.detail.contains('c')));
 }
@@ -239,6 +262,7 @@ fn silent_learner_is_reported_but_keeps_failures_tolerated() {
         &Metadata::new(),
         Some(NodeId::new("a").unwrap()),
         &members,
+        &Default::default(),
         &HeardOf::default(),
         Default::default(),
         0,
@@ -249,7 +273,23 @@ fn silent_learner_is_reported_but_keeps_failures_tolerated() {
 
 #[test]
 fn cluster_is_unavailable_before_bootstrap() {
-    let health = assess(&Metadata::new(), None, &[], &HeardOf::default(), Default::default(), 0);
+    let health =
+        assess(&Metadata::new(), None, &[], &Default::default(), &HeardOf::default(), Default::default(), 0);
     assert_eq!(health.status, HealthStatus::Unavailable);
     assert_eq!(health.reasons[0].code, "not_founded");
+}
+
+#[test]
+fn running_control_node_is_never_to_be_started() {
+    let members = [voter("a", Some(0)), voter("b", Some(5)), voter("c", Some(9_000))];
+    let [a, b, c] = members.each_ref().map(|member| member.id.clone());
+    let advice = |reached_by_b: &NodeId| {
+        let reports = [(a.clone(), [].into()), (b.clone(), [(reached_by_b.clone(), None)].into())];
+        let links = super::control_links::ControlLinks(reports.into());
+        let no_leader = super::control_nodes::no_leader(&Metadata::new(), "", &members, &links);
+        let gone = super::control_nodes::gone(&[&members[2]], &links).next().unwrap();
+        [no_leader, gone].map(|finding| finding.advice.to_lowercase())
+    };
+    assert!(advice(&c).iter().all(|advice| !advice.contains("start")), "{:?}", advice(&c));
+    assert!(advice(&a).iter().all(|advice| advice.contains("if they have stopped")), "{:?}", advice(&a));
 }

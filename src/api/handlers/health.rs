@@ -25,6 +25,7 @@ use crate::api::handlers::security;
 use crate::api::peers::messages::{LeaderReport, SelfReport};
 use crate::api::response::{self, HandlerResult};
 use crate::health::certificates::{self, TlsReport};
+use crate::health::control_links::ControlLinks;
 use crate::health::data_nodes;
 use crate::health::{control_nodes, state::assess};
 use crate::leader_view::LeaderView;
@@ -101,8 +102,10 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
     let (state, moving) = (app.published(), from_leader.moving);
     let out_of_contact = control_nodes::out_of_contact(leader.as_ref().ok(), &members);
     let reports = self_report::collect(app, &members, &out_of_contact).await;
-    let unresponsive = members.iter().zip(&reports).filter(|(_, report)| report.is_none());
-    let unresponsive: Vec<&Member> = unresponsive.map(|(member, _)| member).collect();
+    let responses =
+        || members.iter().zip(&reports).filter_map(|(member, report)| Some((&member.id, report.as_ref()?)));
+    let links =
+        ControlLinks(responses().map(|(id, report)| (id.clone(), report.round_trips.clone())).collect());
     let leader = leader.map_err(|error| {
         leaderless(
             app,
@@ -110,12 +113,11 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
                 "the control cluster is not responding: {}",
                 error.detail.trim_end_matches("; nothing was done")
             ),
-            &unresponsive,
+            &links,
         )
     });
-    let tls = members.iter().zip(&reports);
-    let tls = tls.filter_map(|(member, report)| Some((&member.id, report.as_ref()?.tls.as_ref()?))).collect();
-    let mut health = combine(app, &state, leader, &members, from_leader, &tls);
+    let tls = responses().filter_map(|(id, report)| Some((id, report.tls.as_ref()?))).collect();
+    let mut health = combine(app, &state, leader, &members, &links, from_leader, &tls);
     health.extend(reports.iter().flatten().flat_map(|report| report.findings.clone()));
     HealthCheck { state, health, members, reports, moving }
 }
@@ -125,10 +127,11 @@ pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, HealthReport) {
     let state = app.published();
     let from_leader = leader_report::local(app, &state).await;
     let leader = leader(app).filter(|_| !app.is_removed());
-    let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &[]));
+    let links = self_report::local_links(app);
+    let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &links));
     let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
     let tls = own.iter().map(|(id, report)| (id, report)).collect();
-    (state.revision(), combine(app, &state, leader, &members::members(app), from_leader, &tls))
+    (state.revision(), combine(app, &state, leader, &members::members(app), &links, from_leader, &tls))
 }
 
 fn combine(
@@ -136,6 +139,7 @@ fn combine(
     state: &Metadata,
     leader: Result<NodeId, Finding>,
     members: &[Member],
+    links: &ControlLinks,
     from_leader: LeaderReport,
     tls: &BTreeMap<&NodeId, &TlsReport>,
 ) -> HealthReport {
@@ -147,6 +151,7 @@ fn combine(
         state,
         leader.as_ref().ok().cloned(),
         members,
+        links,
         &heard_of,
         (from_leader.findings, targets),
         app.clock.wall_ms(),
@@ -168,13 +173,13 @@ fn combine(
 }
 
 /// Returns the finding for a control node that has no leader.
-pub(crate) fn leaderless(app: &App, why: &str, unresponsive: &[&Member]) -> Finding {
+pub(crate) fn leaderless(app: &App, why: &str, links: &ControlLinks) -> Finding {
     if app.is_removed() {
         control_nodes::removed(REMOVED.to_owned())
     } else if let Phase::Waiting { why } = &*app.node.phase().borrow() {
         control_nodes::bootstrapping("no_leader", why.clone())
     } else {
-        control_nodes::no_leader(&app.published(), why, unresponsive)
+        control_nodes::no_leader(&app.published(), why, &members::members(app), links)
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         health.reasons
     } else {
         app.metrics.observe_troubles(0, 0);
-        let leaderless = (!has_leader).then(|| health::leaderless(&app, "", &[]));
+        let leaderless = (!has_leader).then(|| health::leaderless(&app, "", &self_report::local_links(&app)));
         self_report::local(&app).findings.into_iter().chain(leaderless).collect()
     };
     add_findings(&mut scrape, &findings);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::read_queue::{Row, RowView};
 use crate::health::certificates::TlsReport;
+use crate::health::control_links::RoundTrips;
 
 /// The path on which a follower fetches the soft fields of rows from the leader.
 pub(super) const ROW_VIEWS_PATH: &str = "/v1/told";
@@ -21,6 +22,7 @@ pub(crate) struct SelfReport {
     pub(crate) last_backup_ms: Option<u64>,
     pub(crate) findings: Vec<Finding>,
     pub(crate) tls: Option<TlsReport>,
+    pub(crate) round_trips: RoundTrips,
 }
 
 /// The leader's report about the data nodes.

@@ -1,5 +1,5 @@
-//! Asks each control node for its version, its certificates and its own problems, as input to `GET /v1/health`. These requests
-//! work without a leader.
+//! Asks each control node for its version, its certificates, its round trips and its own problems, as input to
+//! `GET /v1/health`. These requests work without a leader.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use crate::api::handlers::resume::recovery;
 use crate::api::handlers::security;
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
+use crate::health::control_links::{ControlLinks, RoundTrips};
 use crate::health::control_nodes;
 
 /// `POST /v1/self`, from another control node.
@@ -31,7 +32,22 @@ pub(crate) fn local(app: &App) -> SelfReport {
         last_backup_ms: app.metrics.last_backup_ms(),
         findings: findings.chain(security::own_findings(app)).collect(),
         tls: security::tls_report(app),
+        round_trips: round_trips(app),
     }
+}
+
+fn round_trips(app: &App) -> RoundTrips {
+    let measured = app.node.round_trips();
+    let named = app.node.members().into_iter().filter_map(|member| {
+        let ms = measured.get(&member.info.raft_id)?.and_then(|time| u64::try_from(time.as_millis()).ok());
+        Some((NodeId::new(&member.info.name).ok()?, ms))
+    });
+    named.collect()
+}
+
+/// Returns this control node's own links.
+pub(crate) fn local_links(app: &App) -> ControlLinks {
+    ControlLinks(NodeId::new(app.node.name()).into_iter().map(|own| (own, round_trips(app))).collect())
 }
 
 /// Returns the members' reports in order, with `None` for an unresponsive member. Members in `gone` are not queried.
