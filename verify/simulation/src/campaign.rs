@@ -28,7 +28,7 @@ pub struct Campaign {
     /// The number of consecutive seeds.
     pub seeds: u64,
     /// No new run begins after this time.
-    pub minutes: Option<u64>,
+    pub seconds: Option<u64>,
     /// Number of threads.
     pub jobs: usize,
     /// Whether to stop at the first run with a violation.
@@ -64,7 +64,7 @@ pub fn campaign(plan: &Campaign) -> Outcome {
     let work = || {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
-            let over_ms = plan.minutes.map(|minutes| minutes * 60_000);
+            let over_ms = plan.seconds.map(|seconds| seconds * 1_000);
             let passed_ms = SystemClock.boot_ms().saturating_sub(began_ms);
             if at >= all || stopped.load(Ordering::Relaxed) || over_ms.is_some_and(|over| passed_ms >= over) {
                 return;

@@ -60,6 +60,7 @@ impl Cluster {
     #[must_use]
     pub fn new(world: World) -> Arc<Self> {
         let plan = world.plan.clone();
+        world.net.set_control_round_trip(plan.control_round_trip_ms);
         let seeds: Vec<String> = (1..=plan.control_nodes).map(|n| address(n).to_string()).collect();
         let node = |n| {
             let mut seeds = seeds.clone();

@@ -1,9 +1,9 @@
-//! Tests elections under specific partitions that random faults are unlikely to produce.
+//! Tests elections on slow networks, and under specific partitions that random faults are unlikely to produce.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::{Ask, Chance};
 
 use crate::cluster::Cluster;
 use crate::control::{End, World};
@@ -15,8 +15,11 @@ use crate::trace::Trace;
 
 /// Creates five control nodes on a fault-free network, without data nodes.
 fn five(seed: u64) -> Arc<Cluster> {
-    let plan =
-        Plan { control_nodes: 5, data_nodes: 0, rough_founding: false, expects: None, ..Plan::of(seed) };
+    cluster_of(Plan { control_nodes: 5, data_nodes: 0, ..Plan::of(seed) })
+}
+
+fn cluster_of(plan: Plan) -> Arc<Cluster> {
+    let (seed, plan) = (plan.seed, Plan { rough_founding: false, expects: None, ..plan });
     let (chance, trace) = (Chance::new(seed), Trace::new(false));
     let net = Net::new(chance.fork(), trace.clone());
     let (recorder, reference) = (Recorder::default(), Reference::default());
@@ -54,6 +57,27 @@ async fn majority_elects_despite_partially_connected_old_leader() {
             cluster.world.net.set_cut(&other.name, &old, true);
         }
         next_leader(&cluster, Some(&old)).await;
+        cluster.end();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_network_keeps_its_leader_and_data_nodes_with_default_settings() {
+    for (seed, round_trip_ms) in [(107, 50), (117, 50), (109, 200), (119, 200)] {
+        let cluster = cluster_of(Plan::of(seed));
+        cluster.start();
+        let get = async |path| cluster.operate(&Ask::get(path)).await.expect(path).body;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let term = get("/v1/cluster").await["term"].as_u64().unwrap();
+        for _ in 0..20 {
+            let health = get("/v1/health").await;
+            assert_eq!(health["status"], "healthy", "seed {seed}: {health}");
+            let names = |ms| health.to_string().contains(&format!("a round trip of {ms} ms between n"));
+            assert!((round_trip_ms..round_trip_ms + 5).any(names), "seed {seed}: {health}");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(get("/v1/cluster").await["term"], term, "seed {seed}");
+        assert_eq!(cluster.world.reference.failovers().all, 0, "seed {seed}");
         cluster.end();
     }
 }

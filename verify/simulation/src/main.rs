@@ -11,6 +11,8 @@ use ruvector_cluster_simulation::table::{self, Cell};
 
 /// Like [`REGRESSIONS`], for runs with splits or changes of the replication factor.
 const RESIZING_REGRESSIONS: &[u64] = &[41, 52, 64];
+/// Runs with round trips of 50 and 200 ms between the control nodes.
+const SLOW_NETWORKS: &[u64] = &[107, 109];
 
 /// Simulates whole clusters under faults derived from seeds. Exits 1 on a violation, and 3 if the runs had too little activity.
 #[derive(Parser)]
@@ -36,6 +38,9 @@ struct Options {
     /// Keeps starting runs for this long.
     #[arg(long)]
     minutes: Option<u64>,
+    /// Like --minutes.
+    #[arg(long, conflicts_with_all = ["minutes", "seeds", "table"])]
+    seconds: Option<u64>,
     /// The first seed. By default it is derived from the current time, and printed.
     #[arg(long)]
     from: Option<u64>,
@@ -81,16 +86,17 @@ fn main() -> ExitCode {
         return one(seed, options.print);
     }
     let from = options.from.unwrap_or_else(|| SystemClock.wall_ms());
+    let seconds = options.seconds.or(options.minutes.map(|minutes| minutes * 60));
     let plan = Campaign {
         without: Vec::new(),
         regressions: if options.fresh_only {
             Vec::new()
         } else {
-            [REGRESSIONS, RESIZING_REGRESSIONS].concat()
+            [REGRESSIONS, RESIZING_REGRESSIONS, SLOW_NETWORKS].concat()
         },
         from,
-        seeds: options.seeds.unwrap_or(if options.minutes.is_some() { u64::MAX >> 1 } else { 20 }),
-        minutes: options.minutes,
+        seeds: options.seeds.unwrap_or(if seconds.is_some() { u64::MAX >> 1 } else { 20 }),
+        seconds,
         jobs: options.jobs,
         stops_at_first: false,
         prints: true,
@@ -205,7 +211,7 @@ mod mutated {
             regressions: Vec::new(),
             from: options.from.unwrap_or(1),
             seeds: options.seeds.unwrap_or(60),
-            minutes: None,
+            seconds: None,
             jobs: options.jobs,
             stops_at_first: false,
             prints: false,

@@ -108,6 +108,8 @@ struct State {
     unreached: BTreeSet<(String, String)>,
     /// The extra delay of each link, in microseconds.
     slow: BTreeMap<(String, String), u64>,
+    /// The permanent extra delay of the links between control nodes, in microseconds.
+    control_delay_us: u64,
     gate: Gate,
     counts: NetCounts,
 }
@@ -123,6 +125,7 @@ impl Net {
             cut: BTreeSet::new(),
             unreached: BTreeSet::new(),
             slow: BTreeMap::new(),
+            control_delay_us: 0,
             gate: Gate::open(),
             counts: NetCounts::default(),
         };
@@ -164,6 +167,11 @@ impl Net {
     /// Adds `us` microseconds of delay to the link from `from` to `to`.
     pub fn set_slow(&self, from: &str, to: &str, us: u64) {
         self.state().slow.insert((from.to_owned(), to.to_owned()), us);
+    }
+
+    /// Adds `ms` to the round trip between all present and future control nodes. [`Net::heal`] doesn't remove it.
+    pub fn set_control_round_trip(&self, ms: u64) {
+        self.state().control_delay_us = ms * 1_000 / 2;
     }
 
     /// Restores all links and removes their extra delays.
@@ -283,6 +291,10 @@ impl Net {
             us *= state.chance.between(2, 50);
         }
         us += state.slow.get(&link).copied().unwrap_or(0);
+        // Only control nodes have names such as `n1`.
+        if from != to && from.starts_with('n') && to.starts_with('n') {
+            us += state.control_delay_us;
+        }
         Some(Instant::now() + Duration::from_micros(us))
     }
 

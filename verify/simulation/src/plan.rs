@@ -40,6 +40,9 @@ pub const REGRESSIONS: &[u64] = &[
 /// The seeds up to this one have no [`Plan::resizing`] either. They detect the mutants that don't concern splits.
 const LAST_FIXED_SIZE_SEED: u64 = 40;
 
+/// The seeds up to this one have no [`Plan::control_round_trip_ms`], so that they keep detecting the mutants.
+const LAST_LOCAL_SEED: u64 = 100;
+
 /// The configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -76,6 +79,8 @@ pub struct Plan {
     pub resizing: Vec<FaultKind>,
     /// The network's quality while faults are injected.
     pub quality: Quality,
+    /// The round trip that is added between control nodes for the whole run: 0, 50 or 200 ms.
+    pub control_round_trip_ms: u64,
     /// Whether the run ends by destroying all control nodes and restoring a backup.
     pub restores: bool,
 }
@@ -109,8 +114,13 @@ impl Plan {
         let control_nodes = if chance.per_mille(700) { 3 } else { 5 };
         let rough_founding = comes("rough-founding", 250);
         let expects = (rough_founding && comes("expects", 500)).then_some(control_nodes);
+        let control_round_trip_ms = control_round_trip_ms(seed);
+        // Short leases fit more failovers into a run, but are no match for a slow network. There, the defaults must work.
+        let (failure_timeout_ms, lease_ms, heartbeat_interval_ms) =
+            if control_round_trip_ms == 0 { (2_000, 1_600, 300) } else { (5_000, 4_000, 1_000) };
         Self {
             seed,
+            control_round_trip_ms,
             control_nodes,
             rough_founding,
             expects,
@@ -118,9 +128,9 @@ impl Plan {
             settings: Settings {
                 num_shards: u32::try_from(chance.between(3, 8)).unwrap_or(3),
                 replication_factor,
-                failure_timeout_ms: 2_000,
-                lease_ms: 1_600,
-                heartbeat_interval_ms: 300,
+                failure_timeout_ms,
+                lease_ms,
+                heartbeat_interval_ms,
             },
             without_quorum,
             mixes_transports,
@@ -182,6 +192,16 @@ impl Plan {
 /// Decides whether the seed enables the named option. Each option has its own generator, so adding one doesn't change the others.
 fn comes(seed: u64, name: &str, per_mille: u32) -> bool {
     Chance::new(hash_of(&[&seed.to_le_bytes(), name.as_bytes()])).per_mille(per_mille)
+}
+
+/// One seed in ten has each slow round trip, so that any ten consecutive seeds cover both.
+fn control_round_trip_ms(seed: u64) -> u64 {
+    match seed % 10 {
+        _ if seed <= LAST_LOCAL_SEED || REGRESSIONS.contains(&seed) => 0,
+        7 => 50,
+        9 => 200,
+        _ => 0,
+    }
 }
 
 fn quality(chance: &Chance) -> Quality {

@@ -121,6 +121,7 @@ fn plan(cell: Cell, seed: u64) -> Plan {
         faults: Vec::new(),
         resizing: Vec::new(),
         quality: Quality::GOOD,
+        control_round_trip_ms: 0,
         restores: false,
     }
 }
