@@ -15,7 +15,8 @@
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
 #   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability)
-#   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated (writes)
+#   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
+#                                 (writes, reads, failover)
 #   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
 #                                 or compares loading and copying with them (search)
 #   --compare-client DIR          the clients/python of the build in --compare, by default that of commit 443464f (search)
@@ -139,10 +140,10 @@ run() {
     run_program "$bin/$1" "${@:2}" --bin-dir "$bin" --work-dir "$work" || status=$?
 }
 
-if wants writes; then run bench-control writes ${control[@]+"${control[@]}"} ${compare[@]+"${compare[@]}"}; fi
-for each in reads failover tls; do
-    if wants "$each"; then run bench-control "$each" ${control[@]+"${control[@]}"}; fi
+for each in writes reads failover; do
+    if wants "$each"; then run bench-control "$each" ${control[@]+"${control[@]}"} ${compare[@]+"${compare[@]}"}; fi
 done
+if wants tls; then run bench-control tls ${control[@]+"${control[@]}"}; fi
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi

@@ -19,8 +19,10 @@ pub(crate) const DATA_NODES: usize = 1_000;
 /// The number of shards that are read.
 pub(crate) const SHARDS: usize = 64;
 
-/// The index of the control cluster in the result of [`start_both`], and in [`TITLES`].
+/// The index of the control cluster in the result of [`start_all`], and in [`TITLES`].
 pub(crate) const CONTROL: usize = 0;
+/// The same for etcd.
+pub(crate) const ETCD: usize = 1;
 /// The names of the two clusters in tables.
 pub(crate) const TITLES: [&str; 2] = ["ruvector-cluster", "etcd"];
 /// The pause before a load, so that the previous load's background writes can finish.
@@ -51,6 +53,15 @@ impl Cluster {
         self
     }
 
+    /// Moves the current leader of a control cluster to the front.
+    ///
+    /// # Errors
+    /// If the nodes don't agree on a leader in time.
+    pub(crate) async fn update_leader(&mut self, client: &Client) -> Result<()> {
+        *self = find_leader(client, self.names.clone(), self.urls.clone()).await?;
+        Ok(())
+    }
+
     /// Kills its processes.
     ///
     /// # Errors
@@ -68,15 +79,25 @@ impl Cluster {
     }
 }
 
-/// Starts the control cluster, registers its data nodes, and starts etcd. While one cluster is under load, the other only
-/// sends Raft heartbeats.
+/// Starts this build, etcd and the builds in `others`, in that order, and registers the data nodes. While one cluster is under
+/// load, the others only send Raft heartbeats.
 ///
 /// # Errors
 /// If a cluster does not start or elects no leader, or a registration fails.
-pub(crate) async fn start_both(client: &Client, processes: &mut Processes) -> Result<[Cluster; 2]> {
+pub(crate) async fn start_all(
+    client: &Client,
+    others: &[PathBuf],
+    processes: &mut Processes,
+) -> Result<Vec<Cluster>> {
     let control = start_control_cluster(client, processes).await?;
     register(client, &control, DATA_NODES).await?;
-    Ok([control, start_etcd(client, processes).await?])
+    let mut running = vec![control, start_etcd(client, processes).await?];
+    for (build, program) in others.iter().enumerate() {
+        let other = start_other_build(client, processes, build, program).await?;
+        register(client, &other, DATA_NODES).await?;
+        running.push(other);
+    }
+    Ok(running)
 }
 
 /// Returns the indexes `0..count` in the order of measurement, which is reversed on every other turn.

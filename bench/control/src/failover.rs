@@ -1,5 +1,6 @@
 //! Measures how long writes are unavailable after the leader is killed with SIGKILL, and during a leadership transfer.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::Common;
 use crate::client::{Client, TIMEOUT, until};
 use crate::clusters::{self, Cluster};
 use crate::figures::{median, ms, percentile, print_ratio, table};
@@ -29,9 +29,10 @@ const SETTLE: Duration = Duration::from_millis(1_500);
 ///
 /// # Errors
 /// If a cluster fails to start, or does not accept writes again in time.
-pub(crate) async fn run(_: &Common, processes: &mut Processes) -> Result<()> {
+pub(crate) async fn run(others: &[PathBuf], processes: &mut Processes) -> Result<()> {
     let client = Client::new()?;
-    let (killed, transferred) = measure_control(&client, processes).await?;
+    let cluster = clusters::start_control_cluster(&client, processes).await?;
+    let (killed, transferred) = measure_control(&client, processes, cluster).await?;
     let etcd = measure_etcd(&client, processes).await?;
     let row = |what: &str, times: &[Duration]| {
         let seconds: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
@@ -44,11 +45,20 @@ pub(crate) async fn run(_: &Common, processes: &mut Processes) -> Result<()> {
             ms(percentile(times, 100)),
         ]
     };
-    let rows = [
+    let mut rows = vec![
         row("ruvector-cluster, leader killed", &killed),
         row("etcd, leader killed", &etcd),
         row("ruvector-cluster, leadership transferred", &transferred),
     ];
+    let mut peers = vec![("etcd".to_owned(), etcd)];
+    for (build, program) in others.iter().enumerate() {
+        let cluster = clusters::start_other_build(&client, processes, build, program).await?;
+        let (killed, transferred) = measure_control(&client, processes, cluster).await?;
+        let title = program.display().to_string();
+        rows.push(row(&format!("{title}, leader killed"), &killed));
+        rows.push(row(&format!("{title}, leadership transferred"), &transferred));
+        peers.push((title, killed));
+    }
     table(
         "Time to the next acknowledged write, with default settings",
         &["event", "runs", "median", "p90", "max"],
@@ -57,22 +67,27 @@ pub(crate) async fn run(_: &Common, processes: &mut Processes) -> Result<()> {
     let median_time =
         |times: &[Duration]| median(&times.iter().map(Duration::as_secs_f64).collect::<Vec<f64>>());
     println!();
-    print_ratio("median failover time, etcd / ruvector-cluster", median_time(&etcd) / median_time(&killed));
+    for (title, times) in peers {
+        print_ratio(
+            &format!("median failover time, {title} / ruvector-cluster"),
+            median_time(&times) / median_time(&killed),
+        );
+    }
     Ok(())
 }
 
 async fn measure_control(
     client: &Client,
     processes: &mut Processes,
+    mut cluster: Cluster,
 ) -> Result<(Vec<Duration>, Vec<Duration>)> {
-    let mut cluster = clusters::start_control_cluster(client, processes).await?;
     clusters::register(client, &cluster, 1).await?;
     let killed = kill_control_leaders(client, processes, &mut cluster, KILLS).await?;
     let mut transferred = Vec::new();
     for _ in 0..TRANSFERS {
         tokio::time::sleep(SETTLE).await;
         transferred.push(longest_gap_in_transfer(client, &cluster).await?);
-        cluster = clusters::find_control_leader(client, processes).await?;
+        cluster.update_leader(client).await?;
     }
     cluster.kill(processes)?;
     Ok((killed, transferred))
@@ -93,7 +108,7 @@ pub(crate) async fn kill_control_leaders(
         tokio::time::sleep(SETTLE).await;
         killed.push(kill(client, processes, cluster, write).await?);
         processes.restart(&cluster.names[0])?;
-        *cluster = clusters::find_control_leader(client, processes).await?;
+        cluster.update_leader(client).await?;
     }
     Ok(killed)
 }

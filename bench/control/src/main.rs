@@ -48,20 +48,24 @@ struct Common {
     seconds: u64,
 }
 
+/// The options of the benchmarks that compare builds.
+#[derive(Clone, Debug, Args)]
+struct Compared {
+    #[command(flatten)]
+    common: Common,
+    /// The `ruvector-cluster` binary of another build, to measure in the same run. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    compare: Vec<PathBuf>,
+}
+
 #[derive(Clone, Debug, Subcommand)]
 enum Benchmark {
     /// Measures label updates on 1,000 data nodes, compared with etcd's puts.
-    Writes {
-        #[command(flatten)]
-        common: Common,
-        /// The `ruvector-cluster` binary of another build, to measure in the same run. May be repeated.
-        #[arg(long, value_name = "FILE")]
-        compare: Vec<PathBuf>,
-    },
+    Writes(Compared),
     /// Measures reads of a shard's metadata, compared with etcd's range requests and a bare axum handler.
-    Reads(Common),
+    Reads(Compared),
     /// Measures how long writes are unavailable after a leader is killed, and during a leadership transfer.
-    Failover(Common),
+    Failover(Compared),
     /// Measures writes, reads and leader failover, with and without TLS and tokens.
     Tls(Common),
     /// Sustains full write load, and fails if there is an election or a failed request.
@@ -98,15 +102,16 @@ async fn main() -> ExitCode {
         Benchmark::Bare { listen, body } => {
             reads::serve_bare(&listen, &body).await.map(|()| ExitCode::SUCCESS)
         }
-        Benchmark::Writes { common, compare } => {
+        Benchmark::Writes(Compared { common, compare }) => {
             run_benchmark(&common, async |common, processes| writes::run(common, &compare, processes).await)
                 .await
         }
-        Benchmark::Reads(common) => {
-            run_benchmark(&common, async |common, processes| reads::run(common, processes).await).await
+        Benchmark::Reads(Compared { common, compare }) => {
+            run_benchmark(&common, async |common, processes| reads::run(common, &compare, processes).await)
+                .await
         }
-        Benchmark::Failover(common) => {
-            run_benchmark(&common, async |common, processes| failover::run(common, processes).await).await
+        Benchmark::Failover(Compared { common, compare }) => {
+            run_benchmark(&common, async |_, processes| failover::run(&compare, processes).await).await
         }
         Benchmark::Tls(common) => {
             run_benchmark(&common, async |common, processes| tls::run(common, processes).await).await

@@ -1,7 +1,7 @@
 //! The read benchmark: 64 clients fetch a shard. The baselines are etcd's range requests, and a bare axum handler that returns
 //! the same bytes.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,28 +72,33 @@ fn etcd_ranges(is_serializable: bool) -> Requests {
 ///
 /// # Errors
 /// If a cluster or a request fails.
-pub(crate) async fn run(common: &Common, processes: &mut Processes) -> Result<()> {
+pub(crate) async fn run(common: &Common, others: &[PathBuf], processes: &mut Processes) -> Result<()> {
     let client = Client::new()?;
     let mut bare = Vec::new();
-    let mut costs: [[Vec<Cost>; 2]; MODES.len()] = Default::default();
+    let builds = others.iter().map(|program| program.display().to_string());
+    let titles: Vec<String> = clusters::TITLES.map(str::to_owned).into_iter().chain(builds).collect();
+    let mut costs = MODES.map(|_| titles.iter().map(|_| Vec::new()).collect::<Vec<Vec<Cost>>>());
     for round in 0..common.rounds {
-        let both = clusters::start_both(&client, processes).await?;
-        let shard = wait_for_shards(&client, &both[0]).await?;
-        for n in 0..SHARDS {
-            clusters::etcd_put(&client, &both[1].urls[0], &format!("shards/{n}"), &shard).await?;
+        let running = clusters::start_all(&client, others, processes).await?;
+        for other in &running[clusters::TITLES.len()..] {
+            wait_for_shards(&client, other).await?;
         }
-        let handler = start_bare(common, &client, processes, &both[0]).await?;
+        let shard = wait_for_shards(&client, &running[0]).await?;
+        for n in 0..SHARDS {
+            clusters::etcd_put(&client, &running[1].urls[0], &format!("shards/{n}"), &shard).await?;
+        }
+        let handler = start_bare(common, &client, processes, &running[0]).await?;
         bare.push(measure(common, processes, &handler, &MODES[0], clusters::CONTROL).await?);
         handler.kill(processes)?;
         for (n, mode) in MODES.iter().enumerate() {
-            for which in clusters::alternating_order(round + n, both.len()) {
-                costs[n][which].push(measure(common, processes, &both[which], mode, which).await?);
+            for which in clusters::alternating_order(round + n, running.len()) {
+                costs[n][which].push(measure(common, processes, &running[which], mode, which).await?);
             }
         }
-        both.iter().try_for_each(|cluster| cluster.kill(processes))?;
+        running.iter().try_for_each(|cluster| cluster.kill(processes))?;
         eprintln!("round {} of {} done", round + 1, common.rounds);
     }
-    print(&bare, &costs);
+    print(&titles, &bare, &costs);
     Ok(())
 }
 
@@ -104,7 +109,7 @@ async fn measure(
     mode: &ReadMode,
     which: usize,
 ) -> Result<Cost> {
-    let (reads, writes) = if which == clusters::CONTROL {
+    let (reads, writes) = if which != clusters::ETCD {
         (shard_reads(mode.is_stale), writes::label_updates(DATA_NODES))
     } else {
         (etcd_ranges(mode.is_stale), writes::etcd_puts(ETCD_CONNECTIONS))
@@ -200,10 +205,10 @@ fn row(mode: &str, title: &str, costs: &[Cost]) -> Vec<String> {
     ]
 }
 
-fn print(bare: &[Cost], costs: &[[Vec<Cost>; 2]; MODES.len()]) {
+fn print(titles: &[String], bare: &[Cost], costs: &[Vec<Vec<Cost>>]) {
     let mut rows = vec![row("constant", "bare axum handler", bare)];
-    for (mode, pair) in MODES.iter().zip(costs) {
-        rows.extend(clusters::TITLES.iter().zip(pair).map(|(title, costs)| row(mode.title, title, costs)));
+    for (mode, systems) in MODES.iter().zip(costs) {
+        rows.extend(titles.iter().zip(systems).map(|(title, costs)| row(mode.title, title, costs)));
     }
     let head = [
         "read",
@@ -219,7 +224,9 @@ fn print(bare: &[Cost], costs: &[[Vec<Cost>; 2]; MODES.len()]) {
     let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
     println!();
     print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][0]) / per_s(bare));
-    for (mode, [control, etcd]) in MODES.iter().zip(costs).filter(|(mode, _)| !mode.has_write_load) {
-        print_ratio(&format!("{}, ratio to etcd", mode.title), per_s(control) / per_s(etcd));
+    for (mode, systems) in MODES.iter().zip(costs).filter(|(mode, _)| !mode.has_write_load) {
+        for (title, other) in titles.iter().zip(systems).skip(1) {
+            print_ratio(&format!("{}, ratio to {title}", mode.title), per_s(&systems[0]) / per_s(other));
+        }
     }
 }

@@ -90,12 +90,7 @@ pub(crate) async fn run(common: &Common, others: &[PathBuf], processes: &mut Pro
     let (client, contenders) = (Client::new()?, contenders(others));
     let mut costs = CLIENTS.map(|_| contenders.iter().map(|_| Vec::new()).collect::<Vec<Vec<Cost>>>());
     for round in 0..common.rounds {
-        let mut running = Vec::from(clusters::start_both(&client, processes).await?);
-        for (n, program) in others.iter().enumerate() {
-            let other = clusters::start_other_build(&client, processes, n, program).await?;
-            clusters::register(&client, &other, DATA_NODES).await?;
-            running.push(other);
-        }
+        let running = clusters::start_all(&client, others, processes).await?;
         for (n, clients) in CLIENTS.into_iter().enumerate() {
             for which in clusters::alternating_order(round + n, contenders.len()) {
                 let Contender { cluster, requests, needs_several_clients, .. } = &contenders[which];
