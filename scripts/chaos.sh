@@ -36,7 +36,9 @@ done
 if [ "${1-}" = -- ] && [ "${2-}" = --help ]; then shift; fi
 set -- ${others[@]+"${others[@]}"} "$@"
 
-if [ -z "$built" ]; then
+if [ -z "$built" ] && [ "$folder" = debug ]; then
+    build_programs ruvector-cluster vector-node chaos
+elif [ -z "$built" ]; then
     need_toolchain
     target="${CARGO_TARGET_DIR:-target}"
     built="$target/$folder"

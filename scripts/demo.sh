@@ -22,10 +22,9 @@ while [ $# -gt 0 ]; do
 done
 
 if [ -z "$bin" ]; then
-    need_toolchain
-    say "building release binaries (the first build takes several minutes)"
-    cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-cluster-demo
-    bin="${CARGO_TARGET_DIR:-target}/release"
+    say "building (the first build takes several minutes, and scripts/test.sh reuses it)"
+    build_programs ruvector-cluster vector-node demo-client
+    bin=$built
 fi
 for name in ruvector-cluster vector-node demo-client; do
     [ -x "$bin/$name" ] || fail "$bin lacks $name"

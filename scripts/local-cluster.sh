@@ -5,10 +5,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
-need_toolchain
 
-cargo build --release --locked -p ruvector-cluster
-bin="${CARGO_TARGET_DIR:-target}/release/ruvector-cluster"
+build_programs ruvector-cluster
+bin=$built/ruvector-cluster
 begin_work local
 
 for n in 1 2 3; do

@@ -20,7 +20,7 @@ ln -sf "$PWD"/{bench,clients,crates,examples,raft,src,storage,tests,verify} "$wo
 cp Cargo.lock "$workspace/"
 sed "s/^members = \[/&$(printf '"%s", ' "$@")/" Cargo.toml >"$workspace/Cargo.toml"
 # These are compiled again, and their speed doesn't matter here.
-printf '[profile.dev.package.%s]\nopt-level = 0\n' ruvector-cluster-{client,security} rustls "${@/#/routing-}" >>"$workspace/Cargo.toml"
+printf '[profile.dev.package.%s]\nopt-level = 0\n' ruvector-cluster-{client,protocol,security} rustls "${@/#/routing-}" >>"$workspace/Cargo.toml"
 
 for commit in "$@"; do
     mkdir -p "$out/$commit" "$workspace/$commit"

@@ -6,7 +6,7 @@
 #   scripts/simulate.sh --table         tests each migration phase with each fault, as a Markdown table (subset: --only TEXT, --every N)
 #   scripts/simulate.sh --model [...]   explores the protocol with the model checker (verify/README.md)
 #   scripts/simulate.sh --mutants       runs the model checker against the mutants, then the simulation against those left
-#   scripts/simulate.sh --built DIR ..  uses the binaries in DIR instead of building optimized ones
+#   scripts/simulate.sh --built DIR ..  uses the binaries in DIR instead of building
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -15,22 +15,17 @@ need_toolchain
 built=""
 if [ "${1:-}" = --built ]; then built=${2:?"--built needs a directory"}; shift 2; fi
 
-# An optimized build with debug assertions. Separate builds would compile shared dependencies twice, with different features.
-build() {
-    local target="${CARGO_TARGET_DIR:-target}/simulation"
-    built=$target/debug
-    CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
-        cargo build --quiet --locked --target-dir "$target" -p ruvector-cluster-simulation -p ruvector-cluster-model "$@" ||
-        fail "the simulation does not build"
-}
-
 if [ "${1:-}" != --mutants ]; then
-    [ -n "$built" ] || build
+    [ -n "$built" ] || build_programs ruvector-cluster-{simulation,model}
     if [ "${1:-}" = --model ]; then exec "$built/ruvector-cluster-model" "${@:2}"; fi
     exec "$built/ruvector-cluster-simulation" "$@"
 fi
 shift
-build --features ruvector-cluster-simulation/mutants,ruvector-cluster-model/mutants
+# Build mutants in a separate directory, so that they can't be mistaken for normal binaries.
+target="${CARGO_TARGET_DIR:-target}/mutants"
+built=$target/debug
+CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$target" --package=ruvector-cluster-{simulation,model} \
+    --features=ruvector-cluster-{simulation,model}/mutants || fail "the simulation does not build"
 results="$(mktemp)"
 trap 'rm -f "$results"' EXIT
 say "== model checker (mutants of the protocol)"
@@ -71,7 +66,8 @@ say "== simulation (the remaining mutants)"
 while read -r mutant result _; do
     if [ "$result" = killed ]; then set -- "$@" --skip "$mutant"; fi
 done <"$results"
-"$built/ruvector-cluster-simulation" --mutant all "$@" | tee -a "$results" || true
+# leader-restore breaks no rule, since openraft restores a leader by an election.
+"$built/ruvector-cluster-simulation" --mutant all --skip leader-restore "$@" | tee -a "$results" || true
 grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
 # Only a test in raft/ detects this mutant: verify/README.md says why.
 unfenced="unfenced-proposals"

@@ -10,8 +10,7 @@ need_python
 bin="${RUVECTOR_CLUSTER_BIN:-${CARGO_TARGET_DIR:-target}/debug}"
 if [ ! -x "$bin/ruvector-cluster" ] || [ ! -x "$bin/data-node" ] || [ ! -x "$bin/vector-node" ]; then
     if [ -n "${RUVECTOR_CLUSTER_BIN:-}" ]; then fail "$bin lacks ruvector-cluster, data-node or vector-node"; fi
-    need_toolchain
-    cargo build --locked -p ruvector-cluster -p data-node -p vector-node
+    build_programs ruvector-cluster data-node vector-node
 fi
 RUVECTOR_CLUSTER_BIN=$(cd "$bin" && pwd)
 export RUVECTOR_CLUSTER_BIN

@@ -1,45 +1,80 @@
 #!/usr/bin/env bash
-# Runs all checks that a change must pass. Prints the time of each step.
-#   TEST_SEED=N     the seed of property tests, simulation and chaos; derived from the commit by default, so failures reproduce
-#   RELEASES=DIR    also tests upgrades from the releases in DIR (scripts/test-upgrade.sh)
-# The build keeps all cores busy. After it, three lanes run in parallel: two run clusters and mostly wait, and one is CPU-bound, at the
-# lowest priority.
+# Tests the product: its unit, golden and property tests, and real clusters. Needs only what the build needs, and no root.
+#   scripts/test.sh --full    then runs all other checks too, and installs their tools (CONTRIBUTING.md); a skipped test fails it
+#   TEST_SEED=N               the seed of property tests, simulation and chaos; derived from the commit by default
+#   RELEASES=DIR              with --full: the releases to upgrade from (scripts/test-upgrade.sh), or `none` to leave those tests out
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
-need_toolchain fmt clippy
-need_python
-command -v openssl >/dev/null || apt_install openssl
 
+case "$*" in
+    "") full="" ;;
+    --full) full=yes ;;
+    *) sed -n '2,/^set /s/^# //p' scripts/test.sh; [ "$*" = --help ] && exit 0; exit 2 ;;
+esac
+need_toolchain
 commit=$(git rev-parse --verify --quiet HEAD 2>/dev/null) || commit=0
 seed=${TEST_SEED:-$((16#${commit:0:10}))}
 built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
-# The cheapest way to build everything once. Dependencies are shared with other builds in the checkout.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=2
+
+# The workspace's default members, except the root package.
+libraries=(ruvector-cluster-{client,data-node,mutants,process,protocol,raft,released,security,storage} vector-node data-node)
+# The tools whose tests only compute.
+checkers=(ruvector-cluster-{check,model,simulation})
+# The part of tests/integration.rs that runs without --full.
+quick_tests=(
+    placement:: api::{bad_input,contract,drains,routes,semantics}:: manual::readme
+    cluster::{bootstrap,fencing,hundred_lines,leader_kill,members,power_failure,restart,rolling_restart}::
+    cluster::splits::{shards_split,restore_of} restores::any_backup security::{restored,roles}:: embedded::origin::
+)
 
 step() {
     local started=$SECONDS name=$1
     shift
-    say "== $name: $*"
-    "$@" || fail "$name failed (TEST_SEED=$seed)"
+    say "== $name"
+    "$@" || fail "$name failed (TEST_SEED=$seed): $*"
     say "== $name: passed in $((SECONDS - started)) s"
 }
 
 # Runs an independent step. If it fails, the run continues, so that one run shows all failures.
 check() {
-    (step "$@") || say "$1" >>"$logs/failed"
+    (step "$@") 2>&1 | tee -a "$logs/output" || say "$1" >>"$logs/failed"
 }
 
-computing_steps() {
-    renice -n 19 -p $BASHPID >/dev/null
-    check "other lints" scripts/lint.sh
-    check simulation scripts/simulate.sh --built "$built" --seeds 3 --from "$seed"
-    check migrations scripts/simulate.sh --built "$built" --table --every 6 --from "$seed"
-    check model scripts/simulate.sh --built "$built" --model
-    check lints cargo clippy --workspace --all-targets --test upgrade --locked -- -D warnings
-    RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked
-    check packages scripts/package.sh --no-build
+cargo_test() { cargo test --locked --no-fail-fast "$@"; }
+
+# in_parallel LANE...: runs the functions at once. Shows the output of the first as it comes, and that of the others at the end.
+in_parallel() {
+    local lane
+    # Each lane has its own process group, so that it can be killed as a whole.
+    set -m
+    for lane in "${@:2}"; do
+        $lane >"$logs/$lane.lane" 2>&1 </dev/null &
+        lanes[$lane]=$!
+    done
+    set +m
+    $1
+    for lane in "${@:2}"; do
+        wait "${lanes[$lane]}" || say "$lane" >>"$logs/failed"
+        unset "lanes[$lane]"
+        cat "$logs/$lane.lane" && rm "$logs/$lane.lane"
+    done
+}
+
+library_tests() {
+    check libraries cargo_test "${libraries[@]/#/--package=}" -- --test-threads 3
+}
+
+control_node_tests() {
+    check clusters cargo_test --test integration -- --test-threads 2 "${quick_tests[@]}"
+    check "control node" cargo_test -p ruvector-cluster --lib --test tidy
+}
+
+cluster_steps() {
+    check "more clusters" cargo_test --test integration -- --test-threads 2 "${quick_tests[@]/#/--skip=}"
+    # The demo runs in this lane, since it uses the same ports as the test of the manual.
+    check demo scripts/demo.sh --built "$built"
 }
 
 tool_steps() {
@@ -55,37 +90,65 @@ tool_steps() {
         --without-quorum serve --only outage,outage-kill-data --seconds 1
 }
 
-say "seed $seed"
-step format cargo fmt --all --check
-# The programs in verify/released are built too, so a break of a released API fails here.
-step build cargo test --workspace --locked --no-run
-step programs cargo build --workspace --locked --bins --test golden
+# These use the CPU time that the other lanes leave. The first needs no Cargo, whose lock would hold up the cluster tests.
+computing_steps() {
+    renice -n 19 -p $BASHPID >/dev/null
+    check "other lints" scripts/lint.sh
+    check format cargo fmt --all --check
+    check checkers cargo_test "${checkers[@]/#/--package=}"
+    check simulation scripts/simulate.sh --built "$built" --seeds 3 --from "$seed"
+    check migrations scripts/simulate.sh --built "$built" --table --every 6 --from "$seed"
+    check model scripts/simulate.sh --built "$built" --model
+    check "ruvector-core's format" cargo_test -p ruvector-cluster-interop --features ruvector-core
+    # rustls gets other features here, so it and its dependents are compiled again.
+    check "default rustls" cargo_test -p ruvector-cluster-interop --features rustls \
+        --config=profile.dev.package.{rustls,ruvector-cluster-{data-node,protocol,security}}.opt-level=0
+    check lints cargo clippy --workspace --all-targets --locked --features=ruvector-cluster-interop/{rustls,ruvector-core} -- -D warnings
+    # The same features as for the lints, whose dependencies it reuses.
+    RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked \
+        --features=ruvector-cluster-interop/{rustls,ruvector-core}
+    check packages scripts/package.sh --no-build
+}
 
+other_checks() {
+    local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}")
+    step "build of the tools" cargo build --locked --workspace --bins --tests
+    check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
+    check "examples in the documentation" cargo_test -p ruvector-cluster --doc
+    in_parallel cluster_steps tool_steps computing_steps
+    check overload cargo_test --test exclusive -- --skip upgrade::
+    case "${RELEASES:-}" in
+        "") say "SKIPPED upgrades: needs RELEASES=DIR" >>"$logs/output" ;;
+        none) say "== upgrades: left out, since RELEASES=none" ;;
+        *) check upgrades scripts/test-upgrade.sh "$RELEASES" ;;
+    esac
+}
+
+summarize() {
+    local skipped passed
+    # The second form is that of Python's unittest.
+    mapfile -t skipped < <(grep -aoE "SKIPPED \S+: needs .*|.*\.\.\. skipped .*" "$logs/output")
+    passed=$(awk '/^test result:/ { n += $4 } /SKIPPED [^ ]*::/ { n-- } END { print n + 0 }' "$logs/output")
+    printf '%s\n' "" "${skipped[@]}" "Rust tests passed: $passed; tests skipped: ${#skipped[@]}"
+    [ ! -e "$logs/failed" ] || fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
+    [ -z "$full" ] || [ ${#skipped[@]} = 0 ] || fail "--full allows no skipped test"
+    say "passed in $SECONDS s"
+}
+
+if [ -n "$full" ]; then
+    need_toolchain fmt clippy
+    need_python
+    for tool in curl openssl; do command -v $tool >/dev/null || apt_install $tool; done
+    [ -n "${RELEASES:-}" ] || say "warning: RELEASES is not set, so the upgrade tests will be skipped, and fail this run"
+fi
 logs=$(mktemp -d)
 declare -A lanes
-trap 'kill -- "${lanes[@]/#/-}" 2>/dev/null || true; find "$logs" -type f -exec tail -n 20 {} +; rm -r "$logs"' EXIT
+trap 'kill -- "${lanes[@]/#/-}" 2>/dev/null || true; find "$logs" -name "*.lane" -exec tail -n 20 {} +; rm -r "$logs"' EXIT
 trap 'exit 130' INT TERM HUP
-# Each lane has its own process group, so that it can be killed as a whole.
-set -m
-for lane in tool_steps computing_steps; do
-    $lane >"$logs/$lane" 2>&1 </dev/null &
-    lanes[$lane]=$!
-done
-set +m
-check tests cargo test --workspace --locked --no-fail-fast
-# The demo runs in this lane, since it uses the same ports as the test of the manual.
-check demo scripts/demo.sh --built "$built"
-for lane in tool_steps computing_steps; do
-    ended=0
-    wait "${lanes[$lane]}" || ended=$?
-    cat "$logs/$lane" && rm "$logs/$lane"
-    [ $ended = 0 ] || exit 1
-done
 
-if [ -n "${RELEASES:-}" ]; then
-    check upgrades scripts/test-upgrade.sh "$RELEASES"
-else
-    say "== upgrades: not tested, since RELEASES is not set"
-fi
-[ ! -e "$logs/failed" ] || fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
-say "all checks passed in $SECONDS s"
+say "seed $seed"
+# The programs in verify/released are built too, so a break of a released API fails here.
+step build cargo test --locked --no-run
+in_parallel library_tests control_node_tests
+if [ -n "$full" ]; then other_checks; fi
+summarize

@@ -1,4 +1,4 @@
-# Sourced by the other scripts: ensures that cargo, a linker, the named rustup components and Python are installed.
+# Sourced by the other scripts: ensures that cargo, a linker, the named rustup components and Python are installed, and builds.
 
 say() { printf '%s\n' "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
@@ -30,6 +30,15 @@ need_toolchain() {
         cargo "$component" --version >/dev/null 2>&1 || rustup component add "${component/fmt/rustfmt}" ||
             fail "cargo $component is missing, and rustup could not add it"
     done
+}
+
+# build_programs NAME...: builds these binaries as the tests do, and sets $built to their directory.
+build_programs() {
+    need_toolchain
+    # Cargo enables the tests' dependency features only if it builds a test. This is the smallest one.
+    cargo build --locked --workspace --test scripts "${@/#/--bin=}" || fail "the build failed"
+    # shellcheck disable=SC2034
+    built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 }
 
 # need_python: Python 3.9 or newer that can create virtual environments.

@@ -1,12 +1,8 @@
 //! The commands of the manual run as they stand: each page's `sh` blocks in order, in one bash, at the repository's root.
 //!
 //! A page becomes a script in which its prose is blank lines, so that bash counts the lines of the page. The nodes have the
-//! ports that the pages name. Each line of a page's `json` blocks must appear in the output.
-
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
-
-#[path = "support/harness.rs"]
-mod support;
+//! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields that the page lists in
+//! `<!-- varying: ... -->` need only have the same structure.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -16,10 +12,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use support::process::program;
-use support::{DEADLINE, wait_for};
+use ruvector_cluster_local::skip;
+use serde_json::Value;
 
-const PAGES: [&str; 3] = ["README.md", "docs/start/tutorial.md", "docs/operating/operations.md"];
+use crate::support::process::program;
+use crate::support::{DEADLINE, wait_for};
+
+/// Held while a page runs, since all pages use the same ports.
+static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// Of control nodes, of their peers, of data nodes; each pair includes both ends.
 const PORTS: [(u16, u16); 3] = [(7000, 7004), (8000, 8004), (7100, 7104)];
 /// For one page: several times what it takes.
@@ -62,17 +62,40 @@ fn script(page: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// The lines of a page's `json` blocks.
-fn shown_output(page: &str) -> Vec<String> {
-    let blocks = page.split("```json\n").skip(1);
-    blocks.flat_map(|rest| rest.lines().take_while(|line| *line != "```")).map(str::to_owned).collect()
+/// Returns the first `json` block of `page` that `output` lacks.
+fn missing_response(page: &str, output: &str) -> Option<Value> {
+    let first_value = |text: &str| serde_json::Deserializer::from_str(text).into_iter::<Value>().next()?.ok();
+    let varying = page.split("<!-- varying:").nth(1).and_then(|rest| rest.split("-->").next());
+    let varying: Vec<&str> = varying.unwrap_or_default().split_whitespace().collect();
+    let mut printed = output.match_indices('{').filter_map(|(at, _)| first_value(&output[at..]));
+    let mut shown = page.split("```json\n").skip(1).map(|block| first_value(block).expect("valid JSON"));
+    shown.find(|shown| {
+        let mut fields = shown.as_object().unwrap().clone();
+        fields.retain(|name, _| !varying.contains(&name.as_str()));
+        let has_values = |printed: &Value| fields.iter().all(|(name, value)| &printed[name] == value);
+        !printed.any(|printed| has_structure(&printed, shown) && has_values(&printed))
+    })
 }
 
-/// A page under way: one bash, and a process group with all that it started.
+/// Whether both values have the same fields and types at every depth. Null stands for any type.
+fn has_structure(value: &Value, of: &Value) -> bool {
+    match (value, of) {
+        (Value::Object(fields), Value::Object(others)) => {
+            fields.keys().eq(others.keys())
+                && fields.iter().all(|(name, field)| has_structure(field, &others[name]))
+        }
+        (Value::Array(items), Value::Array(others)) => {
+            items.iter().zip(others).all(|(item, of)| has_structure(item, of))
+        }
+        _ => value.is_null() || of.is_null() || std::mem::discriminant(value) == std::mem::discriminant(of),
+    }
+}
+
+/// A running page: one bash, and a process group with all that it started.
 struct Run<'a> {
     page: &'a str,
     script: String,
-    shown_output: Vec<String>,
+    text: String,
     folder: tempfile::TempDir,
     bash: Child,
 }
@@ -101,7 +124,7 @@ impl<'a> Run<'a> {
             .process_group(0)
             .spawn()
             .unwrap();
-        Self { page, script, shown_output: shown_output(&text), folder, bash }
+        Self { page, script, text, folder, bash }
     }
 
     /// The command that runs, or ran last, with its place.
@@ -128,8 +151,8 @@ impl<'a> Run<'a> {
         let ended = ended.await;
         assert!(ended.success(), "{}\nended with {ended}:\n{}", self.command(), self.last_output());
         let output = self.output();
-        for line in &self.shown_output {
-            assert!(output.contains(line), "{} shows {line}, but printed:\n{output}", self.page);
+        if let Some(shown) = missing_response(&self.text, &output) {
+            panic!("{} shows {shown}, but printed:\n{output}", self.page);
         }
     }
 }
@@ -142,17 +165,37 @@ impl Drop for Run<'_> {
     }
 }
 
+async fn run(page: &str) {
+    if skip::if_missing(&["curl"]) {
+        return;
+    }
+    let _ports = PORTS_IN_USE.lock().await;
+    wait_for("the ports of the manual's examples to be free on 127.0.0.1", DEADLINE, async || {
+        let taken = PORTS.into_iter().flat_map(|(first, last)| first..=last);
+        let taken: Vec<u16> = taken.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_err()).collect();
+        if taken.is_empty() { Ok(()) } else { Err(format!("other processes listen on {taken:?}")) }
+    })
+    .await;
+    Run::start(page).finish().await;
+}
+
 #[tokio::test]
-async fn every_command_of_the_manual_runs() {
-    for page in PAGES {
-        wait_for("the ports of the manual's examples to be free on 127.0.0.1", DEADLINE, async || {
-            let taken = PORTS.into_iter().flat_map(|(first, last)| first..=last);
-            let taken: Vec<u16> =
-                taken.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_err()).collect();
-            if taken.is_empty() { Ok(()) } else { Err(format!("other processes listen on {taken:?}")) }
-        })
-        .await;
-        Run::start(page).finish().await;
+async fn readme_runs() {
+    run("README.md").await;
+}
+
+#[tokio::test]
+async fn guides_run() {
+    run("docs/start/tutorial.md").await;
+    run("docs/operating/operations.md").await;
+}
+
+#[test]
+fn only_varying_fields_may_differ_from_the_page() {
+    let page = "<!-- varying: b -->\n```json\n{\"a\": 1, \"b\": {\"c\": 2}}\n```";
+    assert_eq!(missing_response(page, r#"text {"a":1,"b":{"c":3}}{}"#), None);
+    for wrong in [r#"{"a":2,"b":{"c":2}}"#, r#"{"a":1,"b":{"c":"2"}}"#, r#"{"a":1,"b":{"c":2},"d":0}"#, ""] {
+        assert!(missing_response(page, wrong).is_some(), "{wrong}");
     }
 }
 

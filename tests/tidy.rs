@@ -25,7 +25,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/process", &["axum"]),
     ("crates/protocol", &[]),
     ("crates/security", &[]),
-    ("crates/vector-node", &["data-node", "protocol", "axum", "ruvector-core"]),
+    ("crates/vector-node", &["data-node", "protocol", "axum"]),
     ("clients/rust", &["data-node", "protocol"]),
     ("examples/data-node", &["client", "data-node", "protocol", "axum"]),
     ("bench/control", &["axum"]),
@@ -34,6 +34,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("verify/chaos", &["check", "data-node", "protocol", "witness"]),
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),
+    ("verify/features", &["client", "protocol"]),
+    ("verify/interop", &["client", "data-node", "protocol", "ruvector-core"]),
     ("verify/local", &[]),
     ("verify/model", &["ruvector-cluster", "data-node", "protocol"]),
     ("verify/released", &["ruvector-cluster", "client", "raft", "storage", "axum"]),
@@ -389,7 +391,8 @@ fn uses_tokio_time(code: &str) -> bool {
 
 /// The project imports from the crate that defines an item. Only programs that stand for users' code import the re-exports.
 fn check_real_paths(source: &Source) -> Vec<String> {
-    let as_users = ["clients/rust/", "examples/", "verify/released/", "tests/embedded/", "src/lib.rs"];
+    let as_users =
+        ["clients/rust/", "examples/", "verify/interop/", "verify/released/", "tests/embedded", "src/lib.rs"];
     if as_users.iter().any(|path| source.path.starts_with(path)) {
         return Vec::new();
     }
@@ -651,18 +654,40 @@ fn every_manifest_keeps_the_arrows_between_packages() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// Returns a line for each package that `cargo tree` lists with these arguments: its name, version and features.
+fn cargo_tree(args: &[&str]) -> BTreeSet<String> {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--color", "never", "--prefix", "none", "--format", "{p} [{f}]"])
+        .args(args)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn tests_of_each_package_share_the_workspace_build() {
+    let workspace = cargo_tree(&["--workspace"]);
+    for slow in ["aws-lc-sys ", "ruvector-core "] {
+        assert!(!workspace.iter().any(|line| line.starts_with(slow)), "{slow}belongs in verify/interop");
+    }
+    for (folder, _) in PACKAGES {
+        let alone = cargo_tree(&["--manifest-path", &format!("{folder}/Cargo.toml")]);
+        let rebuilt: Vec<_> = alone.difference(&workspace).collect();
+        assert!(
+            rebuilt.is_empty(),
+            "{folder} rebuilds {rebuilt:#?}: enable their other features in verify/features"
+        );
+    }
+}
+
 #[test]
 fn the_client_library_brings_data_nodes_nothing_of_the_control_nodes() {
     let tree = |package: &str| {
-        let args = ["tree", "--locked", "-e", "normal,build", "--prefix", "none", "-p", package];
-        let output = std::process::Command::new(env!("CARGO"))
-            .args(args)
-            .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .output()
-            .expect("cargo runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let text = String::from_utf8(output.stdout).unwrap();
-        text.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect::<BTreeSet<_>>()
+        let lines = cargo_tree(&["-e", "normal,build", "-p", package]);
+        lines.iter().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect::<BTreeSet<_>>()
     };
     let whole = tree("ruvector-cluster");
     for name in NOT_FOR_DATA_NODES {

@@ -66,7 +66,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ruvector-cluster}
       containers:
         - name: ruvector-cluster
-          image: ruvector-cluster:0.1.9
+          image: ruvector-cluster:0.1.10
           command: [ruvector-cluster]
           args:
             - server

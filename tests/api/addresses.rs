@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::call;
+use crate::api::call;
 use crate::support::ControlCluster;
 
 const REMEDY: &str = "give the address and port at which others reach the node";

@@ -4,7 +4,7 @@ use ruvector_cluster::backup;
 use ruvector_cluster_protocol::wire::ResumeResponse;
 use serde_json::json;
 
-use crate::{Served, call, call_with};
+use crate::api::{Served, call, call_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_every_acknowledged_change_and_a_resume_changes_nothing() {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{Served, call, call_with};
+use crate::api::{Served, call, call_with};
 
 /// What answers with a problem of this status to a raw body; answers the problem.
 async fn refused(
@@ -216,7 +216,7 @@ async fn impossible_wishes(served: &Served) {
     ] {
         let answer = served.api.send(method, path, &[], Some(&body)).await.unwrap();
         assert!([404, 422].contains(&answer.status), "{method} {path}: {} {}", answer.status, answer.body);
-        crate::check_problem(&answer, answer.status);
+        crate::api::check_problem(&answer, answer.status);
     }
     let policy = json!({"enabled": true});
     call(api, "PUT", "/v1/rebalance/policy", Some(policy), 400).await;

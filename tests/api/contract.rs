@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{Served, call, call_with};
 use crate::support::http::Answer;
 use crate::support::{DEADLINE, wait_for};
-use crate::{Served, call, call_with};
 
 const NODE: &str = "id addr store_id zone rack labels capacity capacity_bytes status intent incarnation shards \
     primaries size_bytes last_heartbeat revision";

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{Served, call, call_with};
 use crate::support::{DEADLINE, wait_for};
-use crate::{Served, call, call_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drains_show_what_they_take_or_say_what_is_missing() {

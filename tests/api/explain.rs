@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{Served, call};
 use crate::support::http::{Answer, Api};
 use crate::support::{ControlCluster, DEADLINE, Options, ScriptedNode, wait_for};
-use crate::{Served, call};
 
 async fn explain(api: &Api, shard: u64) -> Value {
     call(api, "GET", &format!("/v1/shards/{shard}/explain"), None, 200).await.body

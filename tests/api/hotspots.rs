@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::ShardId;
 use serde_json::{Value, json};
 
+use crate::api::{Served, call};
 use crate::support::{DEADLINE, wait_for};
-use crate::{Served, call};
 
 async fn hotspots(served: &Served) -> Value {
     call(&served.api, "GET", "/v1/hotspots", None, 200).await.body

@@ -4,7 +4,7 @@ mod splits;
 
 use serde_json::{Value, json};
 
-use crate::call;
+use crate::api::call;
 use crate::support::process::program;
 use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::call;
+use crate::api::call;
 use crate::support::http::Api;
 use crate::support::{ControlCluster, DEADLINE, Options, ScriptedNode, wait_for};
 

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{Served, call, call_with, check_problem};
 use crate::support::http::Answer;
-use crate::{Served, call, call_with, check_problem};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_operators_set_takes_effect_or_is_refused_by_name() {

@@ -6,7 +6,7 @@ use flate2::read::GzDecoder;
 use reqwest::Response;
 use serde_json::{Value, json};
 
-use crate::{Served, call};
+use crate::api::{Served, call};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_map_comes_packed_to_whom_that_suits_and_says_the_same() {

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{call, call_with};
 use crate::support::http::Answer;
 use crate::support::{Api, ControlCluster, Options};
-use crate::{call, call_with};
 
 const ELSEWHERE: (&str, &str) = ("origin", "http://elsewhere.example");
 const CROSS_SITE: (&str, &str) = ("sec-fetch-site", "cross-site");

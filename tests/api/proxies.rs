@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::call;
+use crate::api::call;
 use crate::support::{ControlCluster, DEADLINE, Options};
 
 /// Proxies take a connection on which nothing comes for a minute for dead.

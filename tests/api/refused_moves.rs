@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::api::{Served, call};
 use crate::support::{DEADLINE, wait_for};
-use crate::{Served, call};
 
 struct Move<'a> {
     served: &'a Served,

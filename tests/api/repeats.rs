@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::api::{Served, call, call_with};
 use crate::support::http::Answer;
-use crate::{Served, call, call_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeat_is_told_the_same_whatever_has_happened_since() {

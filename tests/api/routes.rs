@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{Served, call};
+use crate::api::{Served, call};
 
 /// Bodies of data nodes: what a newer one adds to them is passed over (docs/reference/api.md, "Conventions").
 const LENIENT: [&str; 6] = [

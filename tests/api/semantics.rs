@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::contract::shard_and_ends;
-use crate::{Served, call, call_with};
+use crate::api::contract::shard_and_ends;
+use crate::api::{Served, call, call_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_repeat_conditions_hold_and_pages_join() {

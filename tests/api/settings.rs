@@ -4,8 +4,8 @@ use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::wire::WithoutQuorum::{Serve, Stop};
 use serde_json::json;
 
+use crate::api::{call, call_with};
 use crate::support::ControlCluster;
-use crate::{call, call_with};
 
 const PATH: &str = "/v1/settings";
 

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use rustix::process::Signal;
 
-use crate::log_reader::Piped;
+use crate::api::log_reader::Piped;
 
 /// A closed terminal sends SIGHUP, scripts that rotate logs do, and a broken pipe sends SIGPIPE.
 #[tokio::test(flavor = "multi_thread")]

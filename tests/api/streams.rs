@@ -6,8 +6,8 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::api::{Served, call, call_with};
 use crate::support::http::Answer;
-use crate::{Served, call, call_with};
 
 /// One server-sent event.
 #[derive(Clone, Debug, PartialEq)]

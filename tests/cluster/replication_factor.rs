@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::wire::{ClusterView, MapShard, ShardMap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::restored::{back_up, lose_and_restore};
+use crate::cluster::restored::{back_up, lose_and_restore};
 use crate::support::data::DIMENSIONS;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 

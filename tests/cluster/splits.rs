@@ -4,8 +4,8 @@ use ruvector_cluster_protocol::wire::{ClusterView, FullShardMap, MapShard};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::replication_factor::load;
-use crate::restored::{back_up, lose_and_restore, write};
+use crate::cluster::replication_factor::load;
+use crate::cluster::restored::{back_up, lose_and_restore, write};
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 async fn start(shards: u32) -> (ControlCluster, [DataNode; 3]) {

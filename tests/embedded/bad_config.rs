@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError};
 
-use crate::{Places, settled};
+use crate::embedded::{Places, settled};
 
 fn alone(places: &Places) -> ClusterConfig {
     ClusterConfig { seeds: Vec::new(), ..places.config(0) }

@@ -1,6 +1,6 @@
 //! The example of three processes does what it says.
 
-use crate::Places;
+use crate::embedded::Places;
 use crate::support::DEADLINE;
 use crate::support::process::program;
 

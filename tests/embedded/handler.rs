@@ -10,8 +10,8 @@ use ruvector_cluster::client::handler::{Duty, DutyError, Progress};
 use ruvector_cluster::client::wire::{Assignment, HeldShard, Role};
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardHandler, ShardId};
 
+use crate::embedded::{Places, settled};
 use crate::support::{DEADLINE, wait_for};
-use crate::{Places, settled};
 
 /// Remembers what it was told and asked.
 #[derive(Default)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardId};
 
+use crate::embedded::{Places, settled};
 use crate::support::{DEADLINE, wait_for};
-use crate::{Places, settled};
 
 /// A cluster of one.
 fn alone(places: &Places) -> ClusterConfig {

@@ -5,7 +5,7 @@ use ruvector_cluster::client::ids::Thousandths;
 use ruvector_cluster::client::wire::{ClusterView, MemberRole, RebalanceRequest};
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, HealthStatus};
 
-use crate::{Places, settled};
+use crate::embedded::{Places, settled};
 
 async fn view(cluster: &Cluster) -> ClusterView {
     cluster.client().unwrap().send(&Call::get("/v1/cluster")).await.unwrap().body

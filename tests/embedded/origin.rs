@@ -8,8 +8,8 @@ use ruvector_cluster::client::clock::{Clock, SystemClock};
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ClusterHealth, HealthStatus};
 use ruvector_cluster::{Node, NodeId, NodeStatus, Shard, ShardId, ShardStatus};
 
+use crate::embedded::{Places, settled};
 use crate::support::{DEADLINE, wait_for};
-use crate::{Places, settled};
 
 type Done = Result<(), Box<dyn std::error::Error>>;
 

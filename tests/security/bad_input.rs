@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
+use crate::security::world::World;
 use crate::support::DataNode;
-use crate::world::World;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_control_node_does_not_start_on_bad_files() {

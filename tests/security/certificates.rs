@@ -3,8 +3,8 @@
 use ruvector_cluster_security::{Authority, Credentials, Issued, NodeKey, NodeKind, files, now_ms};
 use serde_json::{Value, json};
 
+use crate::security::world::{DAY_MS, World, api, wait_for_status};
 use crate::support::{DEADLINE, wait_for};
-use crate::world::{DAY_MS, World, api, wait_for_status};
 
 async fn assert_refused_everywhere(world: &World, who: &Credentials, says: &[&str]) {
     for (api, path) in [(world.control(0, who), "/v1/map"), (world.data(0, who), "/peer/v1/hello")] {

@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::security::world::{DAY_MS, World};
 use crate::support::{DEADLINE, wait_for};
-use crate::world::{DAY_MS, World};
 
 /// The machine's clock, with an offset in days.
 #[derive(Default)]

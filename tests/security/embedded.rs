@@ -4,8 +4,8 @@ use ruvector_cluster::{Cluster, ClusterConfig, SecurityOptions};
 use ruvector_cluster_security::NodeKey;
 use serde_json::json;
 
+use crate::security::world::World;
 use crate::support::{DEADLINE, wait_for};
-use crate::world::World;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_nodes_need_no_token_and_no_join_token_takes_their_names() {

@@ -6,8 +6,8 @@ use ruvector_cluster_security::{Credentials, NodeKind};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::security::world::{World, api};
 use crate::support::{Api, DEADLINE, wait_for};
-use crate::world::{World, api};
 
 /// Of the client of control nodes, and of that of data nodes.
 #[derive(Default)]

@@ -4,8 +4,8 @@ use ruvector_cluster_security::send;
 
 use serde_json::json;
 
+use crate::security::world::{World, wait_for_status};
 use crate::support::{Api, DEADLINE, DataNode, wait_for};
-use crate::world::{World, wait_for_status};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_is_enforced_and_its_commanding_tokens_are_void() {

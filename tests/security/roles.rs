@@ -7,8 +7,8 @@ use ruvector_cluster_raft::transport::RpcKind;
 use ruvector_cluster_security::{Credentials, NodeKind};
 use serde_json::json;
 
+use crate::security::world::{World, api};
 use crate::support::{Api, DEADLINE, wait_for};
-use crate::world::{World, api};
 
 /// `own` is the data node that the path names, and `other` another one. `nobody` has TLS alone, and `plain` not even that.
 const CONTROL_NODE: &str = "
@@ -201,7 +201,7 @@ async fn probes_get_the_status_alone_and_scrapers_need_a_flag() {
     let mut world = World::prepare(1).await;
     world.spawn_control(0, &["--open-metrics"]);
     let plain = world.cluster.any();
-    crate::world::wait_for_status(&plain, "/readyz", 200).await;
+    crate::security::world::wait_for_status(&plain, "/readyz", 200).await;
     let ready = plain.get("/readyz").await.unwrap();
     assert_eq!((ready.body.as_str(), ready.header("x-cluster-id")), (Some("OK"), None));
     world.wait_for_page("/metrics", &["certificate_end_timestamp_seconds{kind=\"ca\"}"]).await;

@@ -2,9 +2,9 @@
 
 use ruvector_cluster_security::{Credentials, NodeKind, REREAD_EVERY, Stage};
 
-use crate::load::Load;
+use crate::security::load::Load;
+use crate::security::world::{World, api, wait_for_status};
 use crate::support::{DEADLINE, wait_for};
-use crate::world::{World, api, wait_for_status};
 
 async fn token_known_to_all(world: &World, name: &str) -> Credentials {
     let who = world.create(name, "admin").await;

@@ -11,8 +11,8 @@ use ruvector_cluster_security::{Access, Credentials, Digest, Https, NodeKind, To
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::security::world::{World, wait_for_status};
 use crate::support::DEADLINE;
-use crate::world::{World, wait_for_status};
 
 async fn open(world: &World, node: usize, who: &Credentials, path: &str) -> reqwest::Response {
     let request = world.cluster.any().http().get(format!("https://{}{path}", world.cluster.addr(node)));

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use crate::load::Load;
+use crate::security::load::Load;
+use crate::security::world::{World, wait_for_status};
 use crate::support::process::program;
 use crate::support::{Api, DEADLINE, DataNode};
-use crate::world::{World, wait_for_status};
 
 fn released(name: &str) -> Option<PathBuf> {
     std::env::var_os("RUVECTOR_CLUSTER_TEST_RELEASED_DIR").map(|dir| Path::new(&dir).join(name))

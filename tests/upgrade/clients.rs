@@ -4,11 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
+use ruvector_cluster_local::skip;
 use serde_json::{Value, json};
 
-use crate::splits::split;
 use crate::support::process::Process;
 use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::upgrade::splits::split;
 
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -23,11 +24,9 @@ fn python(cluster: &ControlCluster, name: &str, source: &Path, mode: &str) -> Pr
 }
 
 /// Starts the programs with each release's clients, and the Python program also with the current client.
-fn start_programs(cluster: &ControlCluster, suffix: &str) -> Vec<Process> {
-    let built = std::env::var_os("RUVECTOR_CLUSTER_TEST_CLIENTS").expect("run scripts/test-upgrade.sh");
-    let built = PathBuf::from(built);
+fn start_programs(cluster: &ControlCluster, built: &Path, suffix: &str) -> Vec<Process> {
     let mut programs = vec![python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow")];
-    for release in crate::releases() {
+    for release in super::releases() {
         let commit = release.file_name().unwrap().to_str().unwrap();
         let name = format!("{commit}-{suffix}");
         programs.extend(["follow", "poll"].map(|mode| python(cluster, &name, &built.join(commit), mode)));
@@ -72,6 +71,11 @@ async fn move_primary(control: &Api, nodes: &[DataNode], shard: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_clients_get_correct_results_across_splits() {
+    let Some(built) = std::env::var_os("RUVECTOR_CLUSTER_TEST_CLIENTS").map(PathBuf::from) else {
+        return skip::for_lack_of(
+            "the released clients: run scripts/test-upgrade.sh in a clone with the whole history",
+        );
+    };
     let options = Options { count: 1, ..Options::default() }.shards(2);
     let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
     let (control, nodes) =
@@ -81,7 +85,7 @@ async fn released_clients_get_correct_results_across_splits() {
 
     // The second programs start in a cluster that already has split-off shards.
     for (shard, suffix) in [(0, "first"), (1, "second")] {
-        let mut programs = start_programs(&cluster, suffix);
+        let mut programs = start_programs(&cluster, &built, suffix);
         wait_for_rounds(&mut programs).await;
         let half = split(&control, shard).await;
         wait_for_rounds(&mut programs).await;

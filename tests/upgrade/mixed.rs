@@ -44,7 +44,7 @@ async fn assert_hits(node: &DataNode, path: &str, mut fields: Value, numbers: &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
-    for release in crate::releases() {
+    for release in super::releases() {
         let cluster = control_node_of(&release, "2").await;
         let [mut old, mut new] = ["released", "current"].map(|name| DataNode::prepare(&cluster, name));
         old.spawn_program(&release.join("vector-node"), &[]);
@@ -65,6 +65,14 @@ async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
         assert_hits(&new, "/v1/search", json!({"exact": true, "ef": 8, "partial": true}), &all).await;
 
         let (vector, filter) = ([0; 4], json!({"even": true}));
+        let even = Vec::from_iter((0..40).step_by(2));
+        if super::can_filter(&release) {
+            for node in [&old, &new] {
+                assert_hits(node, "/v1/search", json!({ "filter": filter }), &even).await;
+                assert_eq!(post(node, "/v1/count", &json!({ "filter": filter })).await["count"], even.len());
+            }
+            continue;
+        }
         for (path, body) in [
             ("/v1/search", json!({"vector": vector, "k": 9, "filter": filter})),
             ("/v1/search", json!({"vector": vector, "k": 9, "filter": filter, "partial": true})),
@@ -80,7 +88,6 @@ async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
             assert!(problem["detail"].as_str().unwrap().contains("data node released "), "{problem}");
         }
         // The new node has a copy of every shard, so a stale search doesn't need the old one.
-        let even = Vec::from_iter((0..40).step_by(2));
         assert_hits(&new, "/v1/search?consistency=stale", json!({ "filter": filter }), &even).await;
     }
 }
@@ -104,7 +111,7 @@ fn database_files(node: &DataNode, shard: u32) -> Vec<(String, u64)> {
 /// Each shard has one copy, so that no other node can make up for a file that doesn't open.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_release_opens_a_directory_of_this_build() {
-    for release in crate::releases() {
+    for release in super::releases() {
         let cluster = control_node_of(&release, "1").await;
         let mut node = DataNode::prepare(&cluster, "d1");
         node.spawn_program(&program("vector-node"), &HNSW);
@@ -124,7 +131,7 @@ async fn each_release_opens_a_directory_of_this_build() {
         assert_hits(&node, "/v1/search", json!({}), &written).await;
         let path = format!("/v1/vectors/p{}", written[0]);
         assert_eq!(node.api().get_as::<Value>(&path).await, Ok(point(written[0])));
-        // The release doesn't update the saved index, so the index no longer fits the rows.
+        // A release without an index doesn't update the saved index, so the index no longer fits the rows.
         node.api().send("DELETE", &path, &[], None).await.unwrap().ok::<Value>().unwrap();
         write(&node, &numbers_in(2..SHARDS)).await;
         node.stop().await;

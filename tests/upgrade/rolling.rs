@@ -8,9 +8,9 @@ use ruvector_cluster_protocol::wire::{Health, HealthStatus};
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::load::Load;
 use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::upgrade::load::Load;
 
 const SLOWEST_REQUEST: Duration = Duration::from_secs(2);
 
@@ -93,12 +93,14 @@ async fn upgrade_from(old: &Path) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_upgrade_from_each_release_fails_and_stalls_no_request() {
-    for release in crate::releases() {
-        assert_eq!(upgrade_from(&release).await, "stop");
+    for release in super::releases() {
+        let expected = if super::has_without_quorum(&release) { "serve" } else { "stop" };
+        assert_eq!(upgrade_from(&release).await, expected);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_this_build_fails_and_stalls_no_request() {
+    let _alone = crate::ALONE.lock().await;
     assert_eq!(upgrade_from(program("vector-node").parent().unwrap()).await, "serve");
 }

@@ -1,4 +1,4 @@
-//! Released data nodes can't split. They block a cluster's first split, and are rejected after it.
+//! Splits beside released data nodes. Those that can't split block a cluster's first split, and are rejected after it.
 
 use std::path::Path;
 
@@ -79,7 +79,7 @@ async fn assert_exits_with(node: &mut DataNode, message: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_data_node_blocks_the_first_split_and_cannot_return_after_it() {
-    for release in crate::releases() {
+    for release in super::releases().into_iter().filter(|release| !super::can_split(release)) {
         let cluster = one_shard("2").await;
         let mut old = start_released(&cluster, "released", &release);
         let new = DataNode::start(&cluster, "current", None);
@@ -120,7 +120,7 @@ async fn a_released_data_node_blocks_the_first_split_and_cannot_return_after_it(
 /// A down node without copies doesn't block the split. It was not restarted, so it returns with a heartbeat and no registration.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_data_node_that_was_paused_during_the_first_split_exits() {
-    for release in crate::releases() {
+    for release in super::releases().into_iter().filter(|release| !super::can_split(release)) {
         let cluster = one_shard("1").await;
         let new = DataNode::start(&cluster, "current", None);
         cluster.wait_for_healthy(1).await;
@@ -132,5 +132,23 @@ async fn a_released_data_node_that_was_paused_during_the_first_split_exits() {
         old.process().resume();
         assert_exits_with(&mut old, "run vector-node 0.1.7 or later").await;
         assert_has_halves(&new).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_and_current_data_nodes_split_a_shard_together() {
+    for release in super::releases().into_iter().filter(|release| super::can_split(release)) {
+        let cluster = one_shard("2").await;
+        let mut old = start_released(&cluster, "released", &release);
+        let new = DataNode::start(&cluster, "current", None);
+        cluster.wait_for_healthy(2).await;
+        write(&old).await;
+        split(&cluster.any(), 0).await;
+        assert_has_halves(&old).await;
+        assert_has_halves(&new).await;
+
+        old.stop().await;
+        old.spawn();
+        assert_has_halves(&old).await;
     }
 }

@@ -1,7 +1,7 @@
 //! This build reads all data from the directories and the backup that a release wrote.
 //!
 //! The archive `stored` has `control` (node c1), `data` (node d1), `backup.snapshot`, and in `expected.json` what the release
-//! returned for them.
+//! returned for them. A release that can split also has `stored-split`: both directories after three splits and a SIGKILL.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,10 +9,10 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::splits::split;
 use crate::support::ports::PortPair;
 use crate::support::process::{Process, program};
 use crate::support::{Api, DEADLINE, wait_for};
+use crate::upgrade::splits::split;
 
 /// A copy of what a release stored, and addresses for its two nodes.
 struct Stored {
@@ -23,9 +23,9 @@ struct Stored {
 }
 
 impl Stored {
-    fn copy_of(release: &Path) -> Self {
+    fn copy_of(archive: &Path) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let copied = Command::new("cp").arg("-R").arg(release.join("stored/.")).arg(folder.path()).status();
+        let copied = Command::new("cp").arg("-R").arg(archive.join(".")).arg(folder.path()).status();
         assert!(copied.unwrap().success());
         let expected = serde_json::from_slice(&std::fs::read(folder.path().join("expected.json")).unwrap());
         Self { folder, control: PortPair::reserve(), data: PortPair::reserve(), expected: expected.unwrap() }
@@ -47,8 +47,9 @@ impl Stored {
     }
 
     fn spawn_data_node(&self, index: &str) -> Process {
+        let store = self.expected["flags"].as_str().unwrap_or("--dimensions 8");
         let (listen, control) = (self.data.addr(), self.control.addr());
-        let flags = format!("--node-id d1 --listen {listen} --coordinators {control} --dimensions 8 {index}");
+        let flags = format!("--node-id d1 --listen {listen} --coordinators {control} {store} {index}");
         self.spawn("vector-node", &flags, "data")
     }
 
@@ -65,14 +66,19 @@ impl Stored {
         }
     }
 
-    /// Requires `without_quorum` to be `stop`, with a notice in health that ends once the setting is chosen.
-    async fn assert_stop_until_chosen(&self) {
+    /// Requires `without_quorum` to be kept. If the release lacked it, it must be `stop`, with a notice until it is chosen.
+    async fn assert_without_quorum(&self, release: &Path) {
         let api = Api::new(&self.control.addr());
         let notice = async || {
             let health = self.get(&self.control, "/v1/health").await;
             let mut reasons = health["reasons"].as_array().unwrap().iter();
             reasons.find(|reason| reason["code"] == "without_quorum_unset").cloned().ok_or(health.to_string())
         };
+        if super::has_without_quorum(release) {
+            assert_eq!(self.get(&self.control, "/v1/settings").await["without_quorum"], "serve");
+            notice().await.unwrap_err();
+            return;
+        }
         assert_eq!(wait_for("the notice", DEADLINE, &notice).await["status"], "healthy");
         assert_eq!(self.get(&self.control, "/v1/settings").await["without_quorum"], "stop");
         let chosen = api.send("PATCH", "/v1/settings", &[], Some(&json!({"without_quorum": "stop"}))).await;
@@ -94,6 +100,21 @@ impl Stored {
         let search = json!({"vector": vectors[0]["vector"], "k": 1_000});
         let hits: Value = api.post_as("/v1/search", &search).await.unwrap();
         assert_eq!(hits["results"].as_array().unwrap().len(), vectors.len());
+    }
+
+    /// Requires exactly the points of `stored-split`, and the hits of its search.
+    async fn assert_points(&self) {
+        let (api, points) = (Api::new(&self.data.addr()), self.expected["points"].as_array().unwrap());
+        for point in points {
+            assert_eq!(
+                &self.get(&self.data, &format!("/v1/vectors/{}", point["id"].as_str().unwrap())).await,
+                point
+            );
+        }
+        assert_eq!(api.post_as("/v1/count", &json!({})).await, Ok(json!({"count": points.len()})));
+        let found: Value = api.post_as("/v1/search", &self.expected["search"]).await.unwrap();
+        let hits: Value = found["results"].as_array().unwrap().iter().map(|hit| hit["id"].clone()).collect();
+        assert_eq!(hits, self.expected["hits"]);
     }
 
     /// Requires a count, a scroll and a search with `filter` to cover the vectors whose field `n` is at least `first`.
@@ -132,8 +153,8 @@ impl Stored {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_directories_of_each_release_open_whole() {
-    for release in crate::releases() {
-        let stored = Stored::copy_of(&release);
+    for release in super::releases() {
+        let stored = Stored::copy_of(&release.join("stored"));
         let _control =
             stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
         // The new leader may already have declared the absent nodes down.
@@ -145,14 +166,14 @@ async fn the_directories_of_each_release_open_whole() {
         assert!(count >= stored.expected["events"].as_u64().unwrap(), "{count} events");
         let _data = stored.spawn_data_node("");
         stored.assert_vectors().await;
-        stored.assert_stop_until_chosen().await;
+        stored.assert_without_quorum(&release).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_directories_of_each_release_are_indexed_and_filtered() {
-    for release in crate::releases() {
-        let stored = Stored::copy_of(&release);
+    for release in super::releases() {
+        let stored = Stored::copy_of(&release.join("stored"));
         let _control =
             stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
         let _data = stored.spawn_data_node("--index hnsw --index-threshold 1");
@@ -170,8 +191,8 @@ async fn the_directories_of_each_release_are_indexed_and_filtered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shards_that_each_release_stored_split() {
-    for release in crate::releases() {
-        let stored = Stored::copy_of(&release);
+    for release in super::releases() {
+        let stored = Stored::copy_of(&release.join("stored"));
         let _control =
             stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
         let (api, index) = (Api::new(&stored.control.addr()), "--index hnsw --index-threshold 1");
@@ -194,8 +215,8 @@ async fn the_shards_that_each_release_stored_split() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backup_of_each_release_is_restored_whole() {
-    for release in crate::releases() {
-        let stored = Stored::copy_of(&release);
+    for release in super::releases() {
+        let stored = Stored::copy_of(&release.join("stored"));
         let (backup, flags) = (stored.path("backup.snapshot"), stored.control_flags());
         let restore = format!("snapshot restore {} {flags}", backup.display());
         assert!(stored.spawn("ruvector-cluster", &restore, "restored").exit_status(DEADLINE).await.success());
@@ -207,6 +228,30 @@ async fn the_backup_of_each_release_is_restored_whole() {
         stored.assert_fields("/v1/rebalance/policy", "policy", &["revision"]).await;
         stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
         stored.assert_vectors().await;
-        stored.assert_stop_until_chosen().await;
+        stored.assert_without_quorum(&release).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn split_directories_of_each_release_open_whole_and_split_again() {
+    for release in super::releases().into_iter().filter(|release| super::can_split(release)) {
+        let stored = Stored::copy_of(&release.join("stored-split"));
+        let _control =
+            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let _data = stored.spawn_data_node("");
+        stored.assert_points().await;
+        let settings = stored.get(&stored.control, "/v1/settings").await;
+        assert_eq!(settings["split_bytes"], stored.expected["split_bytes"]);
+        let shards = stored.expected["shard_of"].as_object().unwrap();
+        for (key, shard) in shards {
+            assert_eq!(
+                &stored.get(&stored.control, &format!("/v1/route?key={key}")).await["shard"],
+                shard,
+                "{key}"
+            );
+        }
+        let newest = shards.values().filter_map(Value::as_u64).max().unwrap();
+        split(&Api::new(&stored.control.addr()), newest).await;
+        stored.assert_points().await;
     }
 }

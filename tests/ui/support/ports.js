@@ -24,7 +24,7 @@ function isFree(port) {
 }
 
 export async function freeAddress() {
-  const folder = join(tmpdir(), "ruvector-cluster-ports");
+  const folder = join(tmpdir(), `ruvector-cluster-ports-${process.getuid()}`);
   mkdirSync(folder, { recursive: true });
   for (let tries = 0; tries < PAIRS; tries++) {
     const place = nextPair(folder);

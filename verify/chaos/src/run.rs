@@ -92,6 +92,7 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
         match SmallDisk::mount(&task.work.join("small-disk")) {
             Ok(disk) => cluster.disk = Some(disk),
             Err(why) => {
+                ruvector_cluster_local::skip::for_lack_of("the right to mount a file system, for disk-full");
                 kinds.retain(|kind| *kind != Kind::DiskFull);
                 skipped.push(format!("{}: {why}", Kind::DiskFull.name()));
             }

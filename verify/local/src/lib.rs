@@ -9,3 +9,4 @@ pub mod ports;
 pub mod process;
 pub mod processes;
 pub mod progress;
+pub mod skip;

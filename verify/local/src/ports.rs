@@ -29,7 +29,9 @@ impl PortPair {
     /// # Panics
     /// If no pair is free, or a lock file or socket can't be created.
     pub fn reserve() -> Self {
-        let folder = std::env::temp_dir().join("ruvector-cluster-ports");
+        // One directory per user, since another user's files are not writable.
+        let user = rustix::process::getuid().as_raw();
+        let folder = std::env::temp_dir().join(format!("ruvector-cluster-ports-{user}"));
         fs::create_dir_all(&folder).expect("the temporary directory is writable");
         for _ in 0..PAIRS {
             let n = next_pair(&folder).expect("the counter file is writable");

@@ -15,6 +15,9 @@ struct Options {
     /// A scenario's name, or `all`.
     #[arg(long, default_value = "all")]
     scenario: String,
+    /// Prints each scenario's name and its own limit of states, and exits.
+    #[arg(long)]
+    list: bool,
     /// The maximum number of states to generate per scenario, or 0 for no limit. Default: the scenario's own.
     #[arg(long)]
     states: Option<usize>,
@@ -114,6 +117,10 @@ fn run_mutant(options: &Options, name: &str) -> anyhow::Result<ExitCode> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let options = Options::parse();
+    if options.list {
+        ALL.iter().for_each(|scenario| println!("{} {}", scenario.name, scenario.states));
+        return Ok(ExitCode::SUCCESS);
+    }
     // A panic of the code under test is caught, and printed with its trace.
     std::panic::set_hook(Box::new(|_| {}));
     #[cfg(feature = "mutants")]

@@ -6,6 +6,7 @@ The same folder, ranges and rotation as verify/local/src/ports.rs, so that Rust'
 from __future__ import annotations
 
 import fcntl
+import os
 import socket
 import tempfile
 from pathlib import Path
@@ -18,7 +19,7 @@ class PortPair:
     """Two ports that no other test uses until it is closed, or the process ends."""
 
     def __init__(self) -> None:
-        folder = Path(tempfile.gettempdir()) / "ruvector-cluster-ports"
+        folder = Path(tempfile.gettempdir()) / f"ruvector-cluster-ports-{os.getuid()}"
         folder.mkdir(exist_ok=True)
         for _ in range(_PAIRS):
             place = _next_pair(folder)

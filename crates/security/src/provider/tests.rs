@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rustls::crypto::cipher::InboundOpaqueMessage;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ContentType, ProtocolVersion, ServerConfig, ServerConnection, StreamOwned};
+use ruvector_cluster_local::skip;
 
 use super::PROVIDER;
 use crate::certificate::{Certificate, certified};
@@ -57,6 +58,9 @@ const P256: &str = "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out 
 
 #[test]
 fn openssl_connects_with_each_suite_and_group() {
+    if skip::if_missing(&["openssl"]) {
+        return;
+    }
     for suite in ["TLS_AES_256_GCM_SHA384", "TLS_AES_128_GCM_SHA256", "TLS_CHACHA20_POLY1305_SHA256"] {
         for group in ["X25519", "P-256", "P-384"] {
             exchange(P256, &format!("-ciphersuites {suite} -groups {group}"));
@@ -66,6 +70,9 @@ fn openssl_connects_with_each_suite_and_group() {
 
 #[test]
 fn openssl_verifies_each_kind_of_key_in_each_encoding() {
+    if skip::if_missing(&["openssl"]) {
+        return;
+    }
     exchange("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out key.pem", "");
     exchange("ecparam -genkey -name prime256v1 -out key.pem", "");
     exchange("ecparam -genkey -name secp384r1 -out key.pem", "");

@@ -1,6 +1,6 @@
 //! Repeated restores, data nodes that joined after the backup, and data nodes whose control nodes were all replaced.
 
-use crate::operator::World;
+use crate::cluster::operator::World;
 use crate::support::{DEADLINE, DataNode, wait_for};
 
 impl World {

@@ -1,10 +1,7 @@
-//! Tests a shard's files: the rows in ruvector-core's format, and the saved index.
+//! Tests a shard's files: the database and the saved index.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-
-use ruvector_core::types::DbOptions;
-use ruvector_core::{DistanceMetric, VectorDB, VectorEntry};
 
 use super::*;
 use crate::query::{Reply, Request, Search};
@@ -21,52 +18,6 @@ fn truncated_database_does_not_open_as_an_empty_copy() {
     std::fs::write(files.find(|file| file.file_name() != "journal").unwrap().path(), "").unwrap();
     let error = open(dir.path()).state().unwrap_err().to_string();
     assert!(error.contains("has lost rows"), "{error}");
-}
-
-#[test]
-fn ruvector_core_and_this_store_read_each_others_files() {
-    // The number of components is encoded in 1, 3 or 5 bytes.
-    for dimensions in [250, 251, 65_536] {
-        let dir = tempfile::tempdir().unwrap();
-        let (path, vector) = (dir.path().join("database"), scattered(1, dimensions));
-        let open_theirs = |dimensions| {
-            let (distance_metric, storage_path) =
-                (DistanceMetric::Manhattan, path.to_str().unwrap().to_owned());
-            VectorDB::new(DbOptions {
-                dimensions,
-                distance_metric,
-                storage_path,
-                hnsw_config: None,
-                quantization: None,
-            })
-        };
-        let options = StoreOptions::new(dimensions, Metric::Cosine);
-        let value = value::encode(&vector, r#"{"a":"\"é"}"#).unwrap();
-        let row = Row { key: "ours".into(), position: at(2, 3), value: value.clone() };
-        Points::open(&path, &options).unwrap().write(&[row], &[]).unwrap();
-
-        let theirs = open_theirs(1).unwrap();
-        assert_eq!(
-            (theirs.options().dimensions, theirs.options().distance_metric),
-            (dimensions, DistanceMetric::Cosine)
-        );
-        let entry = theirs.get("ours").unwrap().unwrap();
-        let fields = [("epoch", 2.into()), ("n", 3.into()), ("metadata", r#"{"a":"\"é"}"#.into())];
-        assert_eq!(entry.metadata, Some(HashMap::from(fields.map(|(name, value)| (name.to_owned(), value)))));
-        assert_eq!(entry.vector, vector);
-        theirs.insert(VectorEntry { id: Some("theirs".to_owned()), ..entry }).unwrap();
-        drop(theirs);
-
-        let ours = Points::open(&path, &options).unwrap();
-        assert_eq!(ours.get("theirs").unwrap(), Some(value.clone()));
-        assert_eq!(
-            ours.stamps().unwrap()[1],
-            Stamp { key: "theirs".into(), position: at(2, 3), bytes: value.len() as u64 }
-        );
-        drop(ours);
-        let error = Points::open(&path, &StoreOptions::new(7, Metric::Cosine)).err().unwrap();
-        assert!(matches!(error.downcast_ref(), Some(VectorsError::Dimensions { wants: 7, .. })), "{error}");
-    }
 }
 
 const WIDE: usize = 8;

@@ -13,7 +13,7 @@ use super::*;
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// Mounts the file system. That requires root; without it, prints a message to the real standard error and returns `None`.
+    /// Mounts the file system. That requires root; without it, reports the test as skipped and returns `None`.
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mounted =
@@ -21,8 +21,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|done| done.status.success()) {
             return Some(Self(dir));
         }
-        let message = "NOT RUN: a test of a full disk needs the right to mount one\n";
-        std::io::stderr().write_all(message.as_bytes()).unwrap();
+        ruvector_cluster_local::skip::for_lack_of("the right to mount a file system");
         None
     }
 

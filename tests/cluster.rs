@@ -1,10 +1,5 @@
 //! Tests the cluster's guarantees on processes of the built binaries, while control nodes and data nodes are killed and paused.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
-
-#[path = "../support/harness.rs"]
-mod support;
-
 mod apart;
 mod bootstrap;
 mod fencing;

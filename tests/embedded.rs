@@ -1,10 +1,5 @@
 //! Tests the embedded API, with several `Cluster`s at once in this process, on real sockets and files.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
-
-#[path = "../support/harness.rs"]
-mod support;
-
 mod bad_config;
 mod example;
 mod handler;
@@ -15,19 +10,19 @@ mod origin;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::support::ports::PortPair;
 use ruvector_cluster::{Cluster, ClusterConfig};
-use support::ports::PortPair;
 use tempfile::TempDir;
 
 /// Names, addresses and a folder for Clusters of one test.
-pub struct Places {
+struct Places {
     ports: Vec<PortPair>,
     folder: TempDir,
 }
 
 impl Places {
     /// For so many.
-    pub fn new(count: usize) -> Self {
+    fn new(count: usize) -> Self {
         Self {
             ports: (0..count).map(|_| PortPair::reserve()).collect(),
             folder: tempfile::tempdir().unwrap(),
@@ -35,17 +30,17 @@ impl Places {
     }
 
     /// Where node `node` listens.
-    pub fn addr(&self, node: usize) -> SocketAddr {
+    fn addr(&self, node: usize) -> SocketAddr {
         self.ports[node].addr().parse().unwrap()
     }
 
     /// Where all do.
-    pub fn addrs(&self) -> Vec<SocketAddr> {
+    fn addrs(&self) -> Vec<SocketAddr> {
         (0..self.ports.len()).map(|node| self.addr(node)).collect()
     }
 
     /// Node `node` of a cluster that all of them found.
-    pub fn config(&self, node: usize) -> ClusterConfig {
+    fn config(&self, node: usize) -> ClusterConfig {
         let node_id = format!("node-{}", node + 1);
         ClusterConfig {
             listen_addr: self.addr(node),
@@ -61,7 +56,7 @@ impl Places {
 }
 
 /// Starts them all, and waits until they have settled.
-pub async fn settled(configs: impl IntoIterator<Item = ClusterConfig>) -> Vec<Cluster> {
+async fn settled(configs: impl IntoIterator<Item = ClusterConfig>) -> Vec<Cluster> {
     let mut clusters = Vec::new();
     for config in configs {
         let cluster = Cluster::new(config).await.unwrap();

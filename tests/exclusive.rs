@@ -1,13 +1,10 @@
-//! Overloads control nodes of the built binary. These tests run one at a time, and apart from the other tests, which they would
-//! starve.
+//! Tests that need the machine to themselves, because they saturate it or limit the latency of requests.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
-#[path = "../support/harness.rs"]
+mod overload;
 mod support;
-
-mod crowds;
-mod load;
+mod upgrade;
 
 /// Held by the test that runs.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

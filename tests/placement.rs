@@ -1,7 +1,5 @@
 //! Placement as an operator sees it: a cluster in, a plan out.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
-
 mod cluster;
 mod explain;
 mod first;

@@ -1,10 +1,5 @@
 //! Tests the HTTP API of the built binary: every documented field, the errors, and the effect of repeated requests.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
-
-#[path = "../support/harness.rs"]
-mod support;
-
 mod addresses;
 mod backups;
 mod bad_input;
@@ -29,22 +24,22 @@ mod settings;
 mod signals;
 mod streams;
 
+use crate::support::http::{Answer, Api};
+use crate::support::{ControlCluster, Options, ScriptedNode};
 use serde_json::Value;
-use support::http::{Answer, Api};
-use support::{ControlCluster, Options, ScriptedNode};
 
 /// A control node, and four data nodes on racks of their own that hold 8 shards.
-pub struct Served {
+struct Served {
     _cluster: ControlCluster,
     /// The control node's.
-    pub api: Api,
+    api: Api,
     /// `d1` to `d4`.
-    pub nodes: Vec<ScriptedNode>,
+    nodes: Vec<ScriptedNode>,
 }
 
 impl Served {
     /// All shards are active where the initial placement put them, and nothing moves by itself.
-    pub async fn start() -> Self {
+    async fn start() -> Self {
         // The initial placement waits only two heartbeat intervals for more nodes, so it may leave one out.
         for _ in 0..3 {
             let served = Self::start_paused().await;
@@ -72,18 +67,18 @@ impl Served {
     }
 
     /// The revision that is published.
-    pub async fn revision(&self) -> u64 {
+    async fn revision(&self) -> u64 {
         self.api.get("/v1/map").await.unwrap().number("x-cluster-revision").unwrap()
     }
 }
 
 /// A request that must be answered with `status`, and with the headers of every answer.
-pub async fn call(api: &Api, method: &str, path: &str, body: Option<Value>, status: u16) -> Answer {
+async fn call(api: &Api, method: &str, path: &str, body: Option<Value>, status: u16) -> Answer {
     call_with(api, method, path, &[], body, status).await
 }
 
 /// The same with headers.
-pub async fn call_with(
+async fn call_with(
     api: &Api,
     method: &str,
     path: &str,
@@ -102,7 +97,7 @@ pub async fn call_with(
 }
 
 /// Every field of a problem, as RFC 9457 and docs/reference/errors.md have it.
-pub fn check_problem(answer: &Answer, status: u16) {
+fn check_problem(answer: &Answer, status: u16) {
     let body = &answer.body;
     assert_eq!(answer.header("content-type"), Some("application/problem+json"), "{body}");
     assert_eq!(body["status"].as_u64(), Some(u64::from(status)), "{body}");

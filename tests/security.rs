@@ -1,10 +1,5 @@
 //! Secure clusters of the built binaries on loopback, used with too few rights, bad files, and while their secrets are replaced.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
-
-#[path = "../support/harness.rs"]
-mod support;
-
 mod bad_input;
 mod certificates;
 mod clocks;
