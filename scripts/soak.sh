@@ -1,0 +1,101 @@
+#!/usr/bin/env bash
+# Looks for rare faults with fresh simulation seeds, the model checker and each kind of chaos, and prints one summary.
+# If a part fails, the others still run. The script then keeps the logs, and exits with 1.
+#   scripts/soak.sh --minutes N     runs for about N minutes, after the build
+#   --beside DIR                    adds chaos with every second node from DIR, whose binaries may be .xz files
+#   --seed S                        the first seed; by default the current time
+#   --built DIR                     uses the binaries in DIR instead of building
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+. "$root/scripts/toolchain.sh"
+. "$root/scripts/local-nodes.sh"
+
+usage() { sed -n '2,/^set /s/^# //p' "$root/scripts/soak.sh"; }
+minutes="" beside="" built="" seed=$(date +%s)000
+while [ $# -gt 0 ]; do
+    case "$1" in
+        --minutes | --seed)
+            [[ ${2-} =~ ^[1-9][0-9]{0,14}$ ]] || fail "$1 takes a positive whole number, not '${2-}'"
+            declare "${1#--}=$2"
+            ;;
+        --beside | --built)
+            [ -e "${2-}/ruvector-cluster" ] || [ -e "${2-}/ruvector-cluster.xz" ] ||
+                fail "$1 takes a directory with ruvector-cluster, not '${2-}'"
+            declare "${1#--}=$(realpath -- "$2")"
+            ;;
+        --help) usage && exit 0 ;;
+        *) usage >&2 && exit 2 ;;
+    esac
+    shift 2
+done
+if [ -z "$minutes" ]; then usage >&2 && exit 2; fi
+cd "$root"
+[ -n "$built" ] || build_programs ruvector-cluster{,-simulation,-model} vector-node chaos
+
+# A chaos run's state grows, and a build with assertions checks all of it after each command. So a long share is split.
+longest_chaos_s=180
+# The model checker is deterministic, so it finds something new only beyond the limits that scripts/test.sh uses.
+model_depth_factor=5
+
+# Each of these runs for $1 seconds, and returns whether it passed.
+simulation() {
+    run_program "$built/ruvector-cluster-simulation" --fresh-only --from "$seed" --seconds "$1" --jobs "$(nproc)"
+}
+
+# Takes the scenarios in turn, starting with one that the seed chooses. Each further pass goes deeper.
+model() {
+    local end=$((SECONDS + $1)) scenarios turn left name states code
+    mapfile -t scenarios < <("$built/ruvector-cluster-model" --list)
+    [ ${#scenarios[@]} -gt 0 ] || return 1
+    for ((turn = 0; (left = end - SECONDS) > 0; turn++)); do
+        read -r name states <<<"${scenarios[(seed / 1000 + turn) % ${#scenarios[@]}]}"
+        code=0
+        run_program timeout "$left" "$built/ruvector-cluster-model" --scenario "$name" --threads "$(nproc)" \
+            --states "$((states * model_depth_factor ** (1 + turn / ${#scenarios[@]})))" || code=$?
+        # 124: the time was up, and the scenario isn't counted.
+        [ $code = 0 ] || [ $code = 124 ] || return 1
+    done
+}
+
+chaos() {
+    local runs=$((($1 + longest_chaos_s - 1) / longest_chaos_s)) run
+    for ((run = 0; run < runs; run++)); do
+        seed=$((seed + 1))
+        run_program scripts/chaos.sh --built "$built" --seed "$seed" --seconds "$(($1 / runs))" "${@:2}" || return 1
+    done
+}
+
+# part TITLE TOOL SECONDS ARGUMENT...: runs a tool, and adds a row to the summary.
+part() {
+    local started=$SECONDS log=$work/${1//[^a-zA-Z]/-}.log result=passed
+    say "== $1: $3 s"
+    "${@:2}" >"$log" 2>&1 || { result=FAILED failed=1 && tail -n 30 "$log"; }
+    awk -v title="$1" -v tool="$2" -v seconds=$((SECONDS - started)) -v result=$result '
+        tool == "simulation" && /^seed .* trace / { count++; size += $8; violations += /VIOLATED/ }
+        tool == "model" && /all properties hold|VIOLATED/ { count++; size += $3; violations += /VIOLATED/ }
+        tool == "chaos" && /^faults / { count += $2 }
+        tool == "chaos" && /^operations / { size += $2 }
+        tool == "chaos" && /^violations / { violations += $2 }
+        END {
+            split(tool == "model" ? "scenarios states" : tool == "chaos" ? "faults operations" : "seeds operations", units)
+            printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d\n", title, seconds, violations, result, units[1], count, units[2], size
+        }' "$log" >>"$work/summary"
+}
+
+begin_work soak
+failed=0 total_s=$((minutes * 60)) kinds=3
+if [ -n "$beside" ]; then kinds=4; fi
+chaos_s=$((total_s * 55 / 100 / kinds))
+say "seed $seed"
+part simulation simulation $((total_s * 30 / 100))
+part "model checker" model $((total_s * 15 / 100))
+part "chaos, control nodes" chaos $chaos_s
+part "chaos with data" chaos $chaos_s --vector-nodes --nodes 5
+part "chaos with TLS" chaos $chaos_s --vector-nodes --secure
+if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
+
+printf '\n%-24s %7s %10s  %-6s  %s\n' part seconds violations result checked
+cat "$work/summary"
+grep -h '^SKIPPED' "$work"/*.log | sort -u || true
+status=$failed
+exit "$status"
