@@ -77,6 +77,7 @@ part() {
         tool == "chaos" && /^operations / { size += $2 }
         tool == "chaos" && /^violations / { violations += $2 }
         END {
+            if (!count && result == "passed") result = "empty"
             split(tool == "model" ? "scenarios states" : tool == "chaos" ? "faults operations" : "seeds operations", units)
             printf "%-24s %7d %10d  %-6s  %s: %d, %s: %d\n", title, seconds, violations, result, units[1], count, units[2], size
         }' "$log" >>"$work/summary"
@@ -96,6 +97,6 @@ if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-n
 
 printf '\n%-24s %7s %10s  %-6s  %s\n' part seconds violations result checked
 cat "$work/summary"
-grep -h '^SKIPPED' "$work"/*.log | sort -u || true
+(cd "$work" && grep -H '^  skipped' -- *.log | tr -s ' ' | sort -u) || true
 status=$failed
 exit "$status"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests the product: its unit, golden and property tests, and real clusters. Needs only what the build needs, and no root.
-#   scripts/test.sh --full    then runs all other checks too, and installs their tools (CONTRIBUTING.md); a skipped test fails it
+#   scripts/test.sh --full    then runs all other checks too, and installs their tools; a skipped test fails it, so it needs
+#                             root and the whole git history
 #   TEST_SEED=N               the seed of property tests, simulation and chaos; derived from the commit by default
 #   RELEASES=DIR              with --full: the releases to upgrade from (scripts/test-upgrade.sh), or `none` to leave those tests out
 set -euo pipefail
@@ -15,6 +16,7 @@ esac
 need_toolchain
 commit=$(git rev-parse --verify --quiet HEAD 2>/dev/null) || commit=0
 seed=${TEST_SEED:-$((16#${commit:0:10}))}
+[[ $seed =~ ^(0|[1-9][0-9]{0,17})$ ]] || fail "TEST_SEED takes a whole number, not '$seed'"
 built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
 
@@ -66,8 +68,15 @@ library_tests() {
     check libraries cargo_test "${libraries[@]/#/--package=}" -- --test-threads 3
 }
 
+quick_cluster_tests() {
+    local all filter
+    all=$(cargo_test --quiet --test integration -- --list)
+    for filter in "${quick_tests[@]}"; do [[ $all == *"$filter"* ]] || fail "no test matches $filter in quick_tests"; done
+    cargo_test --test integration -- --test-threads 2 "${quick_tests[@]}"
+}
+
 control_node_tests() {
-    check clusters cargo_test --test integration -- --test-threads 2 "${quick_tests[@]}"
+    check clusters quick_cluster_tests
     check "control node" cargo_test -p ruvector-cluster --lib --test tidy
 }
 
@@ -78,7 +87,7 @@ cluster_steps() {
 }
 
 tool_steps() {
-    check python scripts/test-python.sh
+    check python scripts/test-python.sh -v
     check "secure set-up" scripts/test-security.sh "$built"
     check openapi scripts/test-openapi.sh "$built"
     check dashboard scripts/test-ui.sh "$built"
@@ -112,16 +121,16 @@ computing_steps() {
 
 other_checks() {
     local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}")
-    step "build of the tools" cargo build --locked --workspace --bins --tests
+    check "build of the tools" cargo build --locked --workspace --bins --tests
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps
     check overload cargo_test --test exclusive -- --skip upgrade::
-    case "${RELEASES:-}" in
-        "") say "SKIPPED upgrades: needs RELEASES=DIR" >>"$logs/output" ;;
-        none) say "== upgrades: left out, since RELEASES=none" ;;
-        *) check upgrades scripts/test-upgrade.sh "$RELEASES" ;;
-    esac
+    if [ "$RELEASES" = none ]; then
+        check "rolling restart" cargo_test --test exclusive rolling_restart
+    else
+        check upgrades scripts/test-upgrade.sh "$RELEASES"
+    fi
 }
 
 summarize() {
@@ -132,14 +141,16 @@ summarize() {
     printf '%s\n' "" "${skipped[@]}" "Rust tests passed: $passed; tests skipped: ${#skipped[@]}"
     [ ! -e "$logs/failed" ] || fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
     [ -z "$full" ] || [ ${#skipped[@]} = 0 ] || fail "--full allows no skipped test"
+    if [ -n "$full" ] && [ "$RELEASES" = none ]; then say "upgrades were NOT tested, since RELEASES=none"; fi
     say "passed in $SECONDS s"
 }
 
 if [ -n "$full" ]; then
+    [ -d "${RELEASES:-}" ] || [ "${RELEASES:-}" = none ] ||
+        fail "set RELEASES to the directory of the releases (CONTRIBUTING.md, \"Release\"), or to none to leave out the upgrade tests"
     need_toolchain fmt clippy
     need_python
     for tool in curl openssl; do command -v $tool >/dev/null || apt_install $tool; done
-    [ -n "${RELEASES:-}" ] || say "warning: RELEASES is not set, so the upgrade tests will be skipped, and fail this run"
 fi
 logs=$(mktemp -d)
 declare -A lanes

@@ -35,7 +35,7 @@ need_toolchain() {
 # build_programs NAME...: builds these binaries as the tests do, and sets $built to their directory.
 build_programs() {
     need_toolchain
-    # Cargo enables the tests' dependency features only if it builds a test. This is the smallest one.
+    # Cargo enables the tests' dependency features only if it builds a test. verify/local/tests/scripts.rs is a small one.
     cargo build --locked --workspace --test scripts "${@/#/--bin=}" || fail "the build failed"
     # shellcheck disable=SC2034
     built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug

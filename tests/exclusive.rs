@@ -6,5 +6,5 @@ mod overload;
 mod support;
 mod upgrade;
 
-/// Held by the test that runs.
+/// Held by each test that saturates the machine or limits latency.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

@@ -170,12 +170,18 @@ async fn run(page: &str) {
         return;
     }
     let _ports = PORTS_IN_USE.lock().await;
-    wait_for("the ports of the manual's examples to be free on 127.0.0.1", DEADLINE, async || {
-        let taken = PORTS.into_iter().flat_map(|(first, last)| first..=last);
-        let taken: Vec<u16> = taken.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_err()).collect();
-        if taken.is_empty() { Ok(()) } else { Err(format!("other processes listen on {taken:?}")) }
-    })
-    .await;
+    let taken = || {
+        let mut ports = PORTS.into_iter().flat_map(|(first, last)| first..=last);
+        ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_err())
+    };
+    // The previous page's nodes may still be exiting.
+    let deadline = tokio::time::Instant::now() + DEADLINE;
+    while let Some(port) = taken() {
+        if tokio::time::Instant::now() > deadline {
+            return skip::for_lack_of(&format!("port {port}, on which another process listens"));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     Run::start(page).finish().await;
 }
 

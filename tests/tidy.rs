@@ -673,6 +673,9 @@ fn tests_of_each_package_share_the_workspace_build() {
     for slow in ["aws-lc-sys ", "ruvector-core "] {
         assert!(!workspace.iter().any(|line| line.starts_with(slow)), "{slow}belongs in verify/interop");
     }
+    // Cargo would enable a provider in every program that embeds one of our crates.
+    let rustls = workspace.iter().find(|line| line.starts_with("rustls ")).unwrap();
+    assert!(!rustls.contains("ring") && !rustls.contains("aws"), "{rustls}");
     for (folder, _) in PACKAGES {
         let alone = cargo_tree(&["--manifest-path", &format!("{folder}/Cargo.toml")]);
         let rebuilt: Vec<_> = alone.difference(&workspace).collect();
@@ -697,6 +700,22 @@ fn the_client_library_brings_data_nodes_nothing_of_the_control_nodes() {
     assert!(client.contains("reqwest"), "{client:?}");
     let brought: Vec<_> = NOT_FOR_DATA_NODES.iter().filter(|name| client.contains(**name)).collect();
     assert!(brought.is_empty(), "{brought:?}");
+}
+
+#[test]
+fn every_file_in_tests_belongs_to_a_target() {
+    let roots = [include_str!("exclusive.rs"), include_str!("integration.rs")].concat();
+    for source in files(".rs") {
+        let Some(name) = source.path.strip_prefix("tests/").and_then(|file| file.strip_suffix(".rs")) else {
+            continue;
+        };
+        let is_target = ["exclusive", "integration", "tidy"].contains(&name);
+        assert!(
+            is_target || name.contains('/') || roots.contains(&format!("mod {name};")),
+            "{} never runs",
+            source.path
+        );
+    }
 }
 
 #[test]

@@ -26,6 +26,8 @@ class Image(Case):
     def test_the_build_context_has_what_cargo_builds(self):
         for name in re.findall(r"^!(.*)", (ROOT / ".dockerignore").read_text(), re.M):
             (shutil.copytree if (ROOT / name).is_dir() else shutil.copy)(ROOT / name, self.dir / name)
+        # Unlike `metadata --no-deps`, this rejects a manifest whose targets are missing.
+        run("cargo", "tree", "--locked", "--depth=0", cwd=self.dir)
         packages = json.loads(run("cargo", "metadata", "--no-deps", "--format-version=1", cwd=self.dir))["packages"]
         built = [package for package in packages if package["name"] in re.findall(r"-p (\S+)", CONTAINERFILE)]
         programs = {target["name"] for package in built for target in package["targets"] if target["kind"] == ["bin"]}

@@ -71,6 +71,7 @@ async fn upgrade_data_nodes(cluster: &ControlCluster, nodes: &mut [DataNode], lo
 /// Starts a cluster with the binaries in `old` and the default lease, and restarts each node with this build. Returns
 /// the value of `without_quorum` afterwards.
 async fn upgrade_from(old: &Path) -> Value {
+    let _alone = crate::ALONE.lock().await;
     println!("from {}", old.display());
     let mut cluster = ControlCluster::prepare(Options { flags: Vec::new(), ..Options::default().shards(12) });
     for node in 0..cluster.len() {
@@ -101,6 +102,5 @@ async fn a_rolling_upgrade_from_each_release_fails_and_stalls_no_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_this_build_fails_and_stalls_no_request() {
-    let _alone = crate::ALONE.lock().await;
     assert_eq!(upgrade_from(program("vector-node").parent().unwrap()).await, "serve");
 }
