@@ -14,6 +14,7 @@ apt_install() {
 }
 
 # need_toolchain COMPONENT...: cargo, the C and C++ compilers, and rustup components such as clippy.
+# shellcheck disable=SC2120
 need_toolchain() {
     if ! command -v cargo >/dev/null && [ -x "$HOME/.cargo/bin/cargo" ]; then PATH="$HOME/.cargo/bin:$PATH"; fi
     command -v cc >/dev/null && command -v c++ >/dev/null || apt_install g++ libc6-dev
