@@ -3,18 +3,24 @@
 use std::collections::HashMap;
 
 use ruvector_cluster_data_node::node::{Row, ShardStore, Stamp};
+use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_protocol::hashing::hash_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_core::types::DbOptions;
 use ruvector_core::{DistanceMetric, VectorDB, VectorEntry};
 use vector_node::store::{Metric, Points, StoreOptions, VectorsError};
-use vector_node::value;
 
 const POSITION: Position = Position { epoch: Epoch(2), n: 3 };
 
 /// Returns reproducible components between -1 and 1.
 fn scattered(dimensions: usize) -> Vec<f32> {
     (0..dimensions).map(|at| (hash_of_key(&at.to_string()) % 2_001) as f32 / 1_000.0 - 1.0).collect()
+}
+
+/// Builds a value in the layout that `vector_node::value` documents.
+fn encode(vector: &[f32], metadata: &str) -> Value {
+    let components: Vec<u8> = vector.iter().flat_map(|component| component.to_le_bytes()).collect();
+    [&[1][..], &(vector.len() as u32).to_le_bytes(), &components, metadata.as_bytes()].concat().into()
 }
 
 #[test]
@@ -35,7 +41,7 @@ fn ruvector_core_and_this_store_read_each_others_files() {
             })
         };
         let options = StoreOptions::new(dimensions, Metric::Cosine);
-        let value = value::encode(&vector, r#"{"a":"\"é"}"#).unwrap();
+        let value = encode(&vector, r#"{"a":"\"é"}"#);
         let row = Row { key: "ours".into(), position: POSITION, value: value.clone() };
         Points::open(&path, &options).unwrap().write(&[row], &[]).unwrap();
 
