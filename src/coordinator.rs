@@ -12,6 +12,7 @@ mod compat;
 mod decide;
 mod driver;
 mod explain;
+pub(crate) mod minority;
 mod restored_cuts;
 mod resume;
 pub(crate) mod splits;

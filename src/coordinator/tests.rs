@@ -2,6 +2,7 @@
 
 mod bytes;
 mod cool_down;
+mod cut_off;
 mod day;
 mod load;
 mod only_copy;

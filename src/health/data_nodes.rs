@@ -24,8 +24,10 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     let targets = eligible_targets(state, leader_view);
     let full = over_watermark(state, leader_view, targets);
     let blocker = Blocker::of(state, targets, full.as_slice());
-    let faulty = failing(state, leader_view).into_iter().chain(unreachable(state, leader_view));
-    all.extend(faulty.map(|finding| finding.drain("Repair them", blocker)));
+    let failing = failing(state, leader_view).into_iter();
+    all.extend(failing.map(|finding| finding.drain("Repair them", blocker)));
+    let cut_off = unreachable(state, leader_view).into_iter().chain(cut_off(state, leader_view));
+    all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blocker)));
     all.extend(broken_links(leader_view));
     all.extend(full);
     all
@@ -175,6 +177,37 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         some(texts)
     );
     Some(Finding::new(Degraded, "nodes_unreachable", detail).about(nodes))
+}
+
+/// Reports the nodes that can't reach others, unless `unreachable` names them already.
+fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    let suspicions = leader_view.liveness.suspicions();
+    let is_named = |node| leader_view.unreached(node).is_some_and(|unreached| unreached.is_certain());
+    let nodes =
+        suspicions.nodes().filter(|node| state.is_alive(node) && !is_named(*node)).filter_map(|node| {
+            let suspicion = suspicions.get(node).filter(|suspicion| suspicion.is_cut_off)?;
+            Some((node, format!("{node} (tried {})", some(&suspicion.reporters))))
+        });
+    let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
+    nodes.first()?;
+    let detail = format!(
+        "data nodes that can't reach others, though all their heartbeats arrive: {}; check their routes and firewalls",
+        some(texts)
+    );
+    Some(Finding::new(Degraded, "nodes_cut_off", detail).about(nodes))
+}
+
+/// Offers a drain only if it can work. It can't copy from the finding's nodes.
+fn with_network_remedy(state: &Metadata, finding: Finding, blocker: Option<Blocker>) -> Finding {
+    let is_source = |node: &NodeId| state.is_alive(node) && !finding.nodes.contains(node);
+    let shards = finding.nodes.iter().flat_map(|node| state.shards_of(node));
+    let stuck = shards.filter_map(|shard| state.shard(shard)).find(|row| !row.in_sync.iter().any(is_source));
+    let Some(stuck) = stuck else { return finding.drain("Repair them", blocker) };
+    let advice = format!(
+        "Repair their network. They can't be drained until then, since no other node has an in-sync copy of shard {}. Then",
+        stuck.id
+    );
+    finding.remedy(&advice, "health --wait healthy")
 }
 
 fn broken_links(leader_view: &LeaderView) -> Option<Finding> {

@@ -10,7 +10,7 @@ use std::fmt::Display;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Plan};
 
-use crate::leader_view::LeaderView;
+use crate::leader_view::{Fitness, LeaderView, Unreached};
 use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};
 use crate::placement::{self, LoadMoves, PlanOptions, Room};
 use crate::text::{bytes_needed, share};
@@ -99,6 +99,8 @@ struct Shortage<'a> {
     stuck: &'a [&'a ShardRow],
     /// Shards without a live in-sync copy.
     sourceless: Vec<ShardId>,
+    /// Shards whose only working in-sync copies are on unreachable nodes.
+    unreachable: Vec<ShardId>,
     /// Shards that are initializing or failing over.
     busy: Vec<ShardId>,
     /// The remaining stuck shards, counted by obstacle and node.
@@ -132,6 +134,7 @@ impl<'a> Shortage<'a> {
             draining,
             stuck,
             sourceless: Vec::new(),
+            unreachable: Vec::new(),
             busy: Vec::new(),
             obstacles: BTreeMap::new(),
             unplaced: Tally::default(),
@@ -150,7 +153,16 @@ impl<'a> Shortage<'a> {
         if shard.lost || !shard.in_sync.iter().any(is_alive) {
             return self.sourceless.push(shard.id);
         }
-        if shard.founding || !shard.primary.as_ref().is_some_and(is_alive) {
+        let view = self.leader_view;
+        let has_candidate = view.fit_heirs(shard, is_alive).next().is_some();
+        let is_unreached = |node: &NodeId| view.unreached(node).is_some_and(Unreached::is_certain);
+        if shard.primary.as_ref().is_some_and(is_unreached) && !has_candidate {
+            return self.unreachable.push(shard.id);
+        }
+        let stays = |node: &NodeId| {
+            is_alive(node) && !(has_candidate && view.fitness(node, shard.id) == Fitness::Unfit)
+        };
+        if shard.founding || !shard.primary.as_ref().is_some_and(stays) {
             return self.busy.push(shard.id);
         }
         self.unplaced.shards += 1;
@@ -174,6 +186,11 @@ impl<'a> Shortage<'a> {
             Intent::Maintenance => Obstacle::Maintenance,
             Intent::Schedulable if node.is_down() => Obstacle::Down,
             Intent::Schedulable if self.leader_view.is_unfit(&node.id) => Obstacle::Unhealthy,
+            Intent::Schedulable
+                if self.leader_view.apart_from_primary(shard).any(|apart| *apart == node.id) =>
+            {
+                Obstacle::Unhealthy
+            }
             Intent::Schedulable if node.capacity.0 == 0 => Obstacle::ZeroCapacity,
             Intent::Schedulable if self.state.retiring_row(shard.id, &node.id).is_some() => {
                 Obstacle::Deleting
@@ -206,6 +223,12 @@ impl<'a> Shortage<'a> {
             let shards = listed(self.sourceless.iter(), self.sourceless.len());
             sentences
                 .push(format!("Shard {shards} has no live in-sync copy to copy from: bring its nodes back"));
+        }
+        if !self.unreachable.is_empty() {
+            let shards = listed(self.unreachable.iter(), self.unreachable.len());
+            sentences.push(format!(
+                "Shard {shards} has no in-sync copy that other data nodes can reach: repair the network (see `health`)"
+            ));
         }
         if !self.busy.is_empty() {
             let shards = listed(self.busy.iter(), self.busy.len());

@@ -91,7 +91,8 @@ impl Fault<'_> {
             Self::Suspected(suspicion) if suspicion.is_current() => {
                 let reporters: Vec<&str> =
                     suspicion.reporters.iter().take(MAX_QUOTED).map(NodeId::as_str).collect();
-                format!("does not respond to {}", reporters.join(", "))
+                let fails = if suspicion.is_cut_off { "cannot reach" } else { "does not respond to" };
+                format!("{fails} {}", reporters.join(", "))
             }
             Self::Suspected(Suspicion { failures, cooldown_ms, .. }) => {
                 let how_often = if *failures > 1 { format!("{failures} times ") } else { String::new() };
@@ -155,12 +156,19 @@ impl LeaderView {
         self.liveness.troubles().reach().get(node)
     }
 
-    /// Returns the suspected nodes with their addresses.
+    /// Returns the nodes whose link with the shard's primary is broken, although neither end is unreachable.
+    pub(crate) fn apart_from_primary<'a>(&'a self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
+        let links = self.liveness.troubles().reach().disputed();
+        let ends = links.flat_map(|link| [(&link.by, &link.of), (&link.of, &link.by)]);
+        ends.filter(|(end, _)| shard.primary.as_ref() == Some(*end)).map(|(_, other)| other)
+    }
+
+    /// Returns the nodes that have probably failed, with their addresses. A node that is cut off may still be reachable.
     pub(crate) fn suspected<'a>(&'a self, metadata: &'a Metadata) -> impl Iterator<Item = NodeAddr> + 'a {
         let suspicions = self.liveness.suspicions();
         let rows = suspicions
             .nodes()
-            .filter(|node| suspicions.is_suspected(node))
+            .filter(|node| suspicions.has_failed(node))
             .filter_map(|node| metadata.node(node));
         rows.map(|row| NodeAddr { node: row.id.clone(), addr: row.addr.clone() })
     }

@@ -18,11 +18,14 @@
 //!
 //! Two reports of silence are not enough, because an overloaded node is slow for all its peers at once.
 //!
+//! A report may also mean that the reporter is at fault. A reporter is *cut off* if at least two of the nodes that it reports
+//! keep sending heartbeats, and have fewer broken links than it has. It can't replicate, so it is suspected too.
+//!
 //! If a node lost primary roles because it was suspected, a *cooldown* starts when the node has recovered. During the cooldown,
 //! the node gets a primary role only if that repairs a shard. The cooldown doubles, up to a limit, each time the node loses roles
 //! in this way again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{SuspectedNode, Symptom};
@@ -33,6 +36,8 @@ use crate::metadata::{Metadata, NodeRow};
 /// A heartbeat that arrives this soon after a sign may have been sent before the failure, and so doesn't refute the sign.
 const IN_FLIGHT_MS: u64 = 100;
 
+/// Data nodes probe each other once a second, so the reports about one fault arrive within this time of each other.
+const REPORT_SPREAD_MS: u64 = 1_000;
 /// The first cooldown, in heartbeat intervals.
 const COOLDOWN_INTERVALS: u64 = 10;
 
@@ -61,6 +66,12 @@ struct Quorum {
     until_ms: u64,
 }
 
+impl Quorum {
+    fn is_late(self, contact: Contact, interval_ms: u64) -> bool {
+        self.until_ms >= late_at_ms(contact.heard_ms.max(self.since_ms), interval_ms)
+    }
+}
+
 /// One node's report about another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Report {
@@ -70,6 +81,9 @@ struct Report {
     symptom: Symptom,
     /// When the leader first received this report.
     since_ms: u64,
+    /// The same with any symptom. A firewall may refuse some calls and drop others.
+    #[serde(default)]
+    broken_since_ms: u64,
 }
 
 /// A node that is suspected, or recently lost primary roles by suspicion.
@@ -77,6 +91,9 @@ struct Report {
 pub(crate) struct Suspicion {
     /// The nodes that report it. Empty unless it is suspected now.
     pub(crate) reporters: Vec<NodeId>,
+    /// It is suspected only because it is cut off. `reporters` then has the nodes that it can't reach.
+    #[serde(default)]
+    pub(crate) is_cut_off: bool,
     /// Its number of primaries when it became suspected. Reset to 0 once it has lost one, so that a failure counts once.
     primaries: u64,
     /// How often it has lost primary roles by suspicion.
@@ -147,6 +164,22 @@ impl Suspicions {
         self.nodes.get(node).is_some_and(Suspicion::is_current)
     }
 
+    /// Returns whether the node is suspected of having failed, and not only of being cut off.
+    pub(crate) fn has_failed(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|known| known.is_current() && !known.is_cut_off)
+    }
+
+    /// Returns since when `by` has been reporting `of`.
+    pub(crate) fn reported_since_ms(&self, by: &NodeId, of: &NodeId) -> Option<u64> {
+        Some(self.reports.get(of)?.get(by)?.broken_since_ms)
+    }
+
+    /// Returns how long after a report the leader knows whether either node is cut off. A second report has to arrive,
+    /// to stand for as long again, and to be followed by a heartbeat.
+    pub(crate) fn decides_within_ms(interval_ms: u64) -> u64 {
+        late_at_ms(2 * REPORT_SPREAD_MS, interval_ms)
+    }
+
     /// Returns whether a second sign could still confirm a report.
     pub(crate) fn has_open_reports(&self) -> bool {
         self.reports.keys().any(|node| !self.is_suspected(node))
@@ -174,11 +207,12 @@ impl Suspicions {
         });
         let mut is_new = false;
         for SuspectedNode { node, addr, symptom, .. } in suspected.into_iter().filter(|of| of.node != *by) {
-            let is_same =
-                |old: &Report| (old.incarnation, &old.addr, old.symptom) == (incarnation, &addr, symptom);
-            let since_ms = known.remove(&node).filter(is_same).map(|old| old.since_ms);
+            let old = known.remove(&node).filter(|old| (old.incarnation, &old.addr) == (incarnation, &addr));
+            let broken_since_ms = old.as_ref().map_or(now_ms, |old| old.broken_since_ms);
+            let since_ms = old.filter(|old| old.symptom == symptom).map(|old| old.since_ms);
             is_new |= since_ms.is_none();
-            let report = Report { incarnation, addr, symptom, since_ms: since_ms.unwrap_or(now_ms) };
+            let report =
+                Report { incarnation, addr, symptom, since_ms: since_ms.unwrap_or(now_ms), broken_since_ms };
             self.reports.entry(node).or_default().insert(by.clone(), report);
         }
         is_new || !known.is_empty()
@@ -207,9 +241,17 @@ impl Suspicions {
                 confirmed.insert(node, reporters);
             }
         }
+        let is_on_time = |contact: &Contact| !self.quorum.is_late(*contact, time.1);
+        let working =
+            |node: &NodeId| contact(node).filter(is_on_time).filter(|_| !confirmed.contains_key(node));
+        let mut cut_off = cut_off(metadata, &self.reports, working);
+        for node in cut_off.keys() {
+            self.nodes.entry((*node).clone()).or_default();
+        }
         self.nodes.retain(|node, known| {
             let Some(row) = metadata.node(node) else { return false };
-            let reporters = confirmed.remove(node).unwrap_or_default();
+            known.is_cut_off = cut_off.contains_key(node);
+            let reporters = confirmed.remove(node).or_else(|| cut_off.remove(node)).unwrap_or_default();
             known.observe(reporters, (metadata.primaries_of(node), row.is_down()), time)
         });
     }
@@ -222,8 +264,7 @@ fn confirm(
     contact: impl Fn(&NodeId) -> Option<Contact>,
     (quorum, interval_ms): (Quorum, u64),
 ) -> Option<Vec<NodeId>> {
-    let is_late =
-        |contact: Contact| quorum.until_ms >= late_at_ms(contact.heard_ms.max(quorum.since_ms), interval_ms);
+    let is_late = |contact: Contact| quorum.is_late(contact, interval_ms);
     let own = contact(&row.id)?;
     // A reporter whose own heartbeat is late may be the one that failed, and its report may be outdated.
     let counts = |(by, report): &(&NodeId, &Report)| {
@@ -238,4 +279,33 @@ fn confirm(
     let has_second_sign =
         is_late(own) || refusals >= 2 || (refusals == 1 && own.poll_broke_ms.is_some_and(stands));
     (has_second_sign && !reports.is_empty()).then(|| reports.into_iter().map(|(by, _)| by.clone()).collect())
+}
+
+/// Returns the nodes that are cut off, each with the nodes that show it. `working` returns the contact of a node that has
+/// not failed, as far as the leader knows.
+fn cut_off<'a>(
+    metadata: &Metadata,
+    reports: &'a BTreeMap<NodeId, BTreeMap<NodeId, Report>>,
+    working: impl Fn(&NodeId) -> Option<Contact>,
+) -> BTreeMap<&'a NodeId, Vec<NodeId>> {
+    let (mut broken, mut lasting) = (BTreeMap::<&NodeId, BTreeSet<&NodeId>>::new(), Vec::new());
+    for (of, reports) in reports {
+        let is_current = |report: &Report| metadata.node(of).is_some_and(|row| row.addr == report.addr);
+        for (by, report) in reports.iter().filter(|(by, report)| is_current(report) && working(by).is_some())
+        {
+            let Some(contact) = working(of) else { continue };
+            broken.entry(by).or_default().insert(of);
+            broken.entry(of).or_default().insert(by);
+            // This heartbeat shows that the reported node has not crashed. By now, the other reports about it are in.
+            if contact.heard_ms >= report.broken_since_ms.saturating_add(REPORT_SPREAD_MS) {
+                lasting.push((by, of));
+            }
+        }
+    }
+    let mut found = BTreeMap::<&NodeId, Vec<NodeId>>::new();
+    for (by, of) in lasting.into_iter().filter(|(by, of)| broken[by].len() > broken[of].len()) {
+        found.entry(by).or_default().push(of.clone());
+    }
+    found.retain(|node, peers| peers.len() >= 2 && metadata.is_fenced_by_copies(node));
+    found
 }

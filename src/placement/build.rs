@@ -311,7 +311,8 @@ impl Source<'_> {
         };
         let mut copies: Copies = shard.full_copies().filter_map(copy).collect();
         let failing = shard.learners.iter().filter(|node| !self.leader_view.works(node, shard.id));
-        let barred = failing.filter_map(|node| index(nodes, node)).collect();
+        let apart = self.leader_view.apart_from_primary(shard);
+        let barred = failing.chain(apart).filter_map(|node| index(nodes, node)).collect();
         let mut idle: Vec<NodeIndex> = shard.learners.iter().filter_map(|node| index(nodes, node)).collect();
         if let Some(migration) = shard.migration.and_then(|id| self.metadata.migration(id)) {
             let from = migration.from.as_ref().and_then(|node| index(nodes, node));

@@ -195,6 +195,10 @@ impl<'a> Describer<'a> {
         match eligibility(layout, shard, node) {
             Eligibility::Closed => self.use_of(node),
             Eligibility::Deleting => {
+                let row = self.metadata.shard(self.built.shards[shard])?;
+                if self.leader_view.apart_from_primary(row).any(|other| other == self.name(node)) {
+                    return Some(("unreachable", "has a broken link with this shard's primary".to_owned()));
+                }
                 Some(("deleting_copy", "is still deleting an earlier copy of this shard".to_owned()))
             }
             Eligibility::NoSpace => {

@@ -117,7 +117,8 @@ pub(crate) struct ShardSpec {
     pub(crate) has_primary: bool,
     /// Copies that are neither full nor being filled: to be readmitted or removed.
     pub(crate) idle: Vec<NodeIndex>,
-    /// Nodes that can't take a copy of this shard yet: they are still deleting one, or the store of their copy is failing.
+    /// Nodes that can't take a copy of this shard yet: they are still deleting one, the store of their copy is failing,
+    /// or their link with the primary is broken.
     pub(crate) barred: Vec<NodeIndex>,
     /// Bytes of one copy, as far as known.
     pub(crate) bytes: u64,

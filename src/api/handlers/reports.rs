@@ -9,6 +9,7 @@
 mod effect;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
@@ -21,6 +22,7 @@ use crate::api::error::{ApiError, Code};
 use crate::api::extract::Write;
 use crate::api::extract::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
+use crate::coordinator::minority::must_wait;
 use crate::metadata::view::awaited;
 use crate::metadata::{Answer, Command, MAX_BATCH, Metadata, Rejection, RejectionCode};
 use crate::text::reword_stored;
@@ -28,6 +30,8 @@ use crate::text::reword_stored;
 /// The maximum number of unknown fields that a result lists, and the maximum length of each name.
 const MAX_IGNORED: usize = 16;
 const MAX_NAME_CHARS: usize = 128;
+/// How often a held proposal is checked. Writes wait this much longer after a replica has crashed.
+const HOLD_POLL: Duration = Duration::from_millis(10);
 
 /// `POST /v1/nodes/{id}/reports`.
 #[derive(Deserialize, JsonSchema)]
@@ -90,6 +94,7 @@ pub(crate) async fn report(
     let id = node_id(&id)?;
     let ReportsRequest { incarnation, reports } = write.body;
     let (reports, unknown): (Vec<_>, Vec<_>) = reports.into_iter().map(|parsed| (parsed.0, parsed.1)).unzip();
+    hold_minority_proposals(&app, &id, &reports).await;
     let before = app.published();
     // With an idempotency key the state machine decides, because it knows whether this is a retry.
     if before.node(&id).is_none() && write.key.is_none() {
@@ -137,6 +142,18 @@ pub(crate) async fn report(
     let results = results.into_iter().zip(unknown).enumerate().map(explain).collect();
     let ignored = write.ignored.into_iter().filter(|path| !path.starts_with("reports.")).collect();
     response::ok(revision, &ReportsResponse { revision, results, ignored })
+}
+
+/// Waits while the leader finds out whether `node` is cut off, if it proposes to drop most copies of a shard.
+async fn hold_minority_proposals(app: &App, node: &NodeId, reports: &[Report]) {
+    let arrived_ms = app.coordinator.now().boot_ms;
+    let any_must_wait = |view: &_| {
+        let (state, times) = (app.published(), (arrived_ms, app.coordinator.now().boot_ms));
+        reports.iter().take(MAX_BATCH).any(|report| must_wait(&state, view, (node, report), times))
+    };
+    while app.coordinator.look(any_must_wait) == Some(true) {
+        tokio::time::sleep(HOLD_POLL).await;
+    }
 }
 
 /// Returns whether the report has nothing to commit.

@@ -6,9 +6,9 @@ use super::settled;
 use super::world::{World, id};
 use crate::metadata::{Answer, Change, Command, NewMigration};
 
-const NODES: [&str; 6] = ["d1", "d2", "d3", "d4", "d5", "d6"];
+pub(super) const NODES: [&str; 6] = ["d1", "d2", "d3", "d4", "d5", "d6"];
 
-fn fenced() -> World {
+pub(super) fn fenced() -> World {
     let mut world = settled();
     NODES.iter().for_each(|name| world.fence(name));
     world
@@ -23,7 +23,7 @@ fn report(world: &mut World, by: &[&str], of: &[&str], symptom: Symptom) {
     }
 }
 
-fn primaries(world: &World, name: &str) -> u64 {
+pub(super) fn primaries(world: &World, name: &str) -> u64 {
     world.metadata.primaries_of(&id(name))
 }
 

@@ -1,0 +1,65 @@
+//! Decides whether a primary's proposal to shrink its in-sync set to a minority has to wait.
+//!
+//! A primary can't tell whether its replicas have failed, or whether it is cut off from them. If it is cut off and drops
+//! them, no copy that other nodes reach can take over. So the leader holds such a proposal until the reports of all nodes
+//! show which side is at fault (`liveness/suspicion.rs`). If it is the primary, a failover ends its epoch, and the state
+//! machine rejects the proposal. Otherwise, or if the reports stay inconclusive, the proposal goes ahead.
+//!
+//! The leader only delays the proposal, as the network could. So this needs no rule in the log, and nothing of the
+//! data nodes.
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Report;
+
+use crate::leader_view::{Fitness, LeaderView};
+use crate::liveness::Suspicions;
+use crate::metadata::Metadata;
+
+/// A primary that drops an unresponsive replica sends a heartbeat about it, which arrives within this time of the proposal.
+const REPORT_LAG_MS: u64 = 600;
+/// The longest wait, whatever the heartbeat interval. It is half of the deadline of a client's request.
+const MAX_WAIT_MS: u64 = 5_000;
+
+/// Returns whether the report of `node` has to wait. Both times are of the leader's boot clock.
+pub(crate) fn must_wait(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    (node, report): (&NodeId, &Report),
+    (arrived_ms, now_ms): (u64, u64),
+) -> bool {
+    // A report with an error yields the primary role, and drops no copy.
+    let Some(proposal) = report.in_sync_set.as_ref().filter(|_| report.error.is_none()) else { return false };
+    let (Some(shard), Some(founded)) = (metadata.shard(report.shard), metadata.founded()) else {
+        return false;
+    };
+    let is_current = shard.primary.as_ref() == Some(node)
+        && (shard.epoch, shard.in_sync_version) == (report.epoch, proposal.if_version);
+    let keeps_majority = 2 * proposal.members.len() > shard.full_copies().count();
+    let may_fail_over = !shard.founding && metadata.is_fenced_by_copies(node);
+    let waited_ms = now_ms.saturating_sub(arrived_ms);
+    if !is_current || keeps_majority || !may_fail_over || waited_ms >= MAX_WAIT_MS {
+        return false;
+    }
+    let suspicions = leader_view.liveness.suspicions();
+    let decides_within_ms = Suspicions::decides_within_ms(founded.settings.heartbeat_interval_ms);
+    // A copy that is known to be at fault is dropped at once. The leader keeps no reports about nodes of older builds.
+    let could_take_over = |other: &&NodeId| {
+        metadata.is_alive(other)
+            && metadata.is_fenced_by_copies(other)
+            && !suspicions.is_suspected(other)
+            && leader_view.fitness(other, shard.id) != Fitness::Unfit
+    };
+    let dropped =
+        shard.in_sync.iter().filter(|other| proposal.members.iter().all(|kept| kept.node != **other));
+    dropped.filter(could_take_over).any(|other| {
+        match suspicions.reported_since_ms(node, other) {
+            // The failover is about to be committed.
+            _ if suspicions.is_suspected(node) => true,
+            // Counted from the report, since the primary may time out and send the proposal again.
+            Some(since_ms) => now_ms.saturating_sub(since_ms) < decides_within_ms.min(MAX_WAIT_MS),
+            // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk. But a new
+            // leader has no reports until the primary's first heartbeat.
+            None => waited_ms < REPORT_LAG_MS || !leader_view.nodes.contains_key(node),
+        }
+    })
+}
