@@ -40,6 +40,7 @@ mod host;
 mod idle_timeout;
 mod journaled;
 mod limits;
+mod link_checks;
 mod messenger;
 mod monitoring;
 mod node_store;
@@ -47,6 +48,7 @@ mod opening;
 mod peer_error;
 mod peers;
 mod reachability;
+mod readiness;
 mod request_error;
 mod row;
 mod serve;
@@ -58,9 +60,9 @@ use std::future::IntoFuture;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use futures::future::BoxFuture;
+use futures::future::join;
 use prometheus_client::metrics::histogram::Histogram;
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
 use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach, find_control_nodes};
@@ -216,6 +218,7 @@ struct Inner<S: ShardStore> {
     security: Option<Arc<NodeSecurity>>,
     for_agent: Arc<host::NodeHost<S>>,
     lease: LeaseWatch,
+    readiness: Mutex<readiness::Readiness>,
     write_seconds: Histogram,
     /// The node's configuration as text.
     settings: String,
@@ -386,8 +389,6 @@ pub struct NodeTask<S: ShardStore> {
     node: DataNode<S>,
     agent: Agent,
     server_state: ServerState,
-    /// The mutex is never locked. It only makes the future `Sync`.
-    reach_checks: Mutex<BoxFuture<'static, ()>>,
     control: ControlClient,
     gossip: Option<GossipConfig>,
     stop: CancellationToken,
@@ -416,9 +417,7 @@ impl<S: ShardStore> NodeTask<S> {
         shutdown: CancellationToken,
         server: impl IntoFuture<Output = io::Result<()>>,
     ) -> Result<(), NodeError> {
-        let Self { node, agent, server_state, reach_checks, control, gossip, stop } = self;
-        let reach_checks = reach_checks.into_inner().unwrap_or_else(PoisonError::into_inner);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reach_checks));
+        let Self { node, agent, server_state, control, gossip, stop } = self;
         if let Some(security) = node.inner.security.clone() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
         }
@@ -434,7 +433,10 @@ impl<S: ShardStore> NodeTask<S> {
         }
         // Stops the tasks even if this future is dropped early.
         let _stop_on_drop = stop.clone().drop_guard();
-        let ended = shutdown::serve(agent, server_state, shutdown, server.into_future()).await;
+        let ended = tokio::select! {
+            ended = shutdown::serve(agent, server_state, shutdown, server.into_future()) => ended,
+            (never, ()) = join(node.inner.check_links(), node.watch_catching_up()) => match never {},
+        };
         stop.cancel();
         node.inner.copies.close().await;
         ended

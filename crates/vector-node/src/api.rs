@@ -250,7 +250,7 @@ async fn ready<S: Store>(State(service): State<Service<S>>) -> (StatusCode, &'st
         true => (StatusCode::OK, "data node: ready"),
         false => (
             StatusCode::SERVICE_UNAVAILABLE,
-            "data node: not serving without a lease, or a copy is catching up or failing",
+            "data node: not serving without a lease, cut off from other data nodes, or a copy is catching up or failing",
         ),
     }
 }

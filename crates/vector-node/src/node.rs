@@ -8,7 +8,7 @@ use ruvector_cluster_data_node::node::{self, DataDirError, NodeConfig, NodeGossi
 use ruvector_cluster_process::data_node::{StartingListener, serve_started};
 use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_security::OwnCertificate;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
 #[expect(deprecated, reason = "the released path")]
@@ -64,8 +64,17 @@ impl NodeError {
 /// [`NodeError`].
 pub async fn run_with(line: CommandLine, shutdown: CancellationToken) -> Result<(), NodeError> {
     let addr = line.options.listen;
-    let listener = TcpListener::bind(addr).await.map_err(|error| NodeError::Listen { addr, error })?;
+    let listener = listen(addr).map_err(|error| NodeError::Listen { addr, error })?;
     serve(listener, line, shutdown).await
+}
+
+fn listen(addr: SocketAddr) -> std::io::Result<TcpListener> {
+    // A burst of clients overflows the default of 128, and peers would take that for packet loss.
+    const BACKLOG: u32 = 1_024;
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
 }
 
 /// Like [`serve`], but takes only the options of version 0.1.0.

@@ -2,7 +2,7 @@
 //!
 //! The detector probes another node (a *peer*) only in these cases, so it causes no traffic between idle nodes:
 //! - A call to the peer has failed.
-//! - Nothing has arrived from the peer for 100 ms, although a call to it is in flight or it had been sending messages.
+//! - For 100 ms, no call in flight has had a response, or the peer's own messages have stopped.
 //!
 //! The peer becomes a suspect if two probes in a row are refused (they fail quickly instead of timing out), or if it has been
 //! silent for 1 s. Any response clears the suspicion.
@@ -121,6 +121,8 @@ struct Shared {
     /// The addresses of the nodes that share a shard with this one.
     addresses: Mutex<BTreeMap<NodeId, String>>,
     suspected: watch::Sender<BTreeSet<NodeId>>,
+    recent: Mutex<BTreeSet<NodeId>>,
+    lossy: Mutex<BTreeSet<NodeId>>,
 }
 
 /// A handle to the failure detector. Cloning is cheap.
@@ -150,8 +152,8 @@ impl Drop for Calling<'_> {
 
 impl Suspects {
     pub(super) fn new(parts: Arc<Parts>) -> Self {
-        let (links, addresses, suspected) = Default::default();
-        Self(Arc::new(Shared { parts, links, addresses, suspected }))
+        let (links, addresses, suspected, recent, lossy) = Default::default();
+        Self(Arc::new(Shared { parts, links, addresses, suspected, recent, lossy }))
     }
 
     /// Runs a call to another node, and observes it. `has_responded` says whether its result came from that node.
@@ -189,6 +191,26 @@ impl Suspects {
         self.0.suspected.subscribe()
     }
 
+    /// Returns the nodes that were suspects at any time since the last call.
+    pub(crate) fn take_recent(&self) -> BTreeSet<NodeId> {
+        let mut recent = std::mem::take(&mut *unpoison(&self.0.recent));
+        recent.extend(self.0.suspected.borrow().iter().cloned());
+        recent
+    }
+
+    /// Replaces the set of nodes whose links lose packets.
+    pub(crate) fn set_lossy(&self, nodes: BTreeSet<NodeId>) {
+        let before = std::mem::replace(&mut *unpoison(&self.0.lossy), nodes.clone());
+        if before != nodes {
+            // The copies read both sets when this one signals a change.
+            self.0.suspected.send_modify(|_| {});
+        }
+    }
+
+    pub(super) fn lossy(&self) -> BTreeSet<NodeId> {
+        unpoison(&self.0.lossy).clone()
+    }
+
     /// Replaces the addresses of the nodes that share a shard with this one.
     pub(super) fn set_addresses(&self, addresses: BTreeMap<NodeId, String>) {
         *unpoison(&self.0.addresses) = addresses;
@@ -198,7 +220,11 @@ impl Suspects {
     pub(super) fn on_message(&self, node: &NodeId) {
         let Some(addr) = unpoison(&self.0.addresses).get(node).cloned() else { return };
         self.update(node, Some(&addr), |link, now_ms| {
-            (link.is_sending, link.quiet_since_ms, link.used_ms) = (true, now_ms, now_ms)
+            (link.is_sending, link.used_ms) = (true, now_ms);
+            // The link may work in one direction only, so a message doesn't excuse a missing response.
+            if link.calls == 0 {
+                link.quiet_since_ms = now_ms;
+            }
         });
     }
 
@@ -258,6 +284,7 @@ impl Suspects {
             if now.is_some() { all.insert(node.clone()) } else { all.remove(node) }
         };
         self.0.suspected.send_if_modified(change);
+        unpoison(&self.0.recent).insert(node.clone());
         match (before, now) {
             (_, Some(Evidence::Probe(symptom))) => {
                 tracing::warn!(peer = %node, ?symptom, "another data node does not respond, reporting it to the leader");

@@ -184,6 +184,7 @@ impl CopyTask {
                 Some(()) = unbound => self.tick(),
                 Ok(()) = suspects.changed() => {
                     let suspects = suspects.borrow_and_update().clone();
+                    self.replica.set_lossy(self.links.suspects.lossy());
                     self.apply(|replica, now_ms| replica.set_suspected(now_ms, &suspects));
                 }
                 input = requests.recv() => match input {

@@ -102,6 +102,8 @@ impl<S: ShardStore> DataNode<S> {
         let (gateway, answering) = (&self.inner.gateway, self.inner.answer(sender.as_ref(), path, body));
         match gateway.limits.answer(path) {
             Ok(None) => answering.await,
+            // A relay reads no store, and the connection that it may open must not run on the read pool.
+            Ok(Some(_permit)) if super::serve::is_relayed(path) => answering.await,
             Ok(Some(_permit)) => gateway.run_answer(answering).await,
             Err(refused) => refused.response(),
         }

@@ -77,7 +77,7 @@ pub(super) struct Gateway<S: ShardStore> {
     router: Router,
     copies: Arc<NodeCopies<S>>,
     lease: LeaseWatch,
-    peers: Peers,
+    pub(super) peers: Peers,
     threads: StoreThreads,
     server_state: ServerState,
     reachability: Reachability,

@@ -1,12 +1,8 @@
-//! Provides a data node's metrics and readiness check. This module also builds the node's report for the command
-//! `ruvector-cluster debug bundle`.
-
-use std::collections::BTreeMap;
+//! Provides a data node's metrics, and its report for the command `ruvector-cluster debug bundle`.
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use prometheus_client::metrics::histogram::Histogram;
-use ruvector_cluster_protocol::map::NodeView;
 use ruvector_cluster_protocol::metrics::{Scrape, response};
 use ruvector_cluster_protocol::wire::operator::DebugReport;
 
@@ -62,32 +58,6 @@ impl<S: ShardStore> DataNode<S> {
         scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
         add(&mut scrape);
         response(request, scrape.text() + "# EOF\n")
-    }
-
-    /// Whether the node may serve, and every copy that its map assigns to it is open, in sync and working. A node that serves
-    /// without the control cluster stays ready while all its primaries serve. Its map may be outdated, so a primary that has
-    /// stopped serving is the only sign that it was replaced.
-    pub fn is_ready(&self) -> bool {
-        let Some(map) = self.router().cache().get().filter(|_| self.inner.lease.may_serve()) else {
-            return false;
-        };
-        let statuses: BTreeMap<_, _> = self.inner.copies.statuses().into_iter().collect();
-        let is_own = |node: NodeView<'_>| *node.id == self.inner.node_id;
-        let works = |shard| {
-            statuses.get(&shard).is_some_and(|copy| copy.role.is_some() && copy.held && !copy.filling)
-        };
-        let mut own =
-            map.shards().filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own));
-        let is_cut_off = self.inner.lease.expired_for_ms().is_some();
-        let serves = |shard| statuses.get(&shard).is_some_and(|copy| copy.serving);
-        own.all(|shard| {
-            let must_serve = is_cut_off && shard.primary().is_some_and(is_own);
-            match shard.in_sync().any(is_own) {
-                true => works(shard.id) && (!must_serve || serves(shard.id)),
-                // Only the control cluster can take a replica back into the in-sync set. Its shard serves without it.
-                false => is_cut_off,
-            }
-        }) && self.inner.for_agent.trouble().failing.is_empty()
     }
 
     /// Returns the response to `GET /v1/debug`, with the last lines of the process's log. Serve it only to admins.

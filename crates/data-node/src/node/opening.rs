@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use futures::FutureExt;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions, Http};
 use ruvector_cluster_protocol::metrics::latencies;
@@ -15,7 +14,7 @@ use super::gateway::Gateway;
 use super::host::NodeHost;
 use super::node_store::Directory;
 use super::peers::Peers;
-use super::reachability::{Reachability, check_others};
+use super::reachability::Reachability;
 use super::shutdown::ServerState;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
 use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
@@ -117,10 +116,10 @@ impl<S: ShardStore> DataNode<S> {
         let stop = CancellationToken::new();
         let router = Router::start(control.clone(), stop.clone());
         peers.follow(control.clone(), router.cache().clone());
-        // Use separate connections, so that replication messages never queue behind client requests.
-        let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
         let (node_id, reachability, server_state) =
             (config.node_id.clone(), Reachability::default(), ServerState::default());
+        // Use separate connections, so that replication messages never queue behind client requests.
+        let for_clients = peers.for_clients(reachability.clone()).map_err(NodeError::Http)?;
         let gateway = Gateway::new(
             node_id.clone(),
             router.clone(),
@@ -135,7 +134,7 @@ impl<S: ShardStore> DataNode<S> {
             dir,
             copies: copies.clone(),
             peers: peers.clone(),
-            reachability: reachability.clone(),
+            reachability,
             server_state: server_state.clone(),
         });
         let (gossip, settings) = (config.gossip_config(&store_id), format!("{config:#?}"));
@@ -144,9 +143,6 @@ impl<S: ShardStore> DataNode<S> {
         let agent =
             Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox)
                 .remembering_in(for_agent.dir.path());
-        let links = (peers.clone(), copies.suspects().clone());
-        let reach_checks =
-            check_others(node_id.clone(), router.cache().clone(), links, reachability, lease.clone());
         let inner = Inner {
             node_id,
             host,
@@ -157,12 +153,13 @@ impl<S: ShardStore> DataNode<S> {
             security,
             for_agent,
             lease,
+            readiness: Mutex::default(),
             write_seconds: latencies(),
             settings,
             store_options,
         };
-        let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
-        Ok((node.clone(), NodeTask { node, agent, server_state, reach_checks, control, gossip, stop }))
+        let node = Self { inner: Arc::new(inner) };
+        Ok((node.clone(), NodeTask { node, agent, server_state, control, gossip, stop }))
     }
 }
 

@@ -1,12 +1,14 @@
 //! Defines the calls between data nodes, and sends them over HTTP.
 //!
 //! There are two kinds of call: replication messages between the copies of a shard (docs/reference/protocol.md), and client
-//! requests that a node forwards to another copy. A request is forwarded at most one hop. Every call has a timeout, and its caller
-//! decides what a failure means.
+//! requests that a node forwards to another copy. A request goes to that copy directly, or through one [`relay`] if the link is
+//! bad. Every call has a timeout, and its caller decides what a failure means.
 //!
 //! A node's address may later pass to another node. So each call carries the target's cluster id and node name ([`Addressing`]).
 //! If a different node has the address and rejects the call, the caller treats the target as unreachable. A replication message
 //! times out when no bytes are transferred for a while, so a slow link alone doesn't cause a timeout.
+
+pub(super) mod relay;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -21,6 +23,7 @@ use ruvector_cluster_protocol::wire::Node;
 use super::addressing::{Addressing, Prefix};
 use super::idle_timeout::IdleTimeout;
 use super::peer_error::{Cause, PeerError};
+use super::reachability::Reachability;
 use crate::copies::{Addressee, Outcome};
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
@@ -155,6 +158,8 @@ pub(super) struct Peers {
     /// Set by [`Peers::follow`].
     cluster: Arc<OnceLock<(ControlClient, MapCache)>>,
     layout: Arc<str>,
+    /// Set if calls may go through relays.
+    relays: Option<Reachability>,
 }
 
 impl Peers {
@@ -164,7 +169,14 @@ impl Peers {
     /// If HTTP can't be set up.
     pub(super) fn new(layout: &str) -> Result<Self, reqwest::Error> {
         let (addressing, cluster) = Default::default();
-        Ok(Self { http: Self::connections()?, tls: None, addressing, cluster, layout: layout.into() })
+        Ok(Self {
+            http: Self::connections()?,
+            tls: None,
+            addressing,
+            cluster,
+            layout: layout.into(),
+            relays: None,
+        })
     }
 
     /// Gives this client and its clones the control cluster and its map, by which they recognize a downgraded node.
@@ -193,14 +205,15 @@ impl Peers {
         .map(|answered| answered.body)
     }
 
-    /// Returns a clone with a separate connection pool.
+    /// Returns a clone for clients' requests. It has a separate connection pool, and uses the relays of `reachability`.
     ///
     /// # Errors
     /// If HTTP can't be set up.
-    pub(super) fn with_own_connections(&self) -> Result<Self, reqwest::Error> {
+    pub(super) fn for_clients(&self, reachability: Reachability) -> Result<Self, reqwest::Error> {
         Ok(Self {
             http: Self::connections()?,
             tls: self.tls.clone().map(Self::tls_connections),
+            relays: Some(reachability),
             ..self.clone()
         })
     }
@@ -225,6 +238,8 @@ impl Peers {
             .http2_prior_knowledge()
             .http2_keep_alive_interval(Duration::from_secs(2))
             .http2_keep_alive_timeout(Duration::from_secs(2))
+            // A write on a connection that broke while it was idle would have an unknown outcome.
+            .http2_keep_alive_while_idle(true)
             .http2_adaptive_window(true)
             .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
             .build()
@@ -339,11 +354,28 @@ impl Peers {
         body: Vec<u8>,
         timeouts: Timeouts,
     ) -> Result<T, PeerError> {
-        let body = bytes::Bytes::from(body);
+        let response = match self.relays.as_ref().and_then(|relays| relays.relay_for(to, addr)) {
+            // Boxed, so that this rare path doesn't enlarge the future of every call.
+            Some(relay) => Box::pin(self.post_through(&relay, to, path, body.into(), timeouts)).await?,
+            None => self.post_directly(to, addr, path, body.into(), timeouts).await?,
+        };
+        serde_json::from_slice(&response).map_err(|error| PeerError::NoAnswer(error.into()))
+    }
+
+    async fn post_directly(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        path: &str,
+        body: bytes::Bytes,
+        timeouts: Timeouts,
+    ) -> Result<bytes::Bytes, PeerError> {
+        // A build that knows named calls may still lack these.
+        let is_optional = path == CONFIRM_PATH || path.starts_with(relay::RELAY_PATH);
         let response = async {
             let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
             let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;
-            if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND && path != CONFIRM_PATH {
+            if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND && !is_optional {
                 // The call had no effect: it went to an older build, or to another server at that address.
                 let stays_older = self.is_cut_off() && self.addressing.stays_older(to, addr);
                 if !stays_older && !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
@@ -370,8 +402,7 @@ impl Peers {
             idle_timeout.read(answer).await.map_err(failed)
         };
         let total = tokio::time::timeout(Duration::from_millis(timeouts.total_ms), answered).await;
-        let body = total.map_err(|_| failed(Cause::Idle))??;
-        serde_json::from_slice(&body).map_err(|error| failed(error.into()))
+        total.map_err(|_| failed(Cause::Idle))?
     }
 
     /// Sends a call once. Returns when the response headers have arrived.

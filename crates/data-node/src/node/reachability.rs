@@ -1,170 +1,274 @@
-//! Checks whether other data nodes can be reached at the addresses that they registered.
+//! Records which links to other data nodes work, and which node can relay around a link that doesn't. `link_checks.rs`
+//! does the I/O.
 //!
-//! Even if a node's heartbeats reach the leader, other data nodes may be unable to reach that node, because of a firewall, a
-//! mistyped address or a reassigned address. So the data nodes check each other. They form a ring, ordered by name, and once per
-//! second each node checks the next [`CHECKED`] nodes in the ring. So every node, even one without copies, is checked by
-//! `CHECKED` other nodes. A node lists the unreachable nodes in its heartbeats, and the leader decides what to do.
+//! A node's heartbeats may reach the leader although other data nodes can't reach that node, because of a firewall, a
+//! wrong address or a bad cable. So the data nodes check each other, in rounds. They form a ring, ordered by name, and
+//! each node checks its [`SUCCESSORS`]. So every node, even one without copies, is checked by that many others. A node
+//! also checks the peers that its failure detector suspects. It lists the bad links in its heartbeats, and the leader
+//! decides what to do.
 //!
-//! The checks also feed the failure detector (`copies/suspects.rs`), so a node that fails is noticed even in an idle cluster.
+//! A link that failed or was slow is *watched* for [`WATCHED_ROUNDS`]:
+//!
+//! - Its packet loss is measured. A slow response alone proves nothing, since the peer may be busy.
+//! - If it failed or loses packets, the peer is also probed through other nodes. If such a probe succeeds while the
+//!   direct one fails, the link is at fault and not the peer. Client requests then go through that node, the *relay*.
+//!
+//! Nothing is stored for other links. Safety never depends on this module.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::map::MapCache;
-use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus, UnreachableNode};
-
-use super::peer_error::{Cause, PeerError, has_responded};
-use super::peers::Peers;
-use crate::agent::LeaseWatch;
-use crate::copies::Suspects;
+use ruvector_cluster_protocol::wire::{NodeAddr, UnreachableNode};
 
 /// How many successors in the ring each node checks. With three, a node that is itself partitioned is outvoted.
-const CHECKED: usize = 3;
-/// The interval of the checks.
-const EVERY: Duration = Duration::from_secs(1);
-/// The timeout of a check, in milliseconds. Even a busy node responds sooner.
-const TIMEOUT_MS: u64 = 1_500;
+const SUCCESSORS: usize = 3;
+/// While a link is bad, this many nodes from all around the ring are checked too. Successors may share a failed rack.
+const SPREAD: usize = 6;
+/// The maximum number of further peers that a round checks because they are suspected or watched.
+const MAX_WATCHED: usize = 64;
 /// Consecutive failures before a node counts as unreachable.
 const FAILURES: u32 = 2;
+/// How many rounds a link is watched after its last symptom.
+const WATCHED_ROUNDS: u64 = 20;
+/// How many relays a round tries for one link.
+const RELAYS_TRIED: usize = 2;
+/// The number of TCP handshakes in one measurement of packet loss.
+pub(super) const HANDSHAKES: usize = 16;
+/// A link is lossy once two measurements in a row lose this many. At 20 % loss in each direction, 96 % of the measurements
+/// do, and at 1 % loss, 0.4 % do. One is not enough, since a burst of clients may overflow the peer's accept queue.
+const LOSSY_HANDSHAKES: usize = 3;
+/// A lossy link has recovered after this many rounds without a loss.
+const CLEAN_ROUNDS: u64 = 5;
+/// The pause after a measurement without a loss, in rounds. A distant or busy peer is slow in every round.
+const MEASURE_PAUSE_ROUNDS: u64 = 5;
+
+/// What a round does for one peer, besides probing it directly.
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    pub(super) peer: NodeAddr,
+    /// The nodes to probe it through, the preferred one first.
+    pub(super) relays: Vec<NodeAddr>,
+    pub(super) measures_loss: bool,
+}
+
+/// The result of a direct probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    Prompt,
+    /// The response took long enough for a packet to have been sent again.
+    Slow,
+    /// With the cause, for operators.
+    Failed(String),
+}
+
+/// The result of a [`Check`].
+#[derive(Clone, Debug)]
+pub(super) struct Checked {
+    pub(super) peer: NodeAddr,
+    pub(super) direct: Probe,
+    /// The first relay through which the peer responded.
+    pub(super) relay: Option<NodeAddr>,
+    /// How many of the [`HANDSHAKES`] timed out, if the loss was measured.
+    pub(super) lost: Option<usize>,
+}
+
+/// A watched link. Times are numbers of rounds.
+#[derive(Clone, Debug, Default)]
+struct Link {
+    addr: String,
+    /// Consecutive failures of the direct probe, and the last one's cause.
+    failures: u32,
+    cause: String,
+    watched_until: u64,
+    tries_relays_until: u64,
+    measures_from: u64,
+    /// The handshakes that the last measurement lost.
+    lost: usize,
+    lossy_until: Option<u64>,
+    /// How often the direct probe has failed while a relayed one succeeded.
+    bypassed: u32,
+    relay: Option<NodeAddr>,
+}
+
+impl Link {
+    fn is_good(&self) -> bool {
+        self.failures == 0 && self.lossy_until.is_none() && self.relay.is_none()
+    }
+
+    /// Describes the link's fault, if it is confirmed.
+    fn fault(&self) -> Option<String> {
+        let cause = match self.lossy_until {
+            Some(_) => "the link loses packets",
+            None if self.failures >= FAILURES => &self.cause,
+            None => return None,
+        };
+        let detour = self.relay.as_ref().map(|relay| format!("; requests go through {}", relay.node));
+        Some(format!("{cause}{}", detour.unwrap_or_default()))
+    }
+
+    fn record(&mut self, checked: Checked, round: u64) {
+        self.record_loss(checked.lost, round);
+        let is_lossy = self.lossy_until.is_some();
+        if checked.direct != Probe::Prompt || is_lossy {
+            self.watched_until = round + WATCHED_ROUNDS;
+        }
+        if let Probe::Failed(cause) = checked.direct {
+            (self.failures, self.cause) = (self.failures.saturating_add(1), cause);
+            self.bypassed = self.bypassed.saturating_add(checked.relay.is_some().into());
+        } else {
+            self.failures = 0;
+        }
+        if self.failures > 0 || is_lossy {
+            self.tries_relays_until = round + WATCHED_ROUNDS;
+        }
+        // A peer that comes back between the two probes of a round is bypassed once. If that repeats, the link is
+        // unreliable, and one success doesn't bring the requests back to it.
+        let needs_relay = self.failures > 0 || is_lossy || self.bypassed > 1;
+        self.relay = checked.relay.filter(|_| needs_relay);
+    }
+
+    fn record_loss(&mut self, lost: Option<usize>, round: u64) {
+        // A link that loses everything is broken, which the probes report.
+        if let Some(lost) = lost.filter(|lost| *lost < HANDSHAKES) {
+            if lost == 0 {
+                self.measures_from = round + MEASURE_PAUSE_ROUNDS;
+            } else if self.lossy_until.is_some() || lost.min(self.lost) >= LOSSY_HANDSHAKES {
+                self.lossy_until = Some(round + CLEAN_ROUNDS);
+            }
+            self.lost = lost;
+        }
+        self.lossy_until.take_if(|until| round >= *until);
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    round: u64,
+    links: BTreeMap<NodeId, Link>,
+    /// The peers that this round checks regardless of their symptoms.
+    sample: BTreeSet<NodeId>,
+    /// If this node is cut off: the peers that it still reaches.
+    reaches_only: Option<BTreeSet<NodeId>>,
+}
+
+impl State {
+    fn link(&self, peer: &NodeAddr) -> Option<&Link> {
+        self.links.get(&peer.node).filter(|link| link.addr == peer.addr)
+    }
+
+    /// Plans the check of `peer`. `good` has the peers that may relay.
+    fn check(&self, peer: &NodeAddr, good: &[&NodeAddr], suspects: &BTreeSet<NodeId>) -> Check {
+        let link = self.link(peer);
+        let mut relays = Vec::new();
+        if suspects.contains(&peer.node) || link.is_some_and(|link| self.round < link.tries_relays_until) {
+            // The current relay stays while it works. The other candidates take turns.
+            let current = link.and_then(|link| link.relay.as_ref()).filter(|relay| good.contains(relay));
+            let first = usize::try_from(self.round).unwrap_or(0).checked_rem(good.len()).unwrap_or(0);
+            let others = good[first..].iter().chain(&good[..first]).copied();
+            let others = others.filter(|other| *other != peer && Some(*other) != current);
+            relays.extend(current.into_iter().chain(others).take(RELAYS_TRIED).cloned());
+        }
+        // Handshakes with a paused process would fill its accept queue, so a failing peer gets none.
+        let is_due = |link: &Link| link.failures == 0 && self.round >= link.measures_from;
+        let measures_loss = link.is_some_and(|link| link.lossy_until.is_some() || is_due(link));
+        Check { peer: peer.clone(), relays, measures_loss }
+    }
+}
 
 /// The results of the checks. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reachability(Arc<Mutex<BTreeMap<NodeId, Finding>>>);
-
-#[derive(Clone, Debug)]
-struct Finding {
-    addr: String,
-    failures: u32,
-    detail: String,
-}
+pub(super) struct Reachability(Arc<Mutex<State>>);
 
 impl Reachability {
-    fn findings(&self) -> MutexGuard<'_, BTreeMap<NodeId, Finding>> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the nodes that count as unreachable, in ascending order.
+    /// Returns the peers whose links are broken or lose packets, in ascending order.
     pub(super) fn unreachable(&self) -> Vec<UnreachableNode> {
-        let findings = self.findings();
-        let lasting = findings.iter().filter(|(_, finding)| finding.failures >= FAILURES);
-        let report = |(node, finding): (&NodeId, &Finding)| UnreachableNode {
-            node: node.clone(),
-            addr: finding.addr.clone(),
-            detail: finding.detail.clone(),
+        let report = |(node, link): (&NodeId, &Link)| {
+            Some(UnreachableNode { node: node.clone(), addr: link.addr.clone(), detail: link.fault()? })
         };
-        lasting.map(report).collect()
+        self.state().links.iter().filter_map(report).collect()
     }
 
-    /// Records one round of results: node, address, and the error if the check failed. Returns whether the set of unreachable
-    /// nodes has changed.
-    fn note(&self, round: Vec<(NodeId, String, Option<String>)>) -> bool {
-        let before = self.unreachable();
-        let mut findings = self.findings();
-        let known = std::mem::take(&mut *findings);
-        for (node, addr, failed) in round {
-            let Some(detail) = failed else { continue };
-            let earlier = known.get(&node).filter(|finding| finding.addr == addr);
-            let failures = earlier.map_or(0, |finding| finding.failures).saturating_add(1);
-            if failures == FAILURES {
-                tracing::warn!(%node, addr, detail, "cannot reach another data node");
-            }
-            findings.insert(node, Finding { addr, failures, detail });
+    /// Returns the peers whose links lose packets.
+    pub(super) fn lossy(&self) -> BTreeSet<NodeId> {
+        let state = self.state();
+        let lossy = state.links.iter().filter(|(_, link)| link.lossy_until.is_some());
+        lossy.map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Returns the node through which client requests go to `node`, if they don't go directly.
+    pub(super) fn relay_for(&self, node: &NodeId, addr: &str) -> Option<NodeAddr> {
+        self.state().links.get(node).filter(|link| link.addr == addr)?.relay.clone()
+    }
+
+    /// Whether the link to `peer` is good enough to relay other nodes' requests.
+    pub(super) fn may_relay_to(&self, peer: &NodeAddr) -> bool {
+        self.state().link(peer).is_none_or(|link| link.fault().is_none())
+    }
+
+    /// If this node reaches most peers neither directly nor through a relay, returns those that it does reach.
+    pub(super) fn reaches_only(&self) -> Option<BTreeSet<NodeId>> {
+        self.state().reaches_only.clone()
+    }
+
+    /// Plans a round. `nodes` has the addresses of the data nodes that are not down, and `suspects` those that were
+    /// suspected at any time since the last round.
+    pub(super) fn begin_round(
+        &self,
+        own: &NodeId,
+        nodes: &BTreeMap<NodeId, String>,
+        suspects: &BTreeSet<NodeId>,
+    ) -> Vec<Check> {
+        let mut state = self.state();
+        state.round += 1;
+        let watched_until = state.round + WATCHED_ROUNDS;
+        for (node, addr) in suspects.iter().filter_map(|node| nodes.get_key_value(node)) {
+            let new = || Link { addr: addr.clone(), ..Link::default() };
+            state.links.entry(node.clone()).or_insert_with(new).watched_until = watched_until;
         }
-        drop(findings);
-        before != self.unreachable()
-    }
-}
-
-/// Returns the successors of `own` in the ring, with their addresses.
-fn next_in_ring(own: &NodeId, nodes: &BTreeMap<NodeId, String>) -> Vec<(NodeId, String)> {
-    let after = nodes.range::<NodeId, _>((std::ops::Bound::Excluded(own), std::ops::Bound::Unbounded));
-    let before = nodes.range::<NodeId, _>(..own);
-    after.chain(before).take(CHECKED).map(|(node, addr)| (node.clone(), addr.clone())).collect()
-}
-
-/// Checks other nodes periodically, until it is dropped. Triggers a heartbeat when the set of unreachable nodes changes.
-pub(super) async fn check_others(
-    own: NodeId,
-    map: MapCache,
-    (peers, suspects): (Peers, Suspects),
-    reachability: Reachability,
-    lease: LeaseWatch,
-) {
-    let mut ticks = tokio::time::interval(EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let nodes = match map.load() {
-            Some(map) => {
-                let alive = map.nodes().filter(|node| node.status() != Some(NodeStatus::Down));
-                let wire = alive.filter_map(|node| node.to_wire());
-                wire.map(|node| (node.id, node.addr)).collect::<BTreeMap<_, _>>()
-            }
-            None => continue,
-        };
-        let checks = next_in_ring(&own, &nodes).into_iter().map(|(node, addr)| async {
-            let to = NodeAddr { node, addr };
-            let probed =
-                suspects.watch(&to, peers.probe(&to.node, &to.addr, TIMEOUT_MS), has_responded).await;
-            (to.node, to.addr, probed.err().map(|error| detail(&error)))
-        });
-        if reachability.note(join_all(checks).await) {
-            lease.renew_soon();
+        let after = nodes.range::<NodeId, _>((Excluded(own), Unbounded));
+        let ring = after.chain(nodes.range::<NodeId, _>(..own)).map(|(node, _)| node);
+        state.sample = ring.clone().take(SUCCESSORS).cloned().collect();
+        if !state.links.values().all(Link::is_good) {
+            let step = nodes.len().div_ceil(SPREAD + 1).max(1);
+            state.sample.extend(ring.clone().skip(SUCCESSORS).step_by(step).take(SPREAD).cloned());
         }
+        let watched = ring.filter(|node| state.links.contains_key(*node));
+        let peers: BTreeSet<&NodeId> = watched.take(MAX_WATCHED).chain(&state.sample).collect();
+        let at = |node: &NodeId| NodeAddr { node: node.clone(), addr: nodes[node].clone() };
+        let peers: Vec<NodeAddr> = peers.into_iter().map(at).collect();
+        let is_good =
+            |peer: &&NodeAddr| !suspects.contains(&peer.node) && state.link(peer).is_none_or(Link::is_good);
+        let good: Vec<&NodeAddr> = peers.iter().filter(is_good).collect();
+        peers.iter().map(|peer| state.check(peer, &good, suspects)).collect()
     }
-}
 
-fn detail(error: &PeerError) -> String {
-    match error {
-        PeerError::NotReached(cause @ Cause::OtherLayout { .. }) => cause.to_string(),
-        PeerError::NotReached(Cause::Misdirected) => "a different node responds at this address".to_owned(),
-        PeerError::NotReached(_) => "cannot connect".to_owned(),
-        PeerError::NoAnswer(_) => "no response".to_owned(),
-        PeerError::Status(status) => format!("the server at this address responds with {status}"),
+    /// Records the results of a round, and forgets the peers that it did not check.
+    pub(super) fn end_round(&self, results: Vec<Checked>) {
+        let mut state = self.state();
+        let (round, mut known, mut reached) =
+            (state.round, std::mem::take(&mut state.links), BTreeSet::new());
+        for checked in results {
+            let NodeAddr { node, addr } = checked.peer.clone();
+            let earlier = known.remove(&node).filter(|link| link.addr == addr);
+            let mut link = earlier.unwrap_or_else(|| Link { addr, ..Link::default() });
+            link.record(checked, round);
+            if link.failures < FAILURES || link.relay.is_some() {
+                reached.insert(node.clone());
+            }
+            if round < link.watched_until {
+                state.links.insert(node, link);
+            }
+        }
+        let is_cut_off = 2 * state.sample.difference(&reached).count() > state.sample.len();
+        state.reaches_only = is_cut_off.then_some(reached);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn id(name: &str) -> NodeId {
-        NodeId::new(name).unwrap()
-    }
-
-    #[test]
-    fn every_node_is_checked_equally_often() {
-        let nodes: BTreeMap<NodeId, String> =
-            (0..9).map(|n| (id(&format!("d{n}")), format!("h:{n}"))).collect();
-        let mut by: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for own in nodes.keys() {
-            for (other, _) in next_in_ring(own, &nodes) {
-                assert_ne!(other, *own);
-                *by.entry(other).or_default() += 1;
-            }
-        }
-        assert!(by.len() == 9 && by.values().all(|count| *count == CHECKED), "{by:?}");
-        let two: BTreeMap<NodeId, String> = nodes.into_iter().take(2).collect();
-        assert_eq!(next_in_ring(&id("d0"), &two), [(id("d1"), "h:1".to_owned())]);
-    }
-
-    #[test]
-    fn unreachable_after_two_failures_until_one_success() {
-        let reachability = Reachability::default();
-        let round = |failed: Option<&str>| vec![(id("d1"), "h:1".to_owned(), failed.map(str::to_owned))];
-        assert!(!reachability.note(round(Some("no answer"))));
-        assert!(reachability.note(round(Some("no answer"))));
-        assert_eq!(reachability.unreachable()[0].node, id("d1"));
-        assert!(!reachability.note(round(Some("no answer"))));
-        assert!(reachability.note(round(None)));
-        assert!(reachability.unreachable().is_empty());
-        reachability.note(round(Some("no answer")));
-        assert!(
-            !reachability.note(vec![(id("d1"), "h:2".to_owned(), Some("no answer".to_owned()))]),
-            "it moved"
-        );
-    }
-}
+mod tests;

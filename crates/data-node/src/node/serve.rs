@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::node_store;
+use super::peers::relay::{RELAY_PATH, relayed_path};
 use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
@@ -40,9 +41,7 @@ impl<S: ShardStore> Inner<S> {
         body: &[u8],
     ) -> Result<Vec<u8>, BadRequest> {
         let unknown = || BadRequest { status: StatusCode::NOT_FOUND, why: format!("unknown path {path}") };
-        let rest = path.trim_start_matches('/');
-        let rest = rest.strip_prefix(PEER_PATH.trim_start_matches('/')).unwrap_or(rest);
-        let words: Vec<&str> = rest.split('/').filter(|word| !word.is_empty()).collect();
+        let words = words_of(path);
         let words = match words[..] {
             ["at", cluster, node, ..] if self.peers.is_for(&self.node_id, cluster, node) => &words[3..],
             ["at", cluster, node, ..] => return Err(self.misdirected(cluster, node)),
@@ -57,6 +56,13 @@ impl<S: ShardStore> Inner<S> {
                 let call: ConfirmCall = read(body)?;
                 check_sender(sender, &call.from)?;
                 to_json(&self.copies.confirm(call).await)
+            }
+            [RELAY_PATH, to, ..] => {
+                let path = relayed_path(&words[2..]).ok_or_else(unknown)?;
+                let response = Box::pin(self.gateway.peers.relay(to, &path, body)).await;
+                response
+                    .map(Vec::from)
+                    .map_err(|status| BadRequest { status, why: format!("the call to {to} failed") })
             }
             ["shards", shard, what] => {
                 let shard = ShardId(shard.parse().map_err(|_| unknown())?);
@@ -117,6 +123,17 @@ impl<S: ShardStore> Inner<S> {
         );
         BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why }
     }
+}
+
+fn words_of(path: &str) -> Vec<&str> {
+    let rest = path.trim_start_matches('/');
+    let rest = rest.strip_prefix(PEER_PATH.trim_start_matches('/')).unwrap_or(rest);
+    rest.split('/').filter(|word| !word.is_empty()).collect()
+}
+
+/// Whether the request asks this node to relay a call.
+pub(super) fn is_relayed(path: &str) -> bool {
+    path.contains(RELAY_PATH) && matches!(words_of(path)[..], [RELAY_PATH, ..] | ["at", _, _, RELAY_PATH, ..])
 }
 
 /// Checks that a message's sender matches the certificate. A copy trusts the named sender, so nodes must not impersonate others.

@@ -115,6 +115,7 @@ pub(super) struct Fencing {
     /// The end of each promise, by its holder. The holder of a promise from before a restart is unknown.
     promises: BTreeMap<Option<(NodeId, Incarnation)>, u64>,
     suspected: BTreeSet<NodeId>,
+    lossy: BTreeSet<NodeId>,
     requests: Vec<ConfirmationRequest>,
 }
 
@@ -196,6 +197,13 @@ impl Replica {
     pub fn set_suspected(&mut self, now_ms: u64, nodes: &BTreeSet<NodeId>) -> Vec<Effect> {
         self.fencing.iter_mut().for_each(|fencing| fencing.suspected.clone_from(nodes));
         self.step(now_ms, Event::Tick)
+    }
+
+    /// Sets the nodes whose links lose packets. It takes effect with the next step.
+    pub(crate) fn set_lossy(&mut self, nodes: BTreeSet<NodeId>) {
+        if let Some(fencing) = &mut self.fencing {
+            fencing.lossy = nodes;
+        }
     }
 
     /// Returns the incarnation that the assignment names for `node`. Requests to that node should name it.
@@ -302,6 +310,7 @@ impl Replica {
         let Some(fencing) = &mut self.fencing else { return };
         fencing.promises.retain(|_, until_ms| self.out.now_ms < *until_ms);
         for (node, peer) in self.lead.iter_mut().flat_map(|lead| &mut lead.peers) {
+            peer.is_lossy = fencing.lossy.contains(node);
             peer.is_suspected = fencing.suspected.contains(node);
             peer.down = assignment.and_then(|current| current.copies.get(node)).is_some_and(|copy| copy.down);
         }

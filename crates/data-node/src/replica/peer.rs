@@ -37,6 +37,8 @@ pub(super) struct Peer {
     pub(super) down: bool,
     /// Its node has probably failed.
     pub(super) is_suspected: bool,
+    /// The link to its node loses packets.
+    pub(super) is_lossy: bool,
     pub(super) confirmations: Confirmations,
     /// It is a migration's target that is not in sync yet.
     pub(super) learner: bool,
@@ -84,6 +86,7 @@ impl Peer {
             incarnation,
             down: false,
             is_suspected: false,
+            is_lossy: false,
             confirmations: Confirmations::default(),
             learner: false,
             state: PeerState::Probe,

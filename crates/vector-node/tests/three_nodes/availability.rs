@@ -62,6 +62,20 @@ impl Cluster {
         panic!("{node} never reported {ending}");
     }
 
+    async fn until_readyz(&self, node: &str, status: u16) {
+        for _ in 0..1_500 {
+            if self.readyz(node).await == status {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("/readyz of {node} never returned {status}");
+    }
+
+    async fn readyz(&self, node: &str) -> u16 {
+        self.http.get(self.url(node, "/readyz")).send().await.unwrap().status().as_u16()
+    }
+
     /// Blocks the node's only worker thread until the result is dropped. Its connections stay open, as after SIGSTOP.
     async fn freeze(&self, node: &str) -> mpsc::Sender<()> {
         let ((thaw, thawed), (freeze, frozen)) = (mpsc::channel(), tokio::sync::oneshot::channel());
@@ -130,23 +144,47 @@ async fn stale_reads_continue_without_the_coordinator_and_the_primary() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_cannot_rejoin_during_an_outage_leaves_its_node_ready() {
     let (cluster, Roles { primary, replica, .. }) = Cluster::with_one_point().await;
-    let until_readyz = async |status: u16| {
-        for _ in 0..1_500 {
-            if cluster.http.get(cluster.url(replica, "/readyz")).send().await.unwrap().status() == status {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("/readyz never returned {status}");
-    };
-    until_readyz(200).await;
+    cluster.until_readyz(replica, 200).await;
     let frozen = cluster.freeze(replica).await;
     cluster.write(primary, vec![point(0)]).await;
     cluster.coordinator.fault(|faults| faults.lose_requests("/reports", u32::MAX));
     drop(frozen);
-    until_readyz(503).await;
+    cluster.until_readyz(replica, 503).await;
     cluster.coordinator.fault(|faults| faults.unavailable = true);
-    until_readyz(200).await;
+    cluster.until_readyz(replica, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_reaches_no_other_is_not_ready() {
+    let (cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
+    cluster.until_readyz(outsider, 200).await;
+    cluster.coordinator.fault(|faults| faults.unavailable = true);
+    let first = cluster.freeze(replica).await;
+    cluster.until_metric(outsider, "node_unreachable_peers 1.0").await;
+    assert_eq!(cluster.readyz(outsider).await, 200);
+    let second = cluster.freeze(primary).await;
+    cluster.until_readyz(outsider, 503).await;
+    drop((first, second));
+    cluster.until_readyz(outsider, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relay_says_whether_a_failed_call_may_have_arrived() {
+    let (cluster, Roles { primary, outsider, .. }) = Cluster::with_one_point().await;
+    let (shard, body) = (shard_of_key(&point(0).id, SHARDS as u32), json!({ "key": point(0).id }));
+    let relay = async |to: &str, call: &str| {
+        let url = cluster.url(outsider, &format!("/peer/v1/relay/{to}/shards/{shard}/{call}"));
+        cluster.http.post(url).json(&body).send().await.unwrap()
+    };
+    assert_eq!(cluster.served_by(outsider, "linearizable").await, primary);
+    assert_eq!(relay(primary, "reads").await.json::<serde_json::Value>().await.unwrap()["outcome"], "done");
+    assert_eq!(relay(primary, "writes").await.status(), 400, "the target's status");
+    assert_eq!(relay(primary, "messages").await.status(), 404);
+    assert_eq!(relay("d9", "reads").await.status(), 421);
+    let _frozen = cluster.freeze(primary).await;
+    assert_eq!(relay(primary, "reads").await.status(), 502);
+    cluster.until_metric(outsider, "node_unreachable_peers 1.0").await;
+    assert_eq!(relay(primary, "reads").await.status(), 421);
 }
 
 /// A write that was sent to the frozen primary would end with an unknown outcome, and a search would wait for its timeout.

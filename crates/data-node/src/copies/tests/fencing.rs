@@ -295,3 +295,44 @@ async fn shard_is_initialized_with_a_replica_that_is_suspected_while_it_starts()
     replica.install(Some(assignment(2, 2, 1, true))).await.unwrap();
     assert_eq!(proposed(&mut primary).await, [name(1), name(2)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn incoming_messages_do_not_hide_a_link_that_loses_calls() {
+    let net = Net::complete();
+    let (primary, _replica) = pair(&net).await;
+    net.set_frozen(2, true);
+    let messages = async {
+        for _ in 0..22 {
+            primary.copies.suspects().on_message(&name(2));
+            sleep(ms(50)).await;
+        }
+        symptoms(&primary)
+    };
+    assert_eq!(tokio::join!(primary.write("k", None), messages).1, [Symptom::Silent]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_behind_a_lossy_link_rejoins_only_if_it_is_needed() {
+    for count in [2, 3] {
+        let (net, mut nodes) = (Net::complete(), Vec::new());
+        for n in 1..=count {
+            let mut node = Node::start(n, &net, Arc::new(TokioSpawn)).await;
+            node.install(Some(assignment(n, count, 1, true))).await.unwrap();
+            node.grant(LEASE_MS);
+            nodes.push(node);
+        }
+        let (primary, all) = (&mut nodes[0], (1..=count).map(name).collect::<Vec<_>>());
+        primary.copies.suspects().set_lossy([name(count)].into());
+        let report = primary.report().await;
+        primary.accept(&report).await;
+        let in_sync = (1..count).map(name).collect();
+        let dropped = Assignment { in_sync_version: 5, in_sync, ..assignment(1, count, 1, false) };
+        primary.install(Some(dropped)).await.unwrap();
+        if count == 3 {
+            sleep(ms(2_000)).await;
+            assert!(primary.no_report());
+            primary.copies.suspects().set_lossy([].into());
+        }
+        assert_eq!(proposed(primary).await, all);
+    }
+}

@@ -41,20 +41,24 @@ impl<S: ShardStore> Gateway<S> {
         abandon: AbandonOnce,
         call: impl Future<Output = Result<T, PeerError>>,
     ) -> Option<Result<T, PeerError>> {
+        // A response through a relay says nothing about the direct link, which replication uses.
+        let relay = self.reachability.relay_for(&to.node, &to.addr);
+        let first_hop = relay.as_ref().unwrap_or(to);
         tokio::select! {
             biased;
-            result = self.copies.suspects().watch(to, call, has_responded) => Some(result),
-            () = self.until_abandoned(&to.node, shards, abandon) => None,
+            result = self.copies.suspects().watch(first_hop, call, has_responded) => Some(result),
+            () = self.until_abandoned(&to.node, &first_hop.node, shards, abandon) => None,
         }
     }
 
     async fn until_abandoned(
         &self,
         node: &NodeId,
+        first_hop: &NodeId,
         shards: &[(ShardId, Option<Epoch>)],
         abandon: AbandonOnce,
     ) {
-        let suspected = || until(self.copies.suspects().subscribe(), |suspects| suspects.contains(node));
+        let suspected = || until(self.copies.suspects().subscribe(), |suspects| suspects.contains(first_hop));
         if abandon == AbandonOnce::Suspected {
             return suspected().await;
         }
@@ -75,9 +79,17 @@ impl<S: ShardStore> Gateway<S> {
         }
     }
 
-    /// Returns once the failure detector no longer suspects `node`.
-    pub(super) async fn until_cleared(&self, node: &NodeId) {
-        until(self.copies.suspects().subscribe(), |suspects| !suspects.contains(node)).await;
+    /// Whether the failure detector suspects `at`, or its relay if it has one.
+    pub(super) fn is_suspected(&self, at: &NodeAddr) -> bool {
+        let relay = self.reachability.relay_for(&at.node, &at.addr);
+        self.copies.suspects().check(relay.as_ref().unwrap_or(at))
+    }
+
+    /// Returns once the suspicion that [`Gateway::is_suspected`] found has ended.
+    pub(super) async fn until_cleared(&self, at: &NodeAddr) {
+        let relay = self.reachability.relay_for(&at.node, &at.addr);
+        let first_hop = &relay.as_ref().unwrap_or(at).node;
+        until(self.copies.suspects().subscribe(), |suspects| !suspects.contains(first_hop)).await;
     }
 
     async fn until_map(&self, holds: impl Fn(&CompactMap) -> bool) {

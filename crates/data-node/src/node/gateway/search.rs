@@ -228,7 +228,7 @@ impl<S: ShardStore> Gateway<S> {
             let next = match options.consistency() {
                 Consistency::Linearizable => self
                     .target(shard, attempts, None)?
-                    .filter(|target| !(options.partial && self.copies.suspects().check(&target.at)))
+                    .filter(|target| !(options.partial && self.is_suspected(&target.at)))
                     .map(|target| (target.at, Some(target.epoch))),
                 Consistency::Stale => {
                     let untried =

@@ -48,7 +48,7 @@ impl<S: ShardStore> Gateway<S> {
         attempts.seen = self.router.cache().version().map(|version| version.revision);
         let in_sync = self.router.in_sync_copies(shard).into_iter();
         let mut nodes: Vec<_> = in_sync.map(|node| NodeAddr { node: node.id, addr: node.addr }).collect();
-        nodes.retain(|at| !self.copies.suspects().check(at));
+        nodes.retain(|at| !self.is_suspected(at));
         nodes.sort_by_key(|at| at.node == self.node);
         nodes
     }

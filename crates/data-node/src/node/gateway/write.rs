@@ -130,12 +130,12 @@ impl<S: ShardStore> Gateway<S> {
                 Ok(target) => target,
                 Err(error) => break error,
             };
-            let is_suspected = |target: &&Target| self.copies.suspects().check(&target.at);
+            let is_suspected = |target: &&Target| self.is_suspected(&target.at);
             if let Some(suspect) = target.as_ref().filter(is_suspected) {
                 tokio::select! {
                     biased;
                     () = self.wait_for_map(&mut attempts) => {}
-                    () = self.until_cleared(&suspect.at.node) => {}
+                    () = self.until_cleared(&suspect.at) => {}
                 }
                 continue;
             }

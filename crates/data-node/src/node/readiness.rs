@@ -1,0 +1,136 @@
+//! Decides whether a data node is ready.
+//!
+//! A load balancer asks whether requests at the node succeed. A rolling restart asks whether another node may stop. A
+//! replica that is out of sync matters only to the second question, since its shard serves without it. If every such
+//! replica counted, one broken link would take both of its ends out of the load balancer. So it counts only until the
+//! node has caught up after its start, and while its shard lacks an in-sync majority.
+
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::map::{CompactMap, NodeView};
+use ruvector_cluster_protocol::wire::NodeStatus;
+use tokio::time::Instant;
+
+use super::DataNode;
+use super::store::ShardStore;
+use crate::agent::ShardHost;
+
+/// How often a node checks whether it has caught up, until it has.
+const CATCH_UP_POLL: Duration = Duration::from_millis(200);
+/// A new primary drops its predecessor before it takes other replicas back. So a brief minority is normal.
+const MINORITY_GRACE: Duration = Duration::from_secs(3);
+
+/// The state of a node's replicas. Worse values sort last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Replicas {
+    InSync,
+    /// One is out of sync, and its shard has a majority without it.
+    Behind,
+    /// One is out of sync, and its shard lacks a majority.
+    Needed,
+}
+
+/// What earlier checks found.
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    has_caught_up: bool,
+    needed_since: Option<Instant>,
+}
+
+impl Readiness {
+    /// Returns whether the node may be ready with such replicas.
+    fn observe(&mut self, replicas: Replicas, now: Instant) -> bool {
+        self.has_caught_up |= replicas == Replicas::InSync;
+        self.needed_since = (replicas == Replicas::Needed).then(|| self.needed_since.unwrap_or(now));
+        self.has_caught_up && self.needed_since.is_none_or(|since| now < since + MINORITY_GRACE)
+    }
+}
+
+impl<S: ShardStore> DataNode<S> {
+    /// Whether the node may serve, has caught up, has no failing copy, and is not cut off from the other data nodes
+    /// (docs/operating/data-nodes.md, "Readiness").
+    pub fn is_ready(&self) -> bool {
+        let inner = &self.inner;
+        let Some(map) = self.router().cache().get().filter(|_| inner.lease.may_serve()) else { return false };
+        let (has_lease, mut replicas) = (inner.lease.expired_for_ms().is_none(), Replicas::InSync);
+        let statuses: BTreeMap<_, _> = inner.copies.statuses().into_iter().collect();
+        let is_own = |node: NodeView<'_>| *node.id == inner.node_id;
+        let is_relayed = |node: NodeView<'_>| {
+            node.addr().is_some_and(|addr| inner.for_agent.reachability.relay_for(node.id, addr).is_some())
+        };
+        for shard in
+            map.shards().filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own))
+        {
+            if shard.in_sync().any(is_own) {
+                // Without a lease the map may be outdated. A primary that stops is the only sign of its successor.
+                let must_serve = !has_lease && shard.primary().is_some_and(is_own);
+                let copy =
+                    statuses.get(&shard.id).filter(|copy| copy.role.is_some() && copy.held && !copy.filling);
+                if !copy.is_some_and(|copy| copy.serving || !must_serve) {
+                    return false;
+                }
+            } else if !shard.primary().is_some_and(is_relayed) {
+                // Behind a relay, the replica can't catch up, so there is nothing to wait for.
+                let has_majority = 2 * shard.in_sync().count() > 1 + shard.replicas().count();
+                replicas = replicas.max(if has_majority { Replicas::Behind } else { Replicas::Needed });
+            }
+        }
+        // Only the control cluster can take a replica back into the in-sync set, so a node without it doesn't wait.
+        let has_caught_up = !has_lease || self.readiness().observe(replicas, Instant::now());
+        has_caught_up && !self.is_cut_off(&map) && inner.for_agent.trouble().failing.is_empty()
+    }
+
+    fn readiness(&self) -> MutexGuard<'_, Readiness> {
+        self.inner.readiness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this node misses most of its peers, and a shard depends on one that it misses.
+    fn is_cut_off(&self, map: &CompactMap) -> bool {
+        let Some(reached) = self.inner.for_agent.reachability.reaches_only() else { return false };
+        // No other node could do better with a peer that is down.
+        let is_missed = |node: NodeView<'_>| {
+            *node.id != self.inner.node_id
+                && !reached.contains(node.id)
+                && node.status() != Some(NodeStatus::Down)
+        };
+        map.shards().any(|shard| shard.in_sync().any(is_missed))
+    }
+
+    /// Notices that the node has caught up, even if nobody asks at that time.
+    pub(super) async fn watch_catching_up(&self) {
+        while !self.readiness().has_caught_up {
+            tokio::time::sleep(CATCH_UP_POLL).await;
+            self.is_ready();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Replicas::{Behind, InSync, Needed};
+    use super::*;
+
+    #[test]
+    fn replica_out_of_sync_counts_after_a_start_and_in_a_lasting_minority() {
+        let (mut readiness, start) = (Readiness::default(), Instant::now());
+        let steps = [
+            (0, Behind, false),
+            (60, Behind, false),
+            (61, InSync, true),
+            (62, Behind, true),
+            (120, Needed, true),
+            (123, Needed, false),
+            (124, Behind, true),
+            (125, Needed, true),
+        ];
+        for (second, replicas, is_ready) in steps {
+            assert_eq!(
+                readiness.observe(replicas, start + Duration::from_secs(second)),
+                is_ready,
+                "at {second} s"
+            );
+        }
+    }
+}
