@@ -282,6 +282,7 @@ pub const ALL: &[Scenario] = &[
     fencing::PROMISES,
     fencing::SLOW_READS,
     fencing::THIRD_COPY,
+    fencing::CUT_OFF_PRIMARY,
     fencing::JOINING,
     fencing::SECOND_SUCCESSOR,
     fencing::OLD_DISK,

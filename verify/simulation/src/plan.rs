@@ -40,7 +40,7 @@ pub const REGRESSIONS: &[u64] = &[
 /// The seeds up to this one have no [`Plan::resizing`] either. They detect the mutants that don't concern splits.
 const LAST_FIXED_SIZE_SEED: u64 = 40;
 
-/// The seeds up to this one have no [`Plan::control_round_trip_ms`], so that they keep detecting the mutants.
+/// The seeds up to this one have no [`Plan::control_round_trip_ms`] and no lasting faults, so that they keep detecting the mutants.
 const LAST_LOCAL_SEED: u64 = 100;
 
 /// The configuration of a run.
@@ -153,6 +153,13 @@ impl Plan {
     #[must_use]
     pub fn splits(&self) -> bool {
         self.resizing.contains(&FaultKind::Split)
+    }
+
+    /// Whether the run checks availability while links between data nodes stay broken. A minimal transport can't probe, so it
+    /// reports no broken link.
+    #[must_use]
+    pub fn breaks_links(&self) -> bool {
+        self.seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&self.seed) && !self.mixes_transports
     }
 
     /// Whether the cluster enforces security.

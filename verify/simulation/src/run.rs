@@ -1,5 +1,6 @@
 //! One run: starts a cluster, injects faults while clients work, heals everything, and checks the history.
 
+mod broken_links;
 mod outage;
 mod restore;
 
@@ -376,6 +377,9 @@ impl Run {
         }
         if !self.world().recorder.is_broken() {
             self.outage(bound).await;
+        }
+        if self.world().plan.breaks_links() && !self.world().recorder.is_broken() {
+            self.broken_links(bound).await;
         }
         for client in std::mem::take(&mut self.data_clients) {
             self.watching(client.stop()).await;

@@ -64,6 +64,16 @@ pub(super) const THIRD_COPY: Scenario = Scenario {
     ..FENCED
 };
 
+pub(super) const CUT_OFF_PRIMARY: Scenario = Scenario {
+    name: "cut-off-primary",
+    about: "the leader holds a cut-off primary's proposals to drop its replicas, and promotes one at any moment",
+    copies: 3,
+    bounds: Bounds { ticks: 1, writes: 1, reads: 1, promotions: 1, suspicions: 2, ..NONE },
+    at_once: AtOnce { reports: false, outcomes: false, ..AtOnce::ALL },
+    prefix: &[Before::Promised, Before::DeafPrimary],
+    ..FENCED
+};
+
 pub(super) const JOINING: Scenario = Scenario {
     name: "joining",
     about: "a copy joins the in-sync set and is promoted before the primary learns that it has joined",

@@ -79,13 +79,13 @@ enum Victim {
 type Stage = (fn(&mut DataNode), Victim);
 
 /// The requests to one shard.
-struct Requests {
+pub(super) struct Requests {
     shard: ShardId,
-    primary: NodeAddr,
+    pub(super) primary: NodeAddr,
     in_sync: Vec<NodeAddr>,
     /// The in-sync nodes with a minimal transport. They serve no client without a lease.
     need_lease: Vec<NodeId>,
-    client: DirectClient,
+    pub(super) client: DirectClient,
 }
 
 impl Requests {
@@ -154,7 +154,7 @@ impl Run {
         world.net.withhold(None);
         cluster.set_stalls(|| None);
         let mut requests: Vec<Requests> =
-            state.shards().filter_map(|row| self.requests(&state, row)).collect();
+            state.shards().filter_map(|row| self.requests(&state, row, FIRST_CLIENT)).collect();
         for detail in self.watching(check_requests(&cluster, fault, &mut requests)).await {
             world.recorder.violation(DURING, format!("{fault:?}, {:?}: {detail}", world.plan.without_quorum));
         }
@@ -180,12 +180,12 @@ impl Run {
 
     /// Waits up to `bound` until the cluster has settled, and every in-sync copy serves stale reads. A replica learns that it is in
     /// sync only from its poll for assignments, and an earlier fault may have lost that poll.
-    async fn settle(&mut self, bound: Duration) -> Option<Arc<Metadata>> {
+    pub(super) async fn settle(&mut self, bound: Duration) -> Option<Arc<Metadata>> {
         let (cluster, deadline) = (self.cluster.clone(), Instant::now() + bound);
         loop {
             let state = self.watching(timeout_at(deadline, settled(&cluster))).await.ok()?;
             let mut requests: Vec<Requests> =
-                state.shards().filter_map(|row| self.requests(&state, row)).collect();
+                state.shards().filter_map(|row| self.requests(&state, row, FIRST_CLIENT)).collect();
             let served = self.watching(join_all(requests.iter_mut().map(Requests::all_serve_stale))).await;
             let is_unchanged = cluster.newest_state().is_some_and(|now| now.revision() == state.revision());
             if is_unchanged && !served.contains(&false) {
@@ -194,7 +194,7 @@ impl Run {
         }
     }
 
-    fn requests(&self, state: &Metadata, row: &ShardRow) -> Option<Requests> {
+    pub(super) fn requests(&self, state: &Metadata, row: &ShardRow, first_client: u32) -> Option<Requests> {
         let at = |node: &NodeId| Some(NodeAddr { node: node.clone(), addr: state.node(node)?.addr.clone() });
         let keys = KeySet::of_shard(row.id, &state.cuts_of(row.id));
         let key = self.keys.iter().find(|key| key.is_in(keys) && key.owner.is_none())?.clone();
@@ -210,7 +210,7 @@ impl Run {
             in_sync: row.in_sync.iter().filter_map(at).collect(),
             need_lease: row.in_sync.iter().filter(is_minimal).cloned().collect(),
             client: DirectClient::new(
-                FIRST_CLIENT + row.id.0,
+                first_client + row.id.0,
                 &self.data,
                 key,
                 row.id,
