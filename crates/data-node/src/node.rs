@@ -34,6 +34,7 @@ mod addressing;
 mod admission;
 mod compat;
 mod content;
+mod damage;
 mod dir;
 mod gateway;
 mod host;
@@ -81,6 +82,7 @@ pub use crate::security::SecurityConfig;
 
 #[expect(deprecated, reason = "the released path")]
 pub use compat::CopyError;
+pub use damage::Damage;
 pub use dir::{DataDir, DataDirError, Identity};
 use gateway::Gateway;
 pub use gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead, SearchOptions, Searched};

@@ -40,6 +40,9 @@ pub struct FullHeartbeat {
     /// Present if the node can split its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splits: Option<super::SplitReport>,
+    /// Present if the node verifies and repairs its copies.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub integrity: Option<super::IntegrityReport>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -59,6 +62,7 @@ impl FullHeartbeat {
             stored_incarnation: None,
             fenced_by_copies: false,
             splits: None,
+            integrity: None,
             trouble: Trouble::default(),
         }
     }
@@ -93,6 +97,9 @@ pub struct FullHeartbeatResponse {
     /// The revision of the node's latest assignments, if it has not installed them. If this persists, its long poll may be lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_revision: Option<Revision>,
+    /// The operators' requests to verify copies that this node has not finished.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verify: Vec<super::VerifyRequest>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -102,6 +109,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             without_quorum: WithoutQuorum::default(),
             suspected: Vec::new(),
             pending_revision: None,
+            verify: Vec::new(),
         }
     }
 }

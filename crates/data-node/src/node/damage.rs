@@ -1,0 +1,33 @@
+//! Defines the error by which a database reports that its disk returned wrong data.
+
+use crate::replica::Key;
+
+/// Stored data is damaged. Return this as the [`StoreFault`](super::StoreFault) of any call of a
+/// [`ShardStore`](super::ShardStore). The node then repairs the data instead of retrying the call, whatever the message says.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Damage {
+    /// One row is damaged. The node fetches it from another copy.
+    #[error("the row of {key:?} is damaged: {why}")]
+    Row {
+        /// The row's key.
+        key: Key,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A file is damaged. The node moves the readable rows to a new database, and fetches the others.
+    #[error("{0}")]
+    File(String),
+}
+
+impl Damage {
+    /// Reports a damaged row.
+    pub fn row(key: &str, why: impl ToString) -> Self {
+        Self::Row { key: key.into(), why: why.to_string() }
+    }
+
+    /// Reports damage that belongs to no known row. The node adds the database's path.
+    pub fn file(why: impl ToString) -> Self {
+        Self::File(why.to_string())
+    }
+}
