@@ -76,6 +76,7 @@ impl From<Heartbeat> for FullHeartbeat {
             heartbeat;
         Self {
             splits: None,
+            integrity: None,
             incarnation,
             installed_revision,
             partial,
