@@ -43,7 +43,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::wire::{AssignedSplits, SplitReport};
+use ruvector_cluster_protocol::wire::{AssignedSplits, IntegrityReport, SplitReport, VerifyRequest};
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, RegisterRequest, Report, ReportResult, Trouble,
 };
@@ -192,6 +192,14 @@ pub trait ShardHost: Send + Sync + 'static {
     fn is_fenced_by_copies(&self) -> bool {
         false
     }
+
+    /// Returns the damage that the host has found, if it verifies its copies. Must be fast.
+    fn integrity_report(&self) -> Option<IntegrityReport> {
+        None
+    }
+
+    /// Receives all unfinished requests to verify copies, with each response to a heartbeat.
+    fn on_verify(&self, _requests: &[VerifyRequest]) {}
 
     /// Receives the data nodes that the leader suspects of having failed.
     fn on_suspected(&self, _nodes: &[NodeAddr]) {}

@@ -193,6 +193,33 @@ impl<N: NodeStore> Copies<N> {
         confirmations
     }
 
+    pub(crate) fn node_store(&self) -> &N {
+        &self.store
+    }
+
+    pub(crate) fn store(&self, shard: ShardId) -> Option<Arc<N::Copy>> {
+        Some(self.get(shard)?.store.clone())
+    }
+
+    /// Returns the store of each shard, ordered by shard.
+    pub(crate) fn stores(&self) -> Vec<(ShardId, Arc<N::Copy>)> {
+        unpoison(&self.all).iter().map(|(shard, handle)| (*shard, handle.store.clone())).collect()
+    }
+
+    /// Wakes the maintenance of a store that has changed without an action.
+    pub(crate) fn maintain_soon(&self, shard: ShardId) {
+        if let Some(handle) = self.get(shard) {
+            handle.changes.send_replace(());
+        }
+    }
+
+    /// See [`Replica::check_copy`](crate::replica::Replica::check_copy).
+    pub(crate) async fn check_copy(&self, shard: ShardId) {
+        if let Some(handle) = self.get(shard) {
+            handle.send(Input::CheckCopy).await;
+        }
+    }
+
     /// Returns the node's failure detector.
     pub(crate) fn suspects(&self) -> &Suspects {
         &self.links.suspects

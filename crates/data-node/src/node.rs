@@ -39,6 +39,7 @@ mod dir;
 mod gateway;
 mod host;
 mod idle_timeout;
+mod integrity;
 mod journaled;
 mod limits;
 mod link_checks;
@@ -420,6 +421,8 @@ impl<S: ShardStore> NodeTask<S> {
         server: impl IntoFuture<Output = io::Result<()>>,
     ) -> Result<(), NodeError> {
         let Self { node, agent, server_state, control, gossip, stop } = self;
+        let host = node.inner.for_agent.clone();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move { host.integrity.run().await }));
         if let Some(security) = node.inner.security.clone() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
         }

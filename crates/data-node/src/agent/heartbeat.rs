@@ -198,8 +198,9 @@ impl Session<'_> {
         if let Some(times) = self.agent.failed_heartbeats.passed() {
             tracing::info!(%node, times, "heartbeats succeed again");
         }
-        let FullHeartbeatResponse { lease: answer, without_quorum, suspected, pending_revision, .. } =
-            answered.body;
+        let FullHeartbeatResponse {
+            lease: answer, without_quorum, suspected, pending_revision, verify, ..
+        } = answered.body;
         let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
         if !self.agent.generation_is_current(answer.generation).await {
@@ -210,6 +211,7 @@ impl Session<'_> {
             self.agent.host.on_suspected(&suspected);
         }
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
+        self.agent.host.on_verify(&verify);
         acknowledged.set(now, full, answer.want_all);
         Ok((installed < answer.assigned_revision).then_some((answer.assigned_revision, answered.by)))
     }
@@ -222,6 +224,7 @@ impl Session<'_> {
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.splits = self.agent.host.split_report();
+        request.integrity = self.agent.host.integrity_report();
         request
     }
 

@@ -28,7 +28,7 @@ pub(super) struct CopyHandle<S> {
     pub(super) store: Arc<S>,
     pub(super) published: Arc<Published>,
     pub(super) health: Arc<Health>,
-    changes: watch::Sender<()>,
+    pub(super) changes: watch::Sender<()>,
     requests: mpsc::Sender<Input>,
     /// Results of the replica's own effects, which the task processes first.
     completions: mpsc::UnboundedSender<Input>,

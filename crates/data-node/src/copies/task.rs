@@ -75,6 +75,8 @@ pub(super) enum Input {
     Stored(OpId, StoreResult),
     /// The store began to fail, or works again.
     StoreFails(bool),
+    /// The store may have lost its copy.
+    CheckCopy,
     /// The state of a copy whose store could not be opened at first.
     Found(Option<StoreState>),
     Reported(ReportId, ReportOutcome),
@@ -250,6 +252,7 @@ impl CopyTask {
             Input::Stored(op, result) => self.step(Event::Stored { op, result }),
             Input::StoreFails(true) => self.apply(Replica::store_fails),
             Input::StoreFails(false) => self.apply(Replica::store_works),
+            Input::CheckCopy => self.apply(Replica::check_copy),
             Input::Found(found) => self.on_found(found),
             Input::Reported(report, outcome) => {
                 if self.reports.remove(&report) {

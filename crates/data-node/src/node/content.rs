@@ -4,13 +4,17 @@
 //! Each change to the copy is first written to a write-ahead journal, and then applied to this index. Only the rows of a new
 //! copy's first fill may bypass the journal (module `untouched`). This module does no I/O.
 //!
-//! After a restart, the database may already contain the effects of some journal records. Replaying the whole journal over that
+//! After a restart, the journal is replayed over the manifest (module `listing`), or over the database if there is none.
+//! The database may already contain the effects of some journal records. Replaying the whole journal over that
 //! database still yields the same content, because the last record that changes a key decides the key's value. Most records
 //! overwrite or delete a key regardless of its current value. The exception is `FillRange`, the record for a key range fetched
 //! from another copy. Applying it compares stamps, and so may keep a database value that is newer than the record. Such a value
 //! came from a later record, which the replay also applies.
 
-mod row_bound;
+mod damaged;
+mod expected;
+mod listing;
+mod record;
 mod untouched;
 
 use std::collections::btree_map::Range;
@@ -24,64 +28,23 @@ use crate::replica::store::StoreState;
 use crate::replica::tail::{TAIL_ENTRIES, Tail, TailEntry};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
-use serde::{Deserialize, Serialize};
 
+use super::damage::{Damage, system_fault};
 use super::row::{Row, Stamp, StoreFault};
+pub(super) use damaged::{Stage, Version, checksum};
+pub(super) use listing::{Listed, Listing, Manifest, ManifestFile};
+pub(super) use record::{Base, Record};
 use untouched::Untouched;
-
-/// A journal record: one change to a copy.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Record {
-    /// Starts a journal. Holds all of the copy's state that is not in the database. A later one holds only
-    /// [`Base::stored_rows`].
-    Base(Base),
-    Adopt(Epoch),
-    Append(Vec<Write>),
-    Align(Alignment),
-    BeginFill {
-        base: Position,
-    },
-    FillRange {
-        epoch: Epoch,
-        base: Position,
-        chunk: Chunk,
-    },
-    EndFill,
-}
 
 /// The size limit for keys and values in one frame of a new journal, in bytes. Exceeded by at most one value.
 const FRAME_BYTES: usize = 8 << 20;
-
-/// The first record of a journal.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Base {
-    /// The name of the database, which is in the journal's directory.
-    pub(super) database: String,
-    pub(super) adopted: Epoch,
-    pub(super) full: bool,
-    pub(super) tail: Tail,
-    /// Deleted keys, kept while the copy is being filled.
-    pub(super) tombstones: Vec<(Key, Position)>,
-    /// Rows that are not yet flushed to the database.
-    #[serde(default)]
-    pub(super) fresh: Vec<Write>,
-    /// Keys whose row in the database is to be deleted, if it has one.
-    #[serde(default, rename = "doomed")]
-    pub(super) pending_deletes: Vec<Key>,
-    /// A lower bound for the number of rows in the database. Builds before 0.1.5 don't record it.
-    #[serde(default)]
-    pub(super) stored_rows: u64,
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub(super) cuts: Cuts,
-}
 
 /// Where a key's value is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Held {
     /// In the journal and in memory.
     Fresh(Value),
-    /// In the database.
+    /// In the database, unless the row is damaged.
     InDatabase,
     /// Nowhere: the key was deleted while the copy is being filled.
     Tombstone,
@@ -95,6 +58,8 @@ pub(super) struct Entry {
     in_rows: bool,
     /// Bytes of key and value.
     bytes: u64,
+    /// Covers key, stamp and value. `None` if this copy has never had the value.
+    pub(super) checksum: Option<u32>,
 }
 
 impl Entry {
@@ -108,7 +73,8 @@ impl Entry {
         self.bytes
     }
 
-    /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the database.
+    /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the database, which
+    /// is then verified. Any error but one of the system is a [`Damage`].
     pub(super) fn row(
         &self,
         key: &Key,
@@ -116,9 +82,13 @@ impl Entry {
     ) -> Result<Option<Row>, StoreFault> {
         let value = match &self.held {
             Held::Fresh(value) => value.clone(),
-            Held::InDatabase => {
-                get(key)?.ok_or_else(|| format!("the row of {key:?} is missing from the database"))?
-            }
+            Held::InDatabase => match get(key) {
+                Ok(Some(value)) if self.checksum == Some(checksum(key, self.position, &value)) => value,
+                Ok(Some(_)) => return Err(Damage::row(key, "its checksum is wrong").into()),
+                Ok(None) => return Err(Damage::row(key, "it is missing from the database").into()),
+                Err(error) if error.is::<Damage>() || system_fault(&error).is_some() => return Err(error),
+                Err(error) => return Err(Damage::row(key, error).into()),
+            },
             Held::Tombstone => return Ok(None),
         };
         Ok(Some(Row { key: key.clone(), position: self.position, value }))
@@ -139,30 +109,37 @@ pub(super) struct Content {
     /// Deleted keys whose row is still in the database.
     pending_deletes: BTreeSet<Key>,
     untouched: Untouched,
+    /// Keys whose value should be in the database, but can't be read.
+    damaged: BTreeMap<Key, Stage>,
+    /// The number of those keys at each stage.
+    stage_counts: [u64; 3],
+    pub(super) listing: Listing,
+    /// As in [`Record::Sum`].
+    sum: u64,
     bytes: u64,
     vectors: u64,
 }
 
 impl Content {
-    /// Builds the content from a journal's base record and the database's rows.
-    pub(super) fn new(base: Base, rows: impl IntoIterator<Item = Stamp>) -> Self {
-        let state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
-        let mut content = Self { state, cuts: base.cuts, ..Self::default() };
-        for Stamp { key, position, bytes } in rows {
-            let bytes = key.len() as u64 + bytes;
-            let entry = Entry { position, held: Held::InDatabase, in_rows: true, bytes };
-            content.insert(key, entry);
-        }
+    /// Returns the content of an empty, full copy.
+    pub(super) fn empty(cuts: Cuts) -> Self {
+        Self { state: StoreState { full: true, ..StoreState::default() }, cuts, ..Self::default() }
+    }
+
+    /// Applies a journal's base record, once the stored rows have been added.
+    pub(super) fn start(&mut self, base: Base) {
+        self.state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
+        self.cuts = base.cuts;
         for key in base.pending_deletes {
-            content.remove(&key);
+            self.remove(&key);
+            self.pending_deletes.insert(key);
         }
         for (key, position) in base.tombstones {
-            content.put(Write { position, key, value: None });
+            self.put(Write { position, key, value: None });
         }
         for write in base.fresh {
-            content.put(write);
+            self.put(write);
         }
-        content
     }
 
     /// Returns the base record for a new journal.
@@ -179,6 +156,8 @@ impl Content {
             pending_deletes: self.pending_deletes(usize::MAX),
             stored_rows: self.stored_rows(),
             cuts: self.cuts.clone(),
+            sum: Some(self.sum),
+            manifest: Some(self.listing.manifest()),
         }
     }
 
@@ -207,8 +186,9 @@ impl Content {
     pub(super) fn apply(&mut self, record: Record) {
         self.untouched.note(&record, self.state.full);
         match record {
-            // Only the first base has content, and `new` has consumed it.
-            Record::Base(_) => {}
+            // Only the first base has content, and `start` has consumed it.
+            Record::Base(_) | Record::Sum(_) => {}
+            Record::Repair(writes) => self.repair(writes),
             Record::Adopt(epoch) => self.state.adopted = self.state.adopted.max(epoch),
             Record::Append(writes) => {
                 for write in writes {
@@ -245,14 +225,19 @@ impl Content {
                 let bytes = (key.len() + value.len()) as u64;
                 let was_deleted = self.pending_deletes.remove(&key);
                 let in_rows = was_deleted || self.entries.get(&key).is_some_and(|entry| entry.in_rows);
-                self.insert(key.clone(), Entry { position, held: Held::Fresh(value), in_rows, bytes });
+                let checksum = Some(checksum(&key, position, &value));
+                self.insert(
+                    key.clone(),
+                    Entry { position, held: Held::Fresh(value), in_rows, bytes, checksum },
+                );
                 self.refused.remove(&key);
                 self.fresh.insert(key);
             }
             None => {
                 self.remove(&key);
                 if !self.state.full {
-                    let entry = Entry { position, held: Held::Tombstone, in_rows: false, bytes: 0 };
+                    let entry =
+                        Entry { position, held: Held::Tombstone, in_rows: false, bytes: 0, checksum: None };
                     self.entries.insert(key, entry);
                 }
             }
@@ -269,15 +254,18 @@ impl Content {
         self.note_change(&key);
         self.bytes += entry.bytes;
         self.vectors += 1;
-        if let Some(old) = self.entries.insert(key, entry) {
-            self.forget(&old);
+        self.sum = self.sum.wrapping_add(expected::term(&key, entry.position));
+        self.listing.note(&key, Some(&entry), None);
+        if let Some(old) = self.entries.insert(key.clone(), entry) {
+            self.forget(&key, &old);
         }
     }
 
     fn remove(&mut self, key: &Key) {
         if let Some(old) = self.entries.remove(key) {
             self.note_change(key);
-            self.forget(&old);
+            self.listing.note(key, None, None);
+            self.forget(key, &old);
             self.fresh.remove(key);
             self.refused.remove(key);
             if old.in_rows {
@@ -286,9 +274,13 @@ impl Content {
         }
     }
 
-    fn forget(&mut self, old: &Entry) {
-        self.bytes -= old.bytes;
-        self.vectors -= u64::from(old.held != Held::Tombstone);
+    fn forget(&mut self, key: &Key, old: &Entry) {
+        if old.held != Held::Tombstone {
+            self.bytes -= old.bytes;
+            self.vectors -= 1;
+            self.sum = self.sum.wrapping_sub(expected::term(key, old.position));
+            self.clear_stage(key);
+        }
     }
 
     /// Returns the entries in the range of `chunk`.
@@ -301,8 +293,15 @@ impl Content {
     fn fill_range(&mut self, epoch: Epoch, base: Position, chunk: Chunk) {
         // Overwrite a value with an equal stamp too: the source sent it because the two values differ.
         let in_range = self.covered_by(&chunk);
+        let placeholders: BTreeMap<_, _> = chunk
+            .writes
+            .iter()
+            .filter(|write| write.is_placeholder())
+            .map(|write| (&write.key, write.position))
+            .collect();
         let leave: Vec<Key> = in_range
             .filter(|(_, entry)| !entry.is_forwarded(epoch, base))
+            .filter(|(key, entry)| placeholders.get(key) != Some(&entry.position))
             .map(|(key, _)| key.clone())
             .collect();
         for key in &leave {
@@ -311,7 +310,7 @@ impl Content {
         for write in chunk.writes {
             let newer = |entry: &Entry| entry.position > write.position;
             if !self.entries.get(&write.key).is_some_and(newer) {
-                self.put(write);
+                self.put_copied(write);
             }
         }
     }
@@ -320,9 +319,9 @@ impl Content {
         self.entries.get_key_value(key)
     }
 
-    /// Returns all keys, in ascending order.
+    /// Returns all keys but the lost ones, in ascending order.
     pub(super) fn keys(&self) -> Vec<Key> {
-        self.entries.keys().cloned().collect()
+        self.entries.keys().filter(|key| self.stage(key) != Some(Stage::Lost)).cloned().collect()
     }
 
     /// Returns the row of `key`, if it has a value. `get` reads a value from the database.

@@ -1,8 +1,10 @@
 //! Defines the error by which a database reports that its disk returned wrong data.
 
+use super::row::StoreFault;
+use crate::copies::Failing;
 use crate::replica::Key;
 
-/// Stored data is damaged. Return this as the [`StoreFault`](super::StoreFault) of any call of a
+/// Stored data is damaged. Return this as the [`StoreFault`] of any call of a
 /// [`ShardStore`](super::ShardStore). The node then repairs the data instead of retrying the call, whatever the message says.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -30,4 +32,17 @@ impl Damage {
     pub fn file(why: impl ToString) -> Self {
         Self::File(why.to_string())
     }
+}
+
+/// Lower-case phrases by which databases report a damaged file, often as an I/O error.
+const DAMAGE_WORDS: [&str; 5] =
+    ["invalid data", "unexpected end of file", "failed to fill whole buffer", "corrupt", "malformed"];
+
+/// Returns the temporary fault behind a database's error, or `None` if a retry would not help.
+pub(super) fn system_fault(error: &StoreFault) -> Option<Failing> {
+    let text = error.to_string();
+    let lower = text.to_lowercase();
+    // An error number is more reliable than a word, which may be part of a path.
+    let sounds_damaged = !lower.contains("(os error") && DAMAGE_WORDS.iter().any(|word| lower.contains(word));
+    if error.is::<Damage>() || sounds_damaged { None } else { Failing::told_by(&text) }
 }

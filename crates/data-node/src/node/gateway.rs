@@ -219,6 +219,7 @@ impl<S: ShardStore> Gateway<S> {
                     return Ok(PointRead { value: body.value, epoch, served_by: target.at.node });
                 }
                 attempts.hint = target.after(&outcome);
+                self.check_not_lost(shard, key)?;
             }
             self.wait_for_map(&mut attempts).await;
             self.follow_key(key, &mut shard, &mut attempts);

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
-use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
+use ruvector_cluster_protocol::wire::{IntegrityReport, SplitReport, VerifyRequest};
 
 use super::dir::DataDir;
+use super::integrity::Integrity;
 use super::node_store::NodeCopies;
 use super::peers::Peers;
 use super::reachability::Reachability;
@@ -22,6 +23,7 @@ use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 pub(super) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
+    pub(super) integrity: Integrity<S>,
     pub(super) peers: Peers,
     pub(super) reachability: Reachability,
     pub(super) server_state: ServerState,
@@ -86,6 +88,14 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     fn split_report(&self) -> Option<SplitReport> {
         self.copies.split_report()
+    }
+
+    fn integrity_report(&self) -> Option<IntegrityReport> {
+        Some(self.integrity.report())
+    }
+
+    fn on_verify(&self, requests: &[VerifyRequest]) {
+        self.integrity.set_requests(requests);
     }
 
     fn held(&self) -> Vec<HeldShard> {

@@ -17,7 +17,7 @@
 //! - Everything that a reader of a full copy sees is durable.
 //! - The database may hold an outdated value for a key. So a value from the database is used only if the index in memory marks
 //!   that value as current.
-//! - The journal records a lower bound for the number of rows in the database. A database with fewer rows counts as corrupt.
+//! - The journal and its manifest list each row's stamp and checksum. A row that doesn't match them is never served or copied.
 //!
 //! System errors (no space, no file descriptors, an I/O error) lose no data, since every journaled change also stays in memory
 //! until it is in the database. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before
@@ -25,7 +25,9 @@
 //! and the database work again. A system error never makes the node report the copy as lost; only corruption does.
 
 mod copy;
+mod evidence;
 mod halves;
+mod integrity;
 mod journal;
 mod memory;
 mod recovery;
@@ -54,6 +56,7 @@ use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
 
 use copy::{Copy, OpenError, remove_dir, unpoison};
+pub(super) use integrity::Versions;
 pub(super) use journal::JOURNAL_SYNCS;
 use recovery::Faults;
 
@@ -69,6 +72,7 @@ pub struct Kept<S: ShardStore> {
     /// The files of a deleted copy still exist, in a renamed directory.
     has_trash: AtomicBool,
     faults: Mutex<Faults>,
+    repairs: integrity::Repairs,
     cuts_of_new_copy: Mutex<Cuts>,
     /// Rate-limits the log lines for failed reads and searches.
     pub(super) unreadable: Recurring,
@@ -107,6 +111,7 @@ impl<S: ShardStore> Kept<S> {
             maintenance: Mutex::default(),
             has_trash: AtomicBool::new(false),
             faults: Mutex::default(),
+            repairs: integrity::Repairs::default(),
             cuts_of_new_copy: Mutex::default(),
             unreadable: Recurring::default(),
         }
@@ -138,18 +143,14 @@ impl<S: ShardStore> Kept<S> {
         if keys.iter().all(|key| has_key(shard, &cuts, key)) { Ok(copy) } else { Err(StoreError::Missing) }
     }
 
-    fn search_in(&self, copy: &Copy<S>, query: &S::Query) -> Result<S::Found, StoreError> {
-        let found = copy.view(|view| S::search(view, query));
-        self.note_read(found.and_then(|found| found.map_err(|error| copy.database_failed(error))))
-    }
-
     /// Returns the last write of `key`.
     ///
     /// # Errors
     /// As [`Kept::try_search`].
     pub(super) fn read(&self, shard: ShardId, key: &Key) -> Result<Option<Write>, StoreError> {
         let keys = std::slice::from_ref(key);
-        Ok(self.note_read(self.copy_with(shard, keys)?.read_keys(keys))?.pop())
+        let copy = self.copy_with(shard, keys)?;
+        self.note_read(copy.read(key).inspect_err(|_| self.prioritize(&copy, keys))).map(Some)
     }
 
     /// Returns the stamp of each key, if there is a readable copy.
@@ -163,7 +164,7 @@ impl<S: ShardStore> Kept<S> {
             Slot::Damaged(why) => Err(StoreError::Damaged(why.clone())),
             Slot::Unopened(why) => Err(io::Error::other(why.detail()).into()),
             Slot::Open(copy) if copy.is_lost() => {
-                Err(StoreError::Damaged("an earlier write to the copy's database failed".to_owned()))
+                Err(StoreError::Damaged("the copy's database has failed permanently".to_owned()))
             }
             Slot::Open(copy) => Ok(copy.clone()),
         }
@@ -189,6 +190,7 @@ impl<S: ShardStore> Kept<S> {
     /// Durably deletes the copy. Its files are removed later, while the node is idle, since removing many bytes delays other
     /// fsyncs.
     fn clear(&self) -> Result<(), StoreError> {
+        self.before_clear();
         let deleted = std::mem::replace(&mut *unpoison(self.slot.write()), Slot::Absent);
         // Closing a database may take long. Heartbeats read the slot, so it must be unlocked by then.
         drop(deleted);
@@ -209,7 +211,11 @@ impl<S: ShardStore> Kept<S> {
         } else if copy.needs_compaction(idle) {
             waits = !self.compact_database(copy)?;
         }
-        Ok(copy.tend(idle)? || waits)
+        let is_behind = copy.tend(idle)?;
+        if !is_behind && copy.is_manifest_due(idle) {
+            self.rotate_journal(copy)?;
+        }
+        Ok(is_behind || waits)
     }
 
     /// Flushes most of the journal's content to the database, and starts a new journal.
@@ -320,6 +326,7 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
+        self.make_space_for_fill();
         self.log(vec![Record::BeginFill { base }])
     }
 
@@ -336,6 +343,11 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn end_fill(&self) -> Result<(), StoreError> {
+        if self.copy()?.has_unlisted_rows() {
+            // A full copy takes only listed rows for its own when it is opened.
+            let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
+            self.copy()?.rebase()?;
+        }
         self.log(vec![Record::EndFill])
     }
 
@@ -416,7 +428,11 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         let removed = if is_due { self.remove_trash() } else { Ok(()) };
         let is_behind = match self.copy() {
             Ok(copy) => {
-                let maintained = self.recover_database(&copy).and_then(|()| self.maintain(&copy, idle));
+                let attempt = || self.recover_database(&copy).and_then(|()| self.maintain(&copy, idle));
+                // Damage that a flush has just found is no fault yet.
+                let maintained = attempt().or_else(|error| {
+                    if copy.is_rewrite_due() && !copy.needs_reopen() { attempt() } else { Err(error) }
+                });
                 self.note_database(maintained.as_ref().err());
                 maintained?
             }

@@ -139,7 +139,9 @@ pub(super) fn cores() -> usize {
 /// Whether a request originates at another node, as opposed to being forwarded for a client. The [`PEER_PATH`] prefix of `path`
 /// is optional.
 pub(super) fn is_message(path: &str) -> bool {
-    ["/messages", "/confirm", "/hello"].iter().any(|own| path.trim_end_matches('/').ends_with(own))
+    ["/messages", "/confirm", "/hello", "/rows", "/versions"]
+        .iter()
+        .any(|own| path.trim_end_matches('/').ends_with(own))
 }
 
 /// Whether a request comes from another node.

@@ -40,8 +40,14 @@ impl Messenger for Peers {
         from: &NodeId,
         request: Request,
     ) -> Option<Answer> {
-        let message =
-            Message { from: from.clone(), to: addressee, layout: Some(self.layout_hash()), request };
+        let placeholders = matches!(request, Request::Chunk { .. });
+        let message = Message {
+            from: from.clone(),
+            to: addressee,
+            layout: Some(self.layout_hash()),
+            placeholders,
+            request,
+        };
         let answer =
             self.post(&to.node, &to.addr, &format!("shards/{shard}/messages"), &message, TIMEOUTS).await;
         let log = |error: &PeerError| tracing::debug!(%shard, to = %to.node, %error, "a replication message failed");

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::gateway::Gateway;
 use super::host::NodeHost;
+use super::integrity::Integrity;
 use super::node_store::Directory;
 use super::peers::Peers;
 use super::reachability::Reachability;
@@ -132,6 +133,7 @@ impl<S: ShardStore> DataNode<S> {
         let gateway = gateway.map_err(no_threads)?;
         let for_agent = Arc::new(NodeHost {
             dir,
+            integrity: Integrity::new(&node_id, &copies, &peers, router.cache()),
             copies: copies.clone(),
             peers: peers.clone(),
             reachability,

@@ -51,6 +51,9 @@ pub(super) struct Message {
     /// The layout of its databases; `None` from older builds.
     #[serde(default)]
     pub(super) layout: Option<LayoutHash>,
+    /// The sender understands placeholders in a chunk. Older builds would take them for deletes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) placeholders: bool,
     /// The request to the copy.
     pub(super) request: Request,
 }
@@ -371,7 +374,10 @@ impl Peers {
         timeouts: Timeouts,
     ) -> Result<bytes::Bytes, PeerError> {
         // A build that knows named calls may still lack these.
-        let is_optional = path == CONFIRM_PATH || path.starts_with(relay::RELAY_PATH);
+        let is_optional = path == CONFIRM_PATH
+            || path.starts_with(relay::RELAY_PATH)
+            || path.ends_with("/rows")
+            || path.ends_with("/versions");
         let response = async {
             let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
             let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;

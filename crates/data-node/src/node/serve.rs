@@ -7,6 +7,7 @@ use ruvector_cluster_security::Identity;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::content::Stage;
 use super::node_store;
 use super::peers::relay::{RELAY_PATH, relayed_path};
 use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
@@ -66,13 +67,18 @@ impl<S: ShardStore> Inner<S> {
             }
             ["shards", shard, what] => {
                 let shard = ShardId(shard.parse().map_err(|_| unknown())?);
+                let integrity = &self.for_agent.integrity;
                 match what {
                     "messages" => {
-                        let Message { from, to, layout, request } = read(body)?;
+                        let Message { from, to, layout, placeholders, request } = read(body)?;
                         check_sender(sender, &from)?;
                         self.check_layout(layout)?;
-                        to_json(&self.copies.message_for(to, shard, from, request).await)
+                        let answer = self.copies.message_for(to, shard, from, request).await;
+                        // A fill waits while another in-sync copy may have the row, since a move may delete that copy next.
+                        to_json(&integrity.screen(shard, answer, placeholders.then_some(Stage::Waiting)))
                     }
+                    "rows" => to_json(&integrity.answer_rows(shard, read(body)?).await),
+                    "versions" => to_json(&integrity.answer_versions(shard, read(body)?).await),
                     "writes" => {
                         let WriteCall { layout, epoch, writes } = read(body)?;
                         self.check_layout(layout)?;

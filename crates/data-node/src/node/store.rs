@@ -24,7 +24,7 @@ use crate::replica::{Key, Value};
 /// - The effect of [`write`](ShardStore::write) is durable when it returns, since the journal may be dropped then.
 /// - After a crash, each row has its state from before or after a call, never a mixture. A call may be applied to only some of
 ///   its rows.
-/// - A row stays until `write` removes it. A database that opens with too few rows counts as corrupt.
+/// - A row stays until `write` removes it. A row that is missing or has changed counts as damaged.
 /// - Only one call at a time changes the database, but any number of reads may run concurrently with it.
 pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The options of all databases of a node.
@@ -151,16 +151,27 @@ pub struct View<'a, S> {
     content: &'a RwLock<Content>,
     fresh: Vec<Row>,
     outdated: BTreeSet<Key>,
+    /// Ascending. These keys count as outdated.
+    damaged: Vec<Key>,
+    /// Some of the damaged keys are not lost.
+    awaits_repair: bool,
 }
 
 impl<'a, S: ShardStore> View<'a, S> {
     pub(super) fn new(store: &'a S, content: &'a RwLock<Content>) -> Self {
-        let (fresh, pending_deletes) = {
-            let content = read(content);
-            (content.fresh(usize::MAX), content.pending_deletes(usize::MAX))
-        };
-        let outdated = pending_deletes.into_iter().chain(fresh.iter().map(|row| row.key.clone())).collect();
-        Self { store, content, outdated, fresh }
+        let now = read(content);
+        let (fresh, pending_deletes) = (now.fresh(usize::MAX), now.pending_deletes(usize::MAX));
+        let damaged: Vec<Key> = now.damaged_after(None).map(|(key, _)| key.clone()).collect();
+        let awaits_repair = now.awaited_rows() > 0;
+        drop(now);
+        let replaced = fresh.iter().map(|row| &row.key).chain(&damaged).cloned();
+        let outdated = pending_deletes.into_iter().chain(replaced).collect();
+        Self { store, content, outdated, fresh, damaged, awaits_repair }
+    }
+
+    /// Whether one of `keys` is damaged. Without keys: whether any row waits for its repair.
+    pub(super) fn lacks(&self, keys: Option<&[Key]>) -> bool {
+        keys.map_or(self.awaits_repair, |keys| keys.iter().any(|key| self.damaged.binary_search(key).is_ok()))
     }
 
     /// Returns the database. Some of its rows may be outdated ([`is_current`](View::is_current)).

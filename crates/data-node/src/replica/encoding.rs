@@ -58,14 +58,14 @@ impl Formatter for Base64Bytes {
     }
 }
 
-pub(super) fn serialize<S: Serializer>(value: &Option<Value>, serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<S: Serializer>(value: &Option<Value>, serializer: S) -> Result<S::Ok, S::Error> {
     match value {
         Some(bytes) if IS_DIRECT.get() => serializer.serialize_bytes(bytes),
         value => value.as_ref().map(|bytes| engine().encode(bytes)).serialize(serializer),
     }
 }
 
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
     deserializer.deserialize_option(Base64Text)
 }
 

@@ -16,7 +16,7 @@ use ruvector_cluster_protocol::wire::MigrationKind;
 use super::assignment::CurrentAssignment;
 use super::copy::CopyState;
 use super::event::Effect;
-use super::store::StoreState;
+use super::store::{StoreAction, StoreState};
 use super::wire::{Answer, Request};
 use super::{Replica, Then, Ticket};
 
@@ -73,6 +73,14 @@ impl Replica {
             self.found(found.map(CopyState::new));
         }
         self.store_works(now_ms)
+    }
+
+    /// Issues an empty read, which fails if the store has lost the copy. An idle copy would not notice that otherwise.
+    pub(crate) fn check_copy(&mut self, now_ms: u64) -> Vec<Effect> {
+        if self.copy.is_some() && self.ops.is_empty() {
+            self.store(StoreAction::ReadKeys(Vec::new()), Then::Nothing);
+        }
+        self.step(now_ms, super::event::Event::Tick)
     }
 
     pub(super) fn store_is_failing(&self) -> bool {

@@ -25,6 +25,7 @@ use ruvector_cluster_protocol::wire::{InSyncMember, InSyncProposal, PEER_AHEAD, 
 
 use super::Replica;
 use super::copy::CopyState;
+use super::store::StoreState;
 use super::wire::Answer;
 
 /// A checkpoint that no copy reaches.
@@ -83,6 +84,10 @@ impl Replica {
     /// Installs the copy that the process found on disk.
     pub(super) fn found(&mut self, copy: Option<CopyState>) {
         self.age.found_at = copy.as_ref().filter(|copy| copy.full).map(CopyState::last);
+        if copy.as_ref().is_some_and(|copy| !copy.full && StoreState::is_salvaged(copy.last())) {
+            // The in-sync set may still include it, and its shard may have no checkpoint yet.
+            self.age.unmet = Some(UNREACHABLE);
+        }
         self.copy = copy;
         self.compare_with_checkpoint();
     }

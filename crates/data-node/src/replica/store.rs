@@ -23,6 +23,21 @@ pub struct StoreState {
     pub tail: Tail,
 }
 
+impl StoreState {
+    /// Returns the state of a copy that has rows, but has lost its log. It is treated like a rolled-back copy. If an operator makes
+    /// it the primary, all other copies are filled, since no log has a position in common with it: no write has
+    /// the epoch 0, and `unique` distinguishes it from earlier salvages.
+    pub(crate) fn salvaged(unique: u32) -> Self {
+        let last = Position { epoch: Epoch(0), n: u64::from(unique) + 1 };
+        Self { adopted: Epoch(0), full: false, tail: Tail::after(last) }
+    }
+
+    /// Whether a copy that is not full, and ends at `last`, may have been salvaged.
+    pub(super) fn is_salvaged(last: Position) -> bool {
+        last.epoch == Epoch(0) && last.n > 0
+    }
+}
+
 /// An action on a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreAction {

@@ -28,7 +28,11 @@ impl Untouched {
                 *after = after.take().max(upto.clone());
             }
             Record::Append(_) | Record::Align(_) if !is_full => {}
-            Record::Base(_) | Record::Adopt(_) | Record::BeginFill { .. } => {}
+            Record::Base(_)
+            | Record::Sum(_)
+            | Record::Repair(_)
+            | Record::Adopt(_)
+            | Record::BeginFill { .. } => {}
             Record::FillRange { .. } | Record::Append(_) | Record::Align(_) | Record::EndFill => {
                 *self = Self::Unknown
             }
@@ -45,6 +49,7 @@ impl Content {
     /// Whether a range of a fill removes nothing, and its rows would survive a replay without a record.
     pub(in crate::node) fn may_fill_directly(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> bool {
         !self.state.full
+            && !chunk.writes.iter().any(Write::is_placeholder)
             && matches!(&self.untouched, Untouched::After(after) if *after <= chunk.after)
             && self.covered_by(chunk).all(|(_, entry)| entry.is_forwarded(epoch, base))
     }

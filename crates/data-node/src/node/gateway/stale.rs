@@ -37,6 +37,7 @@ impl<S: ShardStore> Gateway<S> {
             if let Some(read) = self.read_any(untried, shard, key, &attempts).await {
                 return Ok(read);
             }
+            self.check_not_lost(shard, key)?;
             self.wait_for_map(&mut attempts).await;
             self.follow_key(key, &mut shard, &mut attempts);
         }

@@ -6,18 +6,39 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 
 use super::{Gateway, HOLD_MS};
+use crate::node::content::{Content, Stage};
 use crate::node::peers::Consistency;
 use crate::node::request_error::GatewayError;
 use crate::node::store::ShardStore;
+use crate::replica::Key;
 
 impl<S: ShardStore> Gateway<S> {
+    /// Fails if this node knows that the row of `key` is lost, so that a failed read is not retried until its deadline.
+    pub(super) fn check_not_lost(&self, shard: ShardId, key: &Key) -> Result<(), GatewayError> {
+        let stage =
+            self.copies.store(shard).and_then(|store| store.inner().inspect(|content| content.stage(key))?);
+        if stage != Some(Stage::Lost) {
+            return Ok(());
+        }
+        Err(GatewayError::Unavailable(format!(
+            "{key:?} is damaged in every copy of shard {shard}: write it again, or delete it"
+        )))
+    }
+
     /// Returns the error for a request that `shard` has not served in time.
     pub(super) fn unavailable(&self, shard: ShardId, consistency: Consistency) -> GatewayError {
         let copy = match consistency {
             Consistency::Linearizable => "primary",
             Consistency::Stale => "in-sync copy",
         };
-        let text = format!("no {copy} of shard {shard} responded within {HOLD_MS} ms");
+        let mut text = format!("no {copy} of shard {shard} responded within {HOLD_MS} ms");
+        if self
+            .copies
+            .store(shard)
+            .is_some_and(|store| store.inner().inspect(Content::has_damage) == Some(true))
+        {
+            text += "; the shard has damaged rows, which the cluster's health lists";
+        }
         if self.lease.runs() {
             let copies = self.router.in_sync_copies(shard);
             let mut unreachable = self.reachability.unreachable().into_iter();

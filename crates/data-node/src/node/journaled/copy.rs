@@ -1,11 +1,15 @@
 //! Holds the state of a copy while its files are open. The state consists of a write-ahead journal, an index in memory, and a
 //! database. Journaled changes are flushed to the database.
 
+mod checks;
 mod compaction;
 mod direct;
 mod flush;
 mod half;
+mod manifest;
+mod open;
 mod probe;
+mod salvage;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,8 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::wire::CopyIntegrity;
 
 use crate::copies::{CopySize, Failing, Idle};
 use crate::files::sync_parent;
@@ -22,12 +28,15 @@ use crate::replica::store::{StoreError, StoreState};
 use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
 
-use super::journal::{self, AppendError, Journal, JournalError};
+use super::journal::{self, AppendError, Journal};
 use crate::node::content::{Base, Content, Held, Record};
+use crate::node::damage::{Damage, system_fault};
 use crate::node::limits::check_spare_descriptors;
 use crate::node::row::{Row, StoreFault};
 use crate::node::store::{ShardStore, View};
+pub(super) use checks::{STEP_BYTES, findings_of_file};
 use compaction::Retired;
+pub(super) use open::OpenError;
 
 /// The prefix of database names.
 const DATABASE: &str = "database-";
@@ -60,7 +69,7 @@ pub(super) struct Copy<S> {
     /// How many calls wait for exclusive use of the database.
     awaited_by: AtomicUsize,
     journal: Mutex<Journal>,
-    content: RwLock<Content>,
+    pub(super) content: RwLock<Content>,
     /// Write-locked while the database changes. Read-locked to read several rows consistently.
     database_changes: RwLock<()>,
     /// It is unknown how much of the journal's last frame is on disk. Nothing is appended until the journal is replaced.
@@ -71,6 +80,16 @@ pub(super) struct Copy<S> {
     is_lost: AtomicBool,
     /// A cut has replaced this copy, so the journal in its directory is no longer its own.
     is_replaced: AtomicBool,
+    /// The database is damaged, so its intact rows have to move to a new one.
+    needs_rewrite: AtomicBool,
+    /// False for a database that keeps nothing at its path.
+    has_database_file: bool,
+    has_unlisted_rows: AtomicBool,
+    /// The names of the manifests to remove once no journal refers to them.
+    old_manifests: Mutex<Vec<String>>,
+    /// How often in a row the database was reopened, and still returned no row.
+    futile_reopens: AtomicUsize,
+    findings: Mutex<CopyIntegrity>,
 }
 
 /// A database in use.
@@ -101,15 +120,17 @@ impl<S: ShardStore> Copy<S> {
         let database = random_name()?;
         let store = S::open(&dir.join(&database), options).map_err(unopened)?;
         check_spare_descriptors()?;
-        let empty = Base { database: database.clone(), full: true, cuts, ..Base::default() };
-        let content = Content::new(empty.clone(), []).created();
-        let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(empty)]])?;
-        Ok(Self::new(dir, (database, store), journal, content))
+        let content = Content::empty(cuts).created();
+        let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(content.base(&database))]])?;
+        let copy = Self::new(dir, (database, store), journal, content);
+        copy.write_label();
+        Ok(copy)
     }
 
     fn new(dir: &Path, (name, store): (String, S), journal: Journal, content: Content) -> Self {
         Self {
             dir: dir.to_owned(),
+            has_database_file: dir.join(&name).exists(),
             database: RwLock::new(Opened { name, store: Some(Arc::new(store)) }),
             retired: Mutex::default(),
             rows_deleted: AtomicU64::new(0),
@@ -122,6 +143,11 @@ impl<S: ShardStore> Copy<S> {
             needs_reopen: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
             is_replaced: AtomicBool::new(false),
+            needs_rewrite: AtomicBool::new(false),
+            has_unlisted_rows: AtomicBool::new(false),
+            old_manifests: Mutex::default(),
+            futile_reopens: AtomicUsize::new(0),
+            findings: Mutex::default(),
         }
     }
 
@@ -144,16 +170,19 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.database.read()).store()
     }
 
-    /// Records and classifies a database error. Only system errors are temporary.
+    /// Records and classifies a database error. Only system errors are temporary. The caller must not have locked the content.
     pub(super) fn database_failed(&self, error: StoreFault) -> StoreError {
-        if Failing::told_by(&error.to_string()).is_none() {
+        if error.is::<Damage>() {
+            self.note_damaged_database(&error);
+        }
+        if system_fault(&error).is_none() {
             return damaged(error);
         }
         self.needs_reopen.store(true, Ordering::SeqCst);
         io::Error::other(error).into()
     }
 
-    /// Reopens the database. Any rows that it then lacks are in memory and in the journal.
+    /// Reopens the database. Rows that it then lacks are in memory and in the journal, or count as damaged.
     pub(super) fn reopen_database(&self, options: &S::Options) -> Result<(), StoreError> {
         let _changing = unpoison(self.database_changes.write());
         let closing = unpoison(self.database.write()).store.take();
@@ -173,11 +202,18 @@ impl<S: ShardStore> Copy<S> {
                 .into());
             }
         }
-        let path = self.dir.join(&unpoison(self.database.read()).name);
-        let opened = S::open(&path, options).map_err(io::Error::other)?;
+        let (opened, stamps) = match open::open_database::<S>(&self.database_path(), options) {
+            Ok(opened) => opened,
+            Err(error) if error.temporary_fault().is_some() => return Err(io::Error::other(error).into()),
+            Err(error) => return Err(self.note_futile_reopen(io::Error::other(error).into())),
+        };
+        opened.damage_at_open().iter().for_each(|damage| self.note_damaged_database(damage));
+        self.reconcile(stamps);
         unpoison(self.database.write()).store = Some(Arc::new(opened));
         self.needs_reopen.store(false, Ordering::SeqCst);
-        self.probe_database()
+        self.probe_database().map_err(|error| self.note_futile_reopen(error))?;
+        self.futile_reopens.store(0, Ordering::SeqCst);
+        Ok(())
     }
 
     pub(super) fn state(&self) -> StoreState {
@@ -194,7 +230,13 @@ impl<S: ShardStore> Copy<S> {
     }
 
     pub(super) fn get(&self, key: &str) -> Result<Option<Value>, StoreError> {
-        Ok(self.read_keys(&[key.into()])?.pop().and_then(|write| write.value))
+        Ok(self.read(&key.into())?.value)
+    }
+
+    /// Returns the last write of `key`. Fails if the row is damaged.
+    pub(super) fn read(&self, key: &Key) -> Result<Write, StoreError> {
+        let write = self.read_keys(std::slice::from_ref(key))?.pop();
+        write.ok_or_else(|| damaged(format!("the row of {key:?} can't be read")))
     }
 
     /// Returns the stamp of each key's last write, if the key exists.
@@ -203,22 +245,32 @@ impl<S: ShardStore> Copy<S> {
         keys.iter().map(|key| Some(content.entry(key)?.1.position)).collect()
     }
 
-    /// Returns the last writes of `keys`, or fewer if they would exceed the size of a message.
+    /// Returns the last writes of `keys`. Stops at the size of a message, and before a damaged row, which must not pass for a
+    /// deleted one. A primary then fills the other copy instead of aligning it.
     pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
+        let rows = self.read_rows(keys, MAX_READ_BYTES)?;
+        let is_tombstone = |key: &Key| {
+            unpoison(self.content.read()).entry(key).is_some_and(|(_, entry)| entry.held == Held::Tombstone)
+        };
+        Ok(rows.into_iter().take_while(|row| !row.is_placeholder() || is_tombstone(&row.key)).collect())
+    }
+
+    /// Returns the last writes of `keys`, with placeholders for damaged rows. Stops once they exceed `max_bytes`.
+    pub(super) fn read_rows(&self, keys: &[Key], max_bytes: usize) -> Result<Vec<Write>, StoreError> {
         let store = self.database()?;
-        let content = unpoison(self.content.read());
         let (mut found, mut bytes) = (Vec::new(), 0);
         for key in keys {
-            if bytes > MAX_READ_BYTES {
+            if bytes > max_bytes {
                 break;
             }
-            let write = self.write_of(&content, &store, key)?;
+            let write = self.write_of(&store, key)?;
             bytes += write.size_bytes();
             found.push(write);
         }
         Ok(found)
     }
 
+    /// Reads a range, with placeholders for damaged rows.
     pub(super) fn read_chunk(
         &self,
         after: Option<&Key>,
@@ -236,12 +288,11 @@ impl<S: ShardStore> Copy<S> {
         };
         let stored = entries.iter().filter(|(_, entry)| entry.held == Held::InDatabase);
         let values = store.get_adjacent(&stored.map(|(key, _)| &**key).collect::<Vec<_>>());
-        let mut values = values.map_err(|error| self.database_failed(error))?.into_iter();
+        // After a failure, the rows are read one by one, to find out which are damaged.
+        let mut values = values.unwrap_or_default().into_iter();
         for (key, entry) in entries {
-            let row = entry
-                .row(&key, |_| Ok(values.next().flatten()))
-                .map_err(|error| self.database_failed(error))?;
-            chunk.writes.push(Write { position: entry.position, key, value: row.map(|row| row.value) });
+            let row = entry.row(&key, |key| values.next().map_or_else(|| store.get(key), Ok));
+            chunk.writes.push(self.checked(key, &entry, row)?);
         }
         Ok(chunk)
     }
@@ -255,37 +306,6 @@ impl<S: ShardStore> Copy<S> {
         Ok(look(&view))
     }
 
-    pub(super) fn open(dir: &Path, options: &S::Options) -> Result<Option<Self>, OpenError> {
-        let path = dir.join("journal");
-        // If the file can't be accessed, that is an error, and doesn't mean that there is no copy.
-        if !path.try_exists()? {
-            // A crash interrupted the copy's creation. Nothing in it was acknowledged.
-            remove_dir(dir)?;
-            return Ok(None);
-        }
-        sync_parent(dir)?;
-        let (journal, frames) = Journal::open::<Vec<Record>>(&path)?;
-        let mut records = frames.into_iter().flatten();
-        let Some(Record::Base(base)) = records.next() else { return Err(OpenError::NoBase(path)) };
-        let database = dir.join(&base.database);
-        if !database.try_exists()? {
-            return Err(OpenError::NoDatabase(database));
-        }
-        compaction::remove_others(dir, &base.database)?;
-        let store = S::open(&database, options).map_err(OpenError::Database)?;
-        let name = base.database.clone();
-        let (records, stamps) = (Vec::from_iter(records), store.stamps().map_err(OpenError::Database)?);
-        let (found, expected) = (stamps.len() as u64, base.min_rows(&records));
-        if found < expected {
-            return Err(OpenError::RowsMissing { database, found, expected });
-        }
-        let mut content = Content::new(base, stamps);
-        for record in records {
-            content.apply(record);
-        }
-        Ok(Some(Self::new(dir, (name, store), journal, content)))
-    }
-
     pub(super) fn log(&self, mut records: Vec<Record>) -> Result<(), StoreError> {
         if self.needs_new_journal() {
             // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
@@ -295,8 +315,8 @@ impl<S: ShardStore> Copy<S> {
             .into());
         }
         self.check_gapless(&records)?;
-        let bound = unpoison(self.content.read()).row_bound_after(&records);
-        records.extend(bound);
+        let sum = unpoison(self.content.read()).sum_after(&records);
+        records.extend(sum);
         let frame = journal::frame(&records)?;
         unpoison(self.journal.lock()).append(&frame).map_err(|failure| match failure {
             AppendError::Nothing(error) => error,
@@ -329,12 +349,14 @@ impl<S: ShardStore> Copy<S> {
         Ok(())
     }
 
-    fn write_of(&self, content: &Content, store: &S, key: &str) -> Result<Write, StoreError> {
-        let Some((key, entry)) = content.entry(key) else {
-            return Ok(Write { position: Position::default(), key: key.into(), value: None });
+    fn write_of(&self, store: &S, key: &Key) -> Result<Write, StoreError> {
+        let content = unpoison(self.content.read());
+        let Some((_, entry)) = content.entry(key) else {
+            return Ok(Write { position: Position::default(), key: key.clone(), value: None });
         };
-        let row = entry.row(key, |key| store.get(key)).map_err(|error| self.database_failed(error))?;
-        Ok(Write { position: entry.position, key: key.clone(), value: row.map(|row| row.value) })
+        let (row, entry) = (entry.row(key, |key| store.get(key)), entry.clone());
+        drop(content);
+        self.checked(key.clone(), &entry, row)
     }
 
     /// Flushes changes to the database, if enough are pending or the copy is idle. Calls must not overlap. Returns whether there
@@ -380,6 +402,7 @@ impl<S: ShardStore> Copy<S> {
         if self.is_replaced.load(Ordering::SeqCst) {
             return Ok(());
         }
+        self.save_manifest()?;
         let records = {
             let open = unpoison(self.database.read());
             let content = unpoison(self.content.read());
@@ -392,38 +415,9 @@ impl<S: ShardStore> Copy<S> {
         let invalidate = |_: &io::Error| self.needs_new_journal.store(true, Ordering::SeqCst);
         *journal = prepared.install().inspect_err(invalidate)?;
         self.needs_new_journal.store(false, Ordering::SeqCst);
+        drop(journal);
+        self.on_new_journal();
         Ok(())
-    }
-}
-
-/// Why a copy can't be opened.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum OpenError {
-    #[error(transparent)]
-    Journal(#[from] JournalError),
-    #[error("cannot open the database: {0}")]
-    Database(#[source] StoreFault),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("the journal {0} does not start with a base record, the record that names the copy's database")]
-    NoBase(PathBuf),
-    #[error("the database {0} is missing")]
-    NoDatabase(PathBuf),
-    #[error("the database {database} has lost rows: it has {found}, and should have at least {expected}")]
-    RowsMissing { database: PathBuf, found: u64, expected: u64 },
-}
-
-impl OpenError {
-    /// Returns the temporary fault behind the error, or `None` if the copy is damaged.
-    pub(super) fn temporary_fault(&self) -> Option<Failing> {
-        match self {
-            Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
-            Self::Database(error) => Failing::told_by(&error.to_string()),
-            Self::Journal(JournalError::Damaged { .. })
-            | Self::NoBase(_)
-            | Self::NoDatabase(_)
-            | Self::RowsMissing { .. } => None,
-        }
     }
 }
 
@@ -433,7 +427,7 @@ fn damaged(error: impl std::fmt::Display) -> StoreError {
 
 /// Classifies the error of a database that could not be created.
 fn unopened(error: StoreFault) -> StoreError {
-    let passes = Failing::told_by(&error.to_string()).is_some();
+    let passes = system_fault(&error).is_some();
     if passes { io::Error::other(error).into() } else { damaged(error) }
 }
 

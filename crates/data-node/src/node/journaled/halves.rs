@@ -156,7 +156,7 @@ impl<S: ShardStore> Division<S> {
         };
         // One key at a time, since writes wait while the copy is read.
         for key in self.whole.take_changed().into_iter().take_while(is_walked) {
-            self.put(self.whole.read_keys(&[key])?);
+            self.put(vec![self.whole.read_for_half(key)?]);
         }
         Ok(())
     }
@@ -221,9 +221,11 @@ impl<S: ShardStore> Division<S> {
 
     pub(super) fn cut(&mut self, cut: Cut) -> Result<(), StoreError> {
         S::before_cut(&self.from.options);
+        // Repairs are no actions of the replica, but they must not change the copy during the cut either.
+        let from = self.from.clone();
+        let _changing = unpoison(from.actions.lock());
         self.complete_upper(cut)?;
         fail_point::pass("split", "upper");
-        let _changing = unpoison(self.from.actions.lock());
         self.lower.complete_half(&self.whole, cut)?;
         *unpoison(self.from.slot.write()) = Slot::Open(self.lower.clone());
         self.is_cut = true;
@@ -247,7 +249,7 @@ impl<S: ShardStore> Division<S> {
 }
 
 /// Returns the size of the files in `dir` and its subdirectories. Skips those that are removed meanwhile.
-fn bytes_below(dir: &Path) -> u64 {
+pub(super) fn bytes_below(dir: &Path) -> u64 {
     let bytes = |entry: std::fs::DirEntry| {
         let metadata = entry.metadata().ok()?;
         Some(if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.len() })

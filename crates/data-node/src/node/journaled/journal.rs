@@ -3,7 +3,7 @@
 //!
 //! Records are written in *frames*. A frame is `length (u32 LE) | CRC-32 of the payload (u32 LE) | payload`. The payload is a
 //! format byte followed by JSON. Each fsync covers exactly *one* frame, so a crash can only tear the last frame. If a valid frame
-//! follows an invalid frame, the invalid frame is therefore corrupt, not torn. The whole copy then counts as unreadable.
+//! follows an invalid frame, the invalid frame is therefore corrupt, not torn. The copy is then salvaged.
 //!
 //! The file is preallocated with zeros after the last frame. So the fsync of a new frame changes no file metadata, and doesn't
 //! wait for other work of the file system.
@@ -12,7 +12,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write as _};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -27,9 +27,9 @@ use crate::replica::encoding::to_json;
 pub(crate) static JOURNAL_SYNCS: LazyLock<Histogram> =
     LazyLock::new(ruvector_cluster_protocol::metrics::latencies);
 
-/// JSON, version 2. Builds that only know version 1, whose base has no `fresh` and `doomed`, must not read it.
-const FORMAT: u8 = 2;
-const OLDER_FORMAT: u8 = 1;
+/// JSON, version 3. Builds that don't maintain the manifest must not read it.
+const FORMAT: u8 = 3;
+const OLDEST_FORMAT: u8 = 1;
 /// The size of a frame header, in bytes.
 const HEAD: usize = 8;
 /// The maximum payload size. Messages from other nodes are at most half as large.
@@ -150,7 +150,7 @@ impl Journal {
         let damaged = |offset, why: String| JournalError::Damaged { path: path.to_owned(), offset, why };
         let (mut records, mut at, mut base) = (Vec::new(), 0, 0);
         while let Some(payload) = frame_at(&bytes, at) {
-            let [FORMAT | OLDER_FORMAT, json @ ..] = payload else {
+            let [OLDEST_FORMAT..=FORMAT, json @ ..] = payload else {
                 return Err(damaged(at, "the record has an unknown format version".to_owned()));
             };
             records.push(serde_json::from_slice(json).map_err(|e| damaged(at, e.to_string()))?);
@@ -159,6 +159,10 @@ impl Journal {
         }
         let mut reserved = bytes.len() as u64;
         if bytes[at..].iter().any(|byte| *byte != 0) {
+            // The first frame was durable before the file got its name, so it can't be torn.
+            if at == 0 {
+                return Err(damaged(at, "the first record is corrupt".to_owned()));
+            }
             if (at + 1..bytes.len()).any(|later| frame_at(&bytes, later).is_some()) {
                 return Err(damaged(at, "a corrupt record is followed by valid records".to_owned()));
             }
@@ -213,6 +217,31 @@ impl Journal {
         self.file.write_all_at(frame, self.len)
     }
 
+    /// Whether the file at `path` is missing, too short, or not this one.
+    pub(super) fn is_cut(&self, path: &Path) -> bool {
+        match std::fs::metadata(path) {
+            Ok(found) => {
+                found.len() < self.len || self.file.metadata().is_ok_and(|own| own.ino() != found.ino())
+            }
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Returns a handle for reading the frames so far, while this one appends.
+    pub(super) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { file: self.file.try_clone()?, ..*self })
+    }
+
+    /// Whether all frames can be read from disk.
+    pub(super) fn is_intact(&self) -> bool {
+        let Some(bytes) = read_from_disk(&self.file, self.len) else { return false };
+        let mut at = 0;
+        while let Some(payload) = frame_at(&bytes, at) {
+            at += HEAD + payload.len();
+        }
+        at == bytes.len()
+    }
+
     /// Returns the bytes appended since the journal started.
     pub(super) fn grown(&self) -> u64 {
         self.len - self.base
@@ -223,6 +252,27 @@ impl Journal {
     pub(super) fn len(&self) -> u64 {
         self.len
     }
+}
+
+/// Reads the first `len` bytes of a file, bypassing the page cache. Returns `None` if the file is shorter or unreadable.
+pub(super) fn read_from_disk(file: &File, len: u64) -> Option<Vec<u8>> {
+    #[cfg(target_os = "linux")]
+    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).ok();
+    let mut bytes = vec![0; usize::try_from(len).ok()?];
+    file.read_exact_at(&mut bytes, 0).ok().map(|()| bytes)
+}
+
+/// Returns the records of all intact frames, and skips the bytes between them.
+pub(super) fn intact_records<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
+    let (mut records, mut at) = (Vec::new(), 0);
+    while at < bytes.len() {
+        let payload = frame_at(bytes, at);
+        if let Some([OLDEST_FORMAT..=FORMAT, json @ ..]) = payload {
+            records.extend(serde_json::from_slice(json).ok());
+        }
+        at += payload.map_or(1, |payload| HEAD + payload.len());
+    }
+    records
 }
 
 /// Returns the payload of the frame at `at`, if the frame is complete and intact.

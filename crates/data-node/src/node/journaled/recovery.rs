@@ -92,10 +92,14 @@ impl<S: ShardStore> Kept<S> {
         Ok(())
     }
 
-    /// Reopens the database if it failed. Returns an error if the disk was full and still is.
+    /// Reopens the database if it failed, and replaces it if it is damaged.
+    /// Returns an error if the disk was full and still is.
     pub(super) fn recover_database(&self, copy: &Copy<S>) -> Result<(), StoreError> {
         if copy.needs_reopen() {
             copy.reopen_database(&self.options)?;
+        }
+        if copy.is_rewrite_due() {
+            self.rewrite_database(copy)?;
         }
         let was_full = unpoison(self.faults.lock()).database.as_ref().is_some_and(is_full);
         if was_full { self.check_space() } else { Ok(()) }
@@ -137,7 +141,10 @@ impl<S: ShardStore> Kept<S> {
     /// Records a database failure during a client's read, and returns the result.
     pub(super) fn note_read<T>(&self, read: Result<T, StoreError>) -> Result<T, StoreError> {
         let read = match read {
-            Err(error @ StoreError::Damaged(_)) => self.copy()?.probe_database().and(Err(error)),
+            Err(error @ StoreError::Damaged(_)) => {
+                self.repairs.alarm.notify_one();
+                self.copy()?.probe_database().and(Err(error))
+            }
             read => read,
         };
         if let Err(error @ (StoreError::Full | StoreError::Unreachable(_))) = &read {

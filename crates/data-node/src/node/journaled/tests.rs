@@ -1,9 +1,11 @@
 mod compaction;
+mod damage;
 mod direct;
 mod full_disk;
 mod halves;
 mod lost_rows;
 mod plain;
+mod repair;
 
 use std::path::Path;
 
@@ -275,7 +277,7 @@ fn a_torn_tail_loses_only_what_was_not_acknowledged() {
 }
 
 #[test]
-fn damaged_copy_is_an_error_until_recreated() {
+fn damaged_copy_keeps_its_journaled_rows_but_is_not_full() {
     for harm in ["journal", "database"] {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
@@ -289,13 +291,11 @@ fn damaged_copy_is_an_error_until_recreated() {
             bytes[40] ^= 1;
             std::fs::write(copy.join("journal"), bytes).unwrap();
         } else {
-            let files = std::fs::read_dir(&copy).unwrap().map(|file| file.unwrap().path());
-            let database =
-                files.into_iter().find(|path| path.file_name().is_some_and(|name| name != "journal"));
-            std::fs::remove_file(database.unwrap()).unwrap();
+            std::fs::remove_file(damage::file(dir.path(), "database")).unwrap();
         }
         let store = open(dir.path());
-        assert!(matches!(store.state(), Err(StoreError::Damaged(_))), "{harm}");
+        let (state, rows) = everything(&store);
+        assert!(!state.full && rows.len() == 2, "{harm}");
         store.create().unwrap();
         assert_eq!(store.last(), Some(Position::default()));
     }

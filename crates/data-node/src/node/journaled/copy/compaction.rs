@@ -125,16 +125,16 @@ impl<S: ShardStore> Copy<S> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut stored = stored.into_iter().peekable();
         while let Some((key, position)) = stored.next() {
-            let value = old.get(&key).map_err(|error| self.database_failed(error))?;
-            let value =
-                value.ok_or_else(|| damaged(format!("the row of {key:?} is missing from the database")))?;
-            bytes += value.len();
-            rows.push(Row { key, position, value });
+            if let Some(value) = self.intact_value(&old, &key)? {
+                bytes += value.len();
+                rows.push(Row { key, position, value });
+            }
             if rows.len() >= S::ROWS_PER_WRITE || bytes >= PART_BYTES || stored.peek().is_none() {
                 new.write(&rows, &[]).map_err(unopened)?;
                 (rows, bytes) = (Vec::new(), 0);
             }
-            if self.is_journal_long() || self.is_awaited() {
+            // A damaged database may take no more writes, so its replacement has to finish.
+            if (self.is_journal_long() || self.is_awaited()) && !self.needs_rewrite.load(Ordering::SeqCst) {
                 return Ok(None);
             }
         }
@@ -150,6 +150,11 @@ impl<S: ShardStore> Copy<S> {
             drop(store);
             remove_database(&self.dir.join(&name));
             return Ok(());
+        }
+        if let Err(error) = self.keep_if_needed().and_then(|()| self.save_manifest()) {
+            drop(store);
+            remove_database(&self.dir.join(&name));
+            return Err(error.into());
         }
         let (records, pending_deletes) = {
             let content = unpoison(self.content.read());
@@ -178,6 +183,11 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.content.write()).set_pending_deletes(pending_deletes);
         let retired = std::mem::replace(&mut *open, Opened { name, store: Some(Arc::new(store)) });
         drop(open);
+        self.on_new_journal();
+        if self.needs_rewrite.swap(false, Ordering::SeqCst) {
+            tracing::info!(dir = %self.dir.display(), "replaced the damaged database");
+            self.findings().repaired_files += 1;
+        }
         let path = self.dir.join(retired.name);
         *unpoison(self.retired.lock()) = retired.store.map(|store| Retired { path, store });
         self.rows_deleted.store(0, Ordering::SeqCst);

@@ -23,6 +23,7 @@ impl<S: ShardStore> Copy<S> {
     /// Makes such a range durable. No flush or other action may be in progress. Returns false if the database has not taken all
     /// rows. The caller must then journal the range, and maintenance retries the flush and reports its error.
     pub(in crate::node::journaled) fn fill_directly(&self, chunk: &Chunk) -> Result<bool, StoreError> {
+        self.has_unlisted_rows.store(true, Ordering::SeqCst);
         let rest = unpoison(self.content.write()).fill_directly(chunk);
         let flushed = (0..MAX_FLUSHES).try_for_each(|_| self.flush().map(drop));
         if let Err(error @ StoreError::Damaged(_)) = flushed {

@@ -2,6 +2,7 @@
 //! out which values caused the rejection, and keeps those values in memory and in the journal.
 
 use super::*;
+use crate::node::content::{Version, checksum};
 
 /// The maximum number of values that the database may reject. They stay in memory and in the journal.
 const MAX_REFUSED: usize = 10_000;
@@ -24,6 +25,10 @@ impl<S: ShardStore> Copy<S> {
         let (taken, refused) =
             match store.write(&fresh, &pending_deletes).map_err(|error| self.database_failed(error)) {
                 Ok(()) => (fresh, Vec::new()),
+                // The rows stay in the journal until the database is replaced.
+                Err(StoreError::Damaged(why)) if self.needs_rewrite.load(Ordering::SeqCst) => {
+                    return Err(io::Error::other(why).into());
+                }
                 Err(StoreError::Damaged(why)) => {
                     let apart = self.write_individually(&store, fresh, &pending_deletes, &why);
                     // A retry would be rejected again.
@@ -33,8 +38,10 @@ impl<S: ShardStore> Copy<S> {
                 }
                 Err(error) => return Err(error),
             };
+        let normalized = if S::VERIFIES_ROWS { Vec::new() } else { normalized(&*store, &taken) };
         let mut content = unpoison(self.content.write());
         content.end_flush(&taken, &pending_deletes);
+        normalized.iter().for_each(|row| content.set_checksum(row));
         self.rows_deleted.fetch_add(pending_deletes.len() as u64, Ordering::SeqCst);
         if content.refuse(&refused) > MAX_REFUSED {
             self.is_lost.store(true, Ordering::SeqCst);
@@ -71,9 +78,10 @@ impl<S: ShardStore> Copy<S> {
             let content = unpoison(self.content.read());
             let stored = content
                 .keys_in_database()
-                .next()
+                .find(|key| content.stage(key).is_none())
                 .map(|key| content.row(key, |key| store.get(key)))
                 .transpose();
+            drop(content);
             if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {
                 write(&[row], &[])?;
             }
@@ -82,4 +90,17 @@ impl<S: ShardStore> Copy<S> {
         tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database rejected some values; they stay in the journal, but are missing from the database's index");
         Ok((taken, refused))
     }
+}
+
+/// Returns those of the rows just written that the database returns in another form, for example because it reorders JSON.
+fn normalized(store: &impl ShardStore, rows: &[Row]) -> Vec<Version> {
+    let changed = |Row { key, position, value }: &Row| {
+        let stored = store.get(key).ok().flatten().filter(|stored| stored != value)?;
+        Some(Version {
+            key: key.clone(),
+            position: *position,
+            checksum: Some(checksum(key, *position, &stored)),
+        })
+    };
+    rows.iter().filter_map(changed).collect()
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ruvector_cluster_protocol::hashing::Cut;
+use ruvector_cluster_protocol::hashing::{Cut, Cuts};
+use ruvector_cluster_protocol::ids::Position;
 
 use super::compaction::remove_database;
 use super::{Copy, FLUSH_AT, READERS_STEPS, READERS_WAIT, random_name, unopened, unpoison};
 use crate::files::sync_parent;
 use crate::node::ShardStore;
-use crate::node::content::{Base, Content};
+use crate::node::content::Content;
 use crate::node::journaled::journal::Journal;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
@@ -40,7 +41,7 @@ impl<S: ShardStore> Copy<S> {
         };
         let store = open().inspect_err(|_| remove_database(&path))?;
         store.set_half(true);
-        let content = Content::new(Base { full: true, ..Base::default() }, []);
+        let content = Content::empty(Cuts::default());
         Ok(Arc::new(Self::new(dir, (name, store), journal, content)))
     }
 
@@ -62,8 +63,18 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.content.write()).changed = None;
     }
 
+    /// Reads a changed key. A tombstone loses its stamp, so that the half does not take it for a placeholder.
+    pub(in crate::node::journaled) fn read_for_half(&self, key: Key) -> Result<Write, StoreError> {
+        let mut write = self.write_of(&*self.database()?, &key)?;
+        // If the row was repaired just now, it is among the changed keys again.
+        if write.value.is_none() && unpoison(self.content.read()).stage(&key).is_none() {
+            write.position = Position::default();
+        }
+        Ok(write)
+    }
+
     pub(in crate::node::journaled) fn put_in_half(&self, write: Write) {
-        unpoison(self.content.write()).put(write);
+        unpoison(self.content.write()).put_copied(write);
     }
 
     pub(in crate::node::journaled) fn flush_half(&self) -> Result<(), StoreError> {
@@ -72,7 +83,7 @@ impl<S: ShardStore> Copy<S> {
             content.unflushed() >= FLUSH_AT / 2 || content.unflushed_bytes() >= FLUSH_AT_BYTES
         };
         while is_due() && self.flush()? {}
-        Ok(())
+        Ok(self.save_manifest()?)
     }
 
     /// Turns a half of `whole` into the copy of its directory, by writing its journal. No action may be in progress there.
@@ -96,6 +107,11 @@ impl<S: ShardStore> Copy<S> {
             std::thread::sleep(READERS_WAIT);
         }
         self.remove_retired();
+        unpoison(self.old_manifests.lock()).extend(self.manifest_file().map(|file| file.name));
+        self.remove_old_manifests();
+        if let Err(error) = self.keep_if_needed() {
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot keep the damaged database");
+        }
         let path = self.dir.join(&unpoison(self.database.read()).name);
         drop(self);
         remove_database(&path);

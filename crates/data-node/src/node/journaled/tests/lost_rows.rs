@@ -24,9 +24,7 @@ fn remove_two(store: &Kept<Plain>) {
 }
 
 pub(super) fn error_with_empty_database(dir: &Path) -> String {
-    let mut files = std::fs::read_dir(dir.join("7")).unwrap().map(|file| file.unwrap());
-    let database = files.find(|file| file.file_name() != "journal").unwrap();
-    std::fs::write(database.path(), "{}").unwrap();
+    std::fs::write(damage::file(dir, "database"), "{}").unwrap();
     let Err(StoreError::Damaged(why)) = open(dir).state() else { panic!("the copy should be damaged") };
     why
 }

@@ -1,0 +1,178 @@
+//! Tracks the rows whose value a copy can't read.
+//!
+//! A damaged row keeps its entry, with its stamp and checksum. So the copy's log stays valid, the copy stays in sync, and nothing
+//! can take the row for a deleted one. The damage ends with a repair, or with any later write of the key.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Content, Entry, Held, Key, Listed, Position, Stamp, Write};
+
+/// How far the search for a damaged row's value has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) enum Stage {
+    /// Another in-sync copy may have it.
+    Found,
+    /// No in-sync copy has it, but a replica that is out of sync may.
+    Waiting,
+    /// No copy has it.
+    Lost,
+}
+
+/// Identifies the value of a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Version {
+    pub(in crate::node) key: Key,
+    pub(in crate::node) position: Position,
+    pub(in crate::node) checksum: Option<u32>,
+}
+
+impl Version {
+    /// Whether `write` has this value.
+    pub(in crate::node) fn matches(&self, write: &Write) -> bool {
+        let Some(value) = &write.value else { return false };
+        (&write.key, write.position) == (&self.key, self.position)
+            && self.checksum.is_none_or(|expected| expected == checksum(&self.key, self.position, value))
+    }
+}
+
+/// Returns the CRC-32 of a row's key, stamp and value.
+pub(in crate::node) fn checksum(key: &str, position: Position, value: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    for part in [key.as_bytes(), &position.epoch.0.to_le_bytes(), &position.n.to_le_bytes(), value] {
+        hasher.update(part);
+    }
+    hasher.finalize()
+}
+
+impl Entry {
+    pub(in crate::node) fn version(&self, key: &Key) -> Version {
+        Version { key: key.clone(), position: self.position, checksum: self.checksum }
+    }
+}
+
+impl Content {
+    /// Returns the stage of `key`, if its row is damaged.
+    pub(in crate::node) fn stage(&self, key: &str) -> Option<Stage> {
+        self.damaged.get(key).copied()
+    }
+
+    /// Returns the number of damaged rows at `stage`.
+    pub(in crate::node) fn count_at(&self, stage: Stage) -> u64 {
+        self.stage_counts[stage as usize]
+    }
+
+    /// Returns the number of damaged rows that may still be repaired.
+    pub(in crate::node) fn awaited_rows(&self) -> u64 {
+        self.count_at(Stage::Found) + self.count_at(Stage::Waiting)
+    }
+
+    pub(in crate::node) fn has_damage(&self) -> bool {
+        !self.damaged.is_empty()
+    }
+
+    /// Iterates over the damaged keys after `after`, in ascending order.
+    pub(in crate::node) fn damaged_after<'a>(
+        &'a self,
+        after: Option<&Key>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Stage)> + use<'a> {
+        self.damaged.range::<Key, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    }
+
+    /// Sets the stage of a row, unless it has changed since `position`. `None` declares it intact. Returns whether the stage changed.
+    pub(in crate::node) fn set_stage(&mut self, key: &Key, position: Position, stage: Option<Stage>) -> bool {
+        let is_stored = |entry: &&Entry| entry.position == position && entry.held == Held::InDatabase;
+        let Some(entry) = self.entries.get(key).filter(is_stored) else { return false };
+        if self.stage(key) == stage {
+            return false;
+        }
+        self.listing.note(key, Some(entry), stage);
+        self.note_change(key);
+        self.clear_stage(key);
+        if let Some(stage) = stage {
+            self.damaged.insert(key.clone(), stage);
+            self.stage_counts[stage as usize] += 1;
+        }
+        true
+    }
+
+    pub(super) fn clear_stage(&mut self, key: &Key) {
+        if let Some(stage) = self.damaged.remove(key) {
+            self.stage_counts[stage as usize] -= 1;
+        }
+    }
+
+    /// Replaces the checksum of a row in the database, unless the row has changed.
+    pub(in crate::node) fn set_checksum(&mut self, Version { key, position, checksum }: &Version) {
+        let stage = self.stage(key);
+        let is_stored = |entry: &&mut Entry| entry.position == *position && entry.held == Held::InDatabase;
+        if let Some(entry) = self.entries.get_mut(key).filter(is_stored) {
+            entry.checksum = *checksum;
+            self.listing.note(key, Some(entry), stage);
+        }
+    }
+
+    /// Adds a row that is in the database, or should be.
+    pub(in crate::node) fn put_listed(
+        &mut self,
+        key: Key,
+        Listed { position, bytes, checksum, stage }: Listed,
+    ) {
+        self.insert(key.clone(), Entry { position, held: Held::InDatabase, in_rows: true, bytes, checksum });
+        if stage.is_some() {
+            self.set_stage(&key, position, stage);
+        }
+    }
+
+    /// Stores a row that was read from a full copy, where it may be damaged. An own row with the same stamp then stays, since it
+    /// may be the last good one.
+    pub(in crate::node) fn put_copied(&mut self, write: Write) {
+        if !write.is_placeholder() {
+            return self.put(write);
+        }
+        let Write { key, position, .. } = write;
+        if self.entries.get(&key).is_none_or(|own| own.position != position || own.held == Held::Tombstone) {
+            self.remove(&key);
+            self.pending_deletes.remove(&key);
+            let listed =
+                Listed { position, bytes: key.len() as u64, checksum: None, stage: Some(Stage::Found) };
+            self.put_listed(key, listed);
+        }
+    }
+
+    /// Restores the values of the rows that still have the same stamp.
+    pub(super) fn repair(&mut self, writes: Vec<Write>) {
+        for write in writes {
+            if self.entries.get(&write.key).is_some_and(|entry| entry.position == write.position) {
+                self.put(write);
+            }
+        }
+    }
+
+    /// Whether the database has a row after `newest`, the journal's highest stamp, that no pending change explains.
+    pub(in crate::node) fn is_behind(&self, rows: &BTreeMap<Key, Stamp>, newest: Position) -> bool {
+        rows.values().filter(|row| row.position > newest).any(|Stamp { key, position, .. }| {
+            let is_pending = self.fresh.contains(key)
+                || self.pending_deletes.contains(key)
+                || self.damaged.contains_key(key);
+            !is_pending && self.entries.get(key).is_none_or(|entry| entry.position != *position)
+        })
+    }
+
+    /// Compares the entries with the `rows` of a database that was just opened. Schedules the removal of surplus rows, and returns
+    /// those that are missing or have another stamp.
+    pub(in crate::node) fn reconcile(&mut self, mut rows: BTreeMap<Key, Stamp>) -> Vec<Version> {
+        let mut missing = Vec::new();
+        for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.held != Held::Tombstone) {
+            let stored = rows.remove(key).map(|row| row.position);
+            entry.in_rows |= stored.is_some();
+            if entry.held == Held::InDatabase && stored != Some(entry.position) {
+                missing.push(entry.version(key));
+            }
+        }
+        self.pending_deletes = rows.into_keys().collect();
+        missing
+    }
+}
