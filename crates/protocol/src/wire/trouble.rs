@@ -122,6 +122,9 @@ pub struct Trouble {
     /// The node's copies that can't be written or read, sorted by shard id.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub failing: Vec<FailingCopy>,
+    /// Of the compactions that lack disk space, the one that needs the least. It frees space for the next.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub blocked_compaction: Option<super::BlockedCompaction>,
     /// The data nodes that this node can't reach at their registered address, sorted by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub unreachable: Vec<UnreachableNode>,
@@ -144,7 +147,11 @@ impl Trouble {
     /// Whether there are no problems.
     #[must_use]
     pub fn is_none(&self) -> bool {
-        self.failing.is_empty() && self.unreachable.is_empty() && self.suspected.is_empty() && !self.stopped
+        self.failing.is_empty()
+            && self.blocked_compaction.is_none()
+            && self.unreachable.is_empty()
+            && self.suspected.is_empty()
+            && !self.stopped
     }
 }
 
