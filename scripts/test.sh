@@ -108,14 +108,13 @@ computing_steps() {
     check simulation scripts/simulate.sh --built "$built" --seeds 3 --from "$seed"
     check migrations scripts/simulate.sh --built "$built" --table --every 6 --from "$seed"
     check model scripts/simulate.sh --built "$built" --model
-    check "ruvector-core's format" cargo_test -p ruvector-cluster-interop --features ruvector-core
     # rustls gets other features here, so it and its dependents are compiled again.
     check "default rustls" cargo_test -p ruvector-cluster-interop --features rustls \
         --config=profile.dev.package.{rustls,ruvector-cluster-{data-node,protocol,security}}.opt-level=0
-    check lints cargo clippy --workspace --all-targets --locked --features=ruvector-cluster-interop/{rustls,ruvector-core} -- -D warnings
+    check lints cargo clippy --workspace --all-targets --locked --features=ruvector-cluster-interop/rustls -- -D warnings
     # The same features as for the lints, whose dependencies it reuses.
     RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked \
-        --features=ruvector-cluster-interop/{rustls,ruvector-core}
+        --features=ruvector-cluster-interop/rustls
     check packages scripts/package.sh --no-build
 }
 

@@ -35,7 +35,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),
     ("verify/features", &["client", "protocol"]),
-    ("verify/interop", &["client", "data-node", "protocol", "ruvector-core"]),
+    ("verify/interop", &["client"]),
     ("verify/local", &[]),
     ("verify/model", &["ruvector-cluster", "data-node", "protocol"]),
     ("verify/released", &["ruvector-cluster", "client", "raft", "storage", "axum"]),
@@ -51,7 +51,6 @@ const GUARDED: &[&str] = &[
     "sled",
     "openraft",
     "axum",
-    "ruvector-core",
     "ruvector-cluster",
     "check",
     "client",
@@ -670,9 +669,7 @@ fn cargo_tree(args: &[&str]) -> BTreeSet<String> {
 #[test]
 fn tests_of_each_package_share_the_workspace_build() {
     let workspace = cargo_tree(&["--workspace"]);
-    for slow in ["aws-lc-sys ", "ruvector-core "] {
-        assert!(!workspace.iter().any(|line| line.starts_with(slow)), "{slow}belongs in verify/interop");
-    }
+    assert!(!workspace.iter().any(|line| line.starts_with("aws-lc-sys ")), "it belongs in verify/interop");
     // Cargo would enable a provider in every program that embeds one of our crates.
     let rustls = workspace.iter().find(|line| line.starts_with("rustls ")).unwrap();
     assert!(!rustls.contains("ring") && !rustls.contains("aws"), "{rustls}");

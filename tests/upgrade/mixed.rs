@@ -1,4 +1,4 @@
-//! Data nodes of this build beside those of a release, and a downgrade to the release. The control node is the release's.
+//! Data nodes of this build beside those of a release, and a refused downgrade to the release. The control node is the release's.
 
 use std::ops::Range;
 use std::path::Path;
@@ -110,7 +110,7 @@ fn database_files(node: &DataNode, shard: u32) -> Vec<(String, u64)> {
 
 /// Each shard has one copy, so that no other node can make up for a file that doesn't open.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_release_opens_a_directory_of_this_build() {
+async fn each_release_refuses_a_directory_of_this_build_and_leaves_it_intact() {
     for release in super::releases() {
         let cluster = control_node_of(&release, "1").await;
         let mut node = DataNode::prepare(&cluster, "d1");
@@ -128,10 +128,14 @@ async fn each_release_opens_a_directory_of_this_build() {
         assert!(database_files(&node, 0).iter().any(|(extension, _)| extension == "hnsw"));
 
         node.spawn_program(&release.join("vector-node"), &[]);
+        let refusal = if super::can_split(&release) { "has format version 3" } else { "has format 3, newer" };
+        super::splits::assert_exits_with(&mut node, refusal).await;
+
+        node.spawn();
         assert_hits(&node, "/v1/search", json!({}), &written).await;
         let path = format!("/v1/vectors/p{}", written[0]);
         assert_eq!(node.api().get_as::<Value>(&path).await, Ok(point(written[0])));
-        // A release without an index doesn't update the saved index, so the index no longer fits the rows.
+        // A node without an index doesn't update the saved index, so the index no longer fits the rows.
         node.api().send("DELETE", &path, &[], None).await.unwrap().ok::<Value>().unwrap();
         write(&node, &numbers_in(2..SHARDS)).await;
         node.stop().await;

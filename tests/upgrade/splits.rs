@@ -65,7 +65,7 @@ async fn assert_has_halves(node: &DataNode) {
 }
 
 /// Requires the node to log `message` and to exit.
-async fn assert_exits_with(node: &mut DataNode, message: &str) {
+pub(super) async fn assert_exits_with(node: &mut DataNode, message: &str) {
     node.process().wait_for_log(message).await;
     wait_for("the exit", DEADLINE, async || if node.is_alive() { Err("it still runs") } else { Ok(()) })
         .await;
@@ -111,7 +111,7 @@ async fn a_released_data_node_blocks_the_first_split_and_cannot_return_after_it(
 
         old.stop().await;
         old.spawn_program(&release.join("vector-node"), &[]);
-        assert_exits_with(&mut old, "has format 2, newer than this build understands").await;
+        assert_exits_with(&mut old, "has format 3, newer than this build understands").await;
         old.spawn();
         assert_has_halves(&old).await;
     }

@@ -1,23 +1,114 @@
-//! Replaces a data node's small JSON files atomically and durably. This module also fsyncs directories.
+//! Reads and replaces a data node's small JSON files, atomically and durably. This module also fsyncs directories.
+//!
+//! The first field of each file is the CRC-32 of all bytes after that field. Older builds ignore it, so they
+//! can still read the directory's format version. Their own files have no checksum, and are read as they are.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The start of a file with a checksum. Eight hexadecimal digits follow.
+const CHECKSUM_FIELD: &str = "{\n  \"checksum\": \"";
+
+/// Returns the JSON of `value`, which must be an object with fields, with a checksum.
+pub(crate) fn encode_json(value: &impl Serialize) -> io::Result<String> {
+    let json = serde_json::to_string_pretty(value)?;
+    let fields = json.strip_prefix("{\n").ok_or_else(|| io::Error::other("not an object with fields"))?;
+    let rest = format!("\",\n{fields}");
+    Ok(format!("{CHECKSUM_FIELD}{:08x}{rest}", crc32fast::hash(rest.as_bytes())))
+}
+
+/// Verifies and parses a file's content. Any error is of the kind `InvalidData`.
+pub(crate) fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let checked = bytes.strip_prefix(CHECKSUM_FIELD.as_bytes()).and_then(|rest| rest.split_at_checked(8));
+    // Editors add a final newline.
+    let checksum = |rest: &[u8]| format!("{:08x}", crc32fast::hash(rest.trim_ascii_end()));
+    if checked.is_some_and(|(stored, rest)| stored != checksum(rest).as_bytes()) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "wrong checksum"));
+    }
+    serde_json::from_slice(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+pub(crate) fn read_json<T: DeserializeOwned>(file: &Path) -> io::Result<T> {
+    decode_json(&fs::read(file)?)
+}
 
 /// Replaces `file` with the JSON of `value`, atomically and durably. Calls for the same file must not overlap, since they share
 /// a temporary file.
 pub(crate) fn write_json(file: &Path, value: &impl Serialize) -> io::Result<()> {
     let temporary = file.with_extension("new");
     let mut out = File::create(&temporary)?;
-    out.write_all(&serde_json::to_vec_pretty(value)?)?;
+    out.write_all(encode_json(value)?.as_bytes())?;
     out.sync_all()?;
     fs::rename(&temporary, file)?;
     sync_parent(file)
 }
 
+fn spare_of(file: &Path) -> PathBuf {
+    file.with_extension("spare")
+}
+
+/// Like [`write_json`], with a second copy. That is written first, so it is never older than `file`.
+pub(crate) fn write_with_spare(file: &Path, value: &impl Serialize) -> io::Result<()> {
+    write_json(&spare_of(file), value)?;
+    write_json(file, value)
+}
+
+/// Reads what [`write_with_spare`] wrote, from the spare if `file` is damaged or missing. Returns `None` if
+/// neither exists.
+pub(crate) fn read_with_spare<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
+    let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    let error = match read_json(file) {
+        Err(error) if is_missing(&error) || error.kind() == io::ErrorKind::InvalidData => error,
+        // A file that can't be accessed may be intact, and must not be replaced.
+        read => return read.map(Some),
+    };
+    match read_json(&spare_of(file)) {
+        Ok(value) => {
+            tracing::warn!(file = %file.display(), %error, "the file is damaged or missing, so its spare copy is used");
+            Ok(Some(value))
+        }
+        Err(_) if !is_missing(&error) => Err(error),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Writes `file` and its spare, unless both hold `value`. A failure is only logged, so that a node can start
+/// on a full disk.
+pub(crate) fn restore_with_spare(file: &Path, value: &impl Serialize) {
+    let expected = encode_json(value).ok();
+    let is_intact = |path: &Path| fs::read_to_string(path).ok() == expected;
+    if !(is_intact(file) && is_intact(&spare_of(file)))
+        && let Err(error) = write_with_spare(file, value)
+    {
+        tracing::warn!(file = %file.display(), %error, "cannot restore the file or its spare copy");
+    }
+}
+
 /// Makes the entries of `path`'s directory durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_or_cut_changes_a_value() {
+        let intact = encode_json(&json!({"generation": 12})).unwrap().into_bytes();
+        assert_eq!(decode_json::<Value>(&intact).unwrap()["generation"], 12);
+        for bit in 0..intact.len() * 8 {
+            let mut bytes = intact.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode_json::<Value>(&bytes).ok().is_none_or(|read| read["generation"] == 12), "{bit}");
+            assert!(decode_json::<Value>(&intact[..bit / 8]).is_err());
+        }
+    }
 }

@@ -94,7 +94,7 @@ pub use node_store::{keep_cluster_id, keep_generation};
 pub use opening::OpenError;
 use peers::Peers;
 pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
-pub use row::{Row, Stamp, StoreFault};
+pub use row::{Row, Space, Stamp, StoreFault};
 use shutdown::ServerState;
 pub use store::{ShardStore, View};
 

@@ -6,7 +6,7 @@ use clap::Parser;
 use crate::options::Options;
 use crate::store::Metric;
 
-/// A data node whose shards are ruvector-core databases.
+/// A data node that stores and searches vectors.
 // `Options` is released and exhaustive, so newer options are fields of this type.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vector-node", version)]

@@ -10,7 +10,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use ruvector_cluster_data_node::node::{
-    DataNode, GatewayError, RequestError, Row, ShardStore, Stamp, StoreFault, View,
+    Damage, DataNode, GatewayError, RequestError, Row, ShardStore, Space, Stamp, StoreFault, View,
 };
 use ruvector_cluster_data_node::replica::{Key, Value};
 use tokio_util::sync::CancellationToken;
@@ -44,6 +44,7 @@ impl ShardStore for Vectors {
 
     const ROWS_PER_WRITE: usize = Points::ROWS_PER_WRITE;
     const REMOVALS_PER_WRITE: usize = Points::REMOVALS_PER_WRITE;
+    const VERIFIES_ROWS: bool = Points::VERIFIES_ROWS;
 
     fn layout(dimensions: &usize) -> String {
         Points::layout(&StoreOptions::new(*dimensions, Metric::Euclidean))
@@ -61,8 +62,24 @@ impl ShardStore for Vectors {
         self.0.get(key)
     }
 
-    fn get_adjacent(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
-        self.0.get_adjacent(keys)
+    fn damage_at_open(&self) -> Option<Damage> {
+        self.0.damage_at_open()
+    }
+
+    fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {
+        self.0.verify(cursor)
+    }
+
+    fn space(&self) -> Option<Space> {
+        self.0.space()
+    }
+
+    fn reclaim(&self) -> Result<bool, StoreFault> {
+        self.0.reclaim()
+    }
+
+    fn cancel_reclaim(&self) {
+        self.0.cancel_reclaim();
     }
 
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {

@@ -1,5 +1,5 @@
-//! `vector-node`, a complete data node for ruvector-cluster. It stores each copy of a shard in a database file of the crate
-//! ruvector-core, and searches it exactly or with an HNSW index.
+//! `vector-node`, a complete data node for ruvector-cluster. It stores each copy of a shard in a file of checksummed
+//! rows, and searches it exactly or with an HNSW index.
 //!
 //! The data node library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal,
 //! and routing between nodes. This crate adds the parts that are specific to the vector database: [`store`] (one shard's

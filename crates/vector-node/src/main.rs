@@ -21,7 +21,7 @@ use vector_node::node::{self, NodeError};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The log filter if RUST_LOG is not set.
-const DEFAULT_FILTER: &str = "info,ruvector_core=warn,chitchat=warn";
+const DEFAULT_FILTER: &str = "info,chitchat=warn";
 /// The exit code for a bad option or environment value. The systemd unit does not restart after it.
 const EXIT_USAGE: u8 = 2;
 

@@ -15,7 +15,7 @@ The RUST_LOG environment variable sets the filter for the log on stderr, such as
 Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
 running, 2 a bad flag or environment value. SIGHUP is ignored, so the process keeps running when its terminal closes.";
 
-/// A data node whose shards are ruvector-core databases.
+/// A data node that stores and searches vectors.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vector-node", version, after_help = AFTER_HELP)]
 pub struct Options {

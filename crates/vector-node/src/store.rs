@@ -1,6 +1,6 @@
 //! Stores and searches the points of one shard's copy. A *point* is a vector with its id and its metadata.
 //!
-//! Each point is stored as one row of a ruvector-core database file (module `rows`). When the copy is opened, its rows are loaded
+//! Each point is stored as one row of an append-only file (module `row_file`). When the copy is opened, its rows are loaded
 //! into a table in memory (`table`). The table has the vectors, an inverted index of the metadata (`postings`), and optionally an
 //! HNSW index (`graph`). A write changes the file first, and then the table.
 //!
@@ -11,21 +11,21 @@
 //! the copies of a shard.
 
 mod content;
+mod conversion;
 mod graph;
 mod indexer;
 mod memory;
 mod postings;
-mod rows;
+mod row_file;
 mod slab;
 mod table;
 #[cfg(test)]
 mod tests;
-mod write_buffer;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use ruvector_cluster_data_node::node::{Row, ShardStore, Stamp, StoreFault, View};
+use ruvector_cluster_data_node::node::{Damage, Row, ShardStore, Space, Stamp, StoreFault, View};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::recurring::Recurring;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -33,6 +33,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 #[expect(deprecated, reason = "the released path")]
 pub use crate::compat::Vectors;
 pub use crate::metric::Metric;
+use crate::query::Request;
 pub use crate::query::{Query, Response};
 use crate::value;
 pub(crate) use content::Content;
@@ -40,7 +41,7 @@ use graph::Saved;
 pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};
 use postings::PointTerms;
-use rows::Rows;
+use row_file::RowFile;
 use table::Table;
 
 /// Scanning vectors with this many components in total takes about as long as searching a graph.
@@ -105,7 +106,7 @@ impl StoreOptions {
 pub struct Points {
     dimensions: usize,
     metric: Metric,
-    rows: Rows,
+    rows: RowFile,
     memory: Arc<Memory>,
     /// Rate-limits the log messages about rows that queries skip.
     unreadable: Recurring,
@@ -141,6 +142,12 @@ pub(crate) struct DamagedRow {
 }
 
 impl Points {
+    /// Returns the terms of a row's metadata, or `None` if there is no such row, or it is unreadable.
+    fn stored_terms(&self, id: &str) -> Option<PointTerms> {
+        let value = self.rows.get(id).ok()??;
+        Some(PointTerms::of(value::parts(&value).ok()?.1))
+    }
+
     /// Returns the bytes of the components and of the metadata of a value.
     fn parts<'v>(&self, id: &str, value: &'v [u8]) -> Result<(&'v [u8], &'v [u8]), DamagedRow> {
         let damaged = |cause| DamagedRow { id: id.to_owned(), cause };
@@ -161,11 +168,12 @@ impl ShardStore for Points {
     type Query = Query;
     type Found = Response;
 
-    // A transaction rewrites each page that it touches, so large ones cost less per row.
+    // Each write costs two syncs, so large ones cost less per row.
     const ROWS_PER_WRITE: usize = 4_096;
     const REMOVALS_PER_WRITE: usize = 4_096;
-    // Below this size, a transaction's fixed cost exceeds that of a journal record.
+    // Below this size, a write's fixed cost exceeds that of a journal record.
     const MIN_DIRECT_BYTES: u64 = 256 << 10;
+    const VERIFIES_ROWS: bool = true;
 
     /// Names the metric only if it is not Euclidean, since the directories of older versions name none.
     fn layout(StoreOptions { dimensions, metric, .. }: &StoreOptions) -> String {
@@ -179,7 +187,7 @@ impl ShardStore for Points {
 
     fn open(path: &Path, options: &StoreOptions) -> Result<Self, StoreFault> {
         let StoreOptions { dimensions, metric, ref index } = *options;
-        let rows = Rows::open(path, dimensions, metric)?;
+        let rows = conversion::open(path)?;
         let file = path.with_added_extension("hnsw");
         let loaded = if index.is_some() { Saved::load(&file, dimensions, metric) } else { Ok(None) };
         let mut saved = loaded.unwrap_or_else(|error| {
@@ -187,13 +195,13 @@ impl ShardStore for Points {
             None
         });
         let mut table = Table::new(dimensions, metric);
-        rows.scan(|id, vector, metadata| {
-            table.insert(
-                id.into(),
-                &metric.prepare(vector),
-                PointTerms::of(metadata.as_bytes()),
-                saved.as_mut(),
-            );
+        rows.scan(|id, value| {
+            let (vector, metadata) = value::split(value)?;
+            if vector.len() != dimensions {
+                return Err(VectorsError::Dimensions { has: vector.len(), wants: dimensions }.into());
+            }
+            table.insert(id, &metric.prepare(vector), PointTerms::of(metadata), saved.as_mut());
+            Ok(())
         })?;
         saved.into_iter().for_each(|saved| table.adopt(saved));
         let indexing = index
@@ -205,26 +213,43 @@ impl ShardStore for Points {
     }
 
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
-        let (table, mut stamps) = (self.memory.read(), Vec::new());
-        self.rows.stamps(|id, position, bytes| {
-            let key = table.shared_id(id).cloned().unwrap_or_else(|| id.into());
-            stamps.push(Stamp { key, position, bytes });
-        })?;
-        Ok(stamps)
+        Ok(self.rows.stamps())
     }
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
         self.rows.get(key)
     }
 
-    fn get_adjacent(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
-        self.rows.get_adjacent(keys)
+    fn damage_at_open(&self) -> Option<Damage> {
+        self.rows.damage()
+    }
+
+    fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {
+        self.rows.verify(cursor)
+    }
+
+    fn space(&self) -> Option<Space> {
+        Some(self.rows.space())
+    }
+
+    fn reclaim(&self) -> Result<bool, StoreFault> {
+        self.rows.reclaim()
+    }
+
+    fn cancel_reclaim(&self) {
+        self.rows.cancel_reclaim();
+    }
+
+    fn keys_of(Query(request): &Query) -> Option<&[Key]> {
+        if let Request::Get { ids, .. } = request { Some(ids) } else { None }
     }
 
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         let parts: Vec<_> =
             put.iter().map(|row| self.parts(&row.key, &row.value)).collect::<Result<_, _>>()?;
-        let mut old_terms = self.rows.write(put, remove)?;
+        let changed = put.iter().map(|row| &row.key).chain(remove);
+        let mut old_terms: Vec<_> = changed.map(|id| self.stored_terms(id)).collect();
+        self.rows.write(put, remove)?;
         // Searches wait while the table changes, so everything else is computed first.
         let removed = remove.iter().zip(old_terms.split_off(put.len()));
         let prepare = |(components, metadata)| {

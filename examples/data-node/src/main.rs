@@ -35,7 +35,8 @@ impl ShardStore for Vectors {
         Ok(row.map(|row| Value::copy_from_slice(row.value().1)))
     }
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
-        let writing = self.0.begin_write()?;
+        let mut writing = self.0.begin_write()?;
+        writing.set_two_phase_commit(true); // Otherwise redb silently undoes a damaged last commit.
         let mut rows = writing.open_table(ROWS)?;
         put.iter().try_for_each(|r| rows.insert(&*r.key, (r.position.into(), &*r.value)).map(drop))?;
         remove.iter().try_for_each(|key| rows.remove(&**key).map(drop))?;
@@ -43,13 +44,12 @@ impl ShardStore for Vectors {
         Ok(writing.commit()?)
     }
     fn search(view: &View<'_, Self>, (vector, k): &Self::Query) -> Result<Found, StoreFault> {
-        let near = |row: Result<Row, StoreFault>| {
-            let Row { key, value, .. } = row?;
+        let near = |Row { key, value, .. }| {
             let other: Vec<f64> = serde_json::from_slice(&value)?;
             let squares = vector.iter().zip(&other).map(|(a, b)| (a - b) * (a - b));
             Ok(((squares.sum::<f64>().sqrt() as f32).min(f32::MAX), key.to_string()))
         };
-        Ok(nearest(view.rows().map(near).collect::<Result<_, StoreFault>>()?, *k))
+        Ok(nearest(view.rows().map(|row| near(row?)).collect::<Result<_, StoreFault>>()?, *k))
     }
 }
 

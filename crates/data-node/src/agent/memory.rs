@@ -16,7 +16,6 @@
 //! not apply the assignments that remove its copies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -27,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::AssignmentUpdate;
-use crate::files::write_json;
+use crate::files::{read_json, write_json};
 
 const FILE: &str = "cluster.json";
 
@@ -67,8 +66,7 @@ impl Memory {
     /// Reads the file in `dir`, and passes the control nodes in it to `control`. Blocks.
     pub(super) fn open(dir: &Path, control: &ControlClient) -> Self {
         let file = dir.join(FILE);
-        let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?));
-        let stored = read.unwrap_or_else(|error| {
+        let stored = read_json(&file).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(file = %file.display(), %error, "cannot read this node's list of known control nodes and data nodes; the file will be overwritten");
             }
@@ -155,6 +153,7 @@ fn write(file: &Path, stored: &Stored) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::sync::Arc;
 
     use ruvector_cluster_protocol::control::ControlOptions;

@@ -28,6 +28,11 @@ pub trait BlockingStore: ReplicaStore + 'static {
     /// See [`CopyStore::set_cuts_of_new_copy`].
     fn set_cuts_of_new_copy(&self, _cuts: Cuts) {}
 
+    /// See [`CopyStore::compaction_bytes`].
+    fn compaction_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// See [`CopyStore::failing`].
     fn failing(&self) -> Option<Failing> {
         None
@@ -138,6 +143,10 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
 
     fn size(&self) -> Option<CopySize> {
         self.0.size()
+    }
+
+    fn compaction_bytes(&self) -> Option<u64> {
+        self.0.compaction_bytes()
     }
 
     fn failing(&self) -> Option<Failing> {

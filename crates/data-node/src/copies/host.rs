@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::SplitReport;
+use ruvector_cluster_protocol::wire::{BlockedCompaction, SplitReport};
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use tokio::sync::oneshot;
 
@@ -69,6 +69,17 @@ impl<S: CopyStore> Round<S> {
 }
 
 impl<N: NodeStore> Copies<N> {
+    /// Of the compactions that lack disk space, returns the one that needs the least.
+    fn blocked_compaction(&self) -> Option<BlockedCompaction> {
+        let due = self
+            .all()
+            .into_iter()
+            .filter_map(|(shard, handle)| Some((handle.store.compaction_bytes()?, shard)));
+        let free = self.store.free_bytes()?;
+        let (needed, shard) = due.filter(|(needed, _)| *needed > free).min()?;
+        Some(BlockedCompaction::new(shard, needed))
+    }
+
     async fn revoke_lease(&self) {
         let mut round = Round::new();
         for (shard, handle) in self.all() {
@@ -252,6 +263,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
                 .filter_map(|(shard, handle)| failing(handle).or_else(|| self.overdue_cut(shard)))
                 .collect(),
         );
+        trouble.blocked_compaction = self.blocked_compaction();
         trouble.suspected = self.suspects().reports();
         trouble
     }

@@ -147,6 +147,12 @@ pub trait CopyStore: Send + Sync + 'static {
     /// Returns the size of the copy, or `None` if there is no readable copy. Must be fast, since each heartbeat calls it.
     fn size(&self) -> Option<CopySize>;
 
+    /// Returns the free disk space that a compaction needs, if one is due. Meanwhile, the shell keeps calling
+    /// [`tend`](CopyStore::tend), and reports it if the space is lacking. Must be fast.
+    fn compaction_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the temporary fault that keeps the store from being written or read, or `None` once it works again. The shell
     /// reports a failing store and retries it later, and other copies take over. If a store never reports a fault, the shell
     /// detects only a full disk, from the actions that [`carry_out`](CopyStore::carry_out) leaves. Must be fast.

@@ -179,6 +179,11 @@ pub(super) async fn maintain<S: CopyStore>(
         }
         let until_idle = async {
             match left {
+                // The compaction waits for an idle copy, for free space, or for the end of a backoff.
+                PutOff::Nothing if store.compaction_bytes().is_some() => {
+                    tokio::time::sleep(2 * IDLE).await;
+                    idle_permits.acquire().await.ok()
+                }
                 PutOff::Nothing => std::future::pending().await,
                 PutOff::Some => {
                     tokio::time::sleep(wait).await;

@@ -101,6 +101,8 @@ pub(super) struct Content {
     pub(super) cuts: Cuts,
     /// While the copy is being divided: the keys that have changed since its halves last caught up.
     pub(super) changed: Option<BTreeSet<Key>>,
+    /// The most rows that the copy has had with its current database, which may still have their space.
+    pub(super) peak_rows: u64,
     entries: BTreeMap<Key, Entry>,
     /// Keys whose value is not yet flushed to the database.
     fresh: BTreeSet<Key>,
@@ -130,6 +132,7 @@ impl Content {
     pub(super) fn start(&mut self, base: Base) {
         self.state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
         self.cuts = base.cuts;
+        self.peak_rows = base.peak_rows.max(self.vectors);
         for key in base.pending_deletes {
             self.remove(&key);
             self.pending_deletes.insert(key);
@@ -150,6 +153,7 @@ impl Content {
             database: database.to_owned(),
             adopted: self.state.adopted,
             full: self.state.full,
+            peak_rows: self.peak_rows,
             tail: self.state.tail.clone(),
             tombstones: dead.map(|(key, entry)| (key.clone(), entry.position)).collect(),
             fresh: self.fresh(usize::MAX).into_iter().map(write).collect(),
@@ -259,6 +263,7 @@ impl Content {
         if let Some(old) = self.entries.insert(key.clone(), entry) {
             self.forget(&key, &old);
         }
+        self.peak_rows = self.peak_rows.max(self.vectors);
     }
 
     fn remove(&mut self, key: &Key) {
@@ -402,6 +407,7 @@ impl Content {
     /// Replaces the pending deletes, for a new database that has rows for only these deleted keys.
     pub(super) fn set_pending_deletes(&mut self, pending_deletes: BTreeSet<Key>) {
         self.pending_deletes = pending_deletes;
+        self.peak_rows = self.vectors;
     }
 
     /// Returns the keys whose value is in the database, with their stamps.

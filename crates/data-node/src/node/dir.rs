@@ -14,15 +14,14 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::metrics::DiskSpace;
 
 use crate::copies::DiskAge;
-use crate::files::write_json;
-use serde::de::DeserializeOwned;
+use crate::files::{read_with_spare, restore_with_spare, write_with_spare};
 use serde::{Deserialize, Serialize};
 
-/// The format version of the directory.
-const FORMAT: u32 = 1;
-/// The format version once a copy may have cuts. An older build would take such a copy for an undivided one.
-const FORMAT_WITH_CUTS: u32 = 2;
+/// The format version of the directory. Version 2 added cuts, and version 3 checksums. Opening a directory raises
+/// its version before any copy is touched, since an older build would take the new files for damaged ones.
+const FORMAT: u32 = 3;
 
+const IDENTITY_FILE: &str = "identity.json";
 /// The file that stores the [`DiskAge`]. It is separate from the identity file, because older builds drop unknown fields when
 /// they rewrite that file.
 const AGE_FILE: &str = "age.json";
@@ -140,29 +139,10 @@ impl DataDir {
             set => set.map_err(io)?,
         }
         let lock = lock(path)?;
-        let file = path.join("identity.json");
-        // An identity file that can't be accessed must not be replaced by a new one.
-        let stored = if file.try_exists().map_err(io)? {
-            let stored: Stored = read(&file)?;
-            check(path, &stored.identity, node, layout)?;
-            stored
-        } else {
-            let identity = Identity {
-                format: FORMAT,
-                store_id: random_id().map_err(io)?,
-                node_id: node.clone(),
-                layout: layout.to_owned(),
-                generation: 0,
-            };
-            let stored = Stored { identity, cluster_id: None };
-            write_json(&file, &stored).map_err(io)?;
-            stored
-        };
+        let stored = open_identity(path, node, layout)?;
         fs::create_dir_all(path.join("shards")).map_err(io)?;
         File::open(path).and_then(|dir| dir.sync_all()).map_err(io)?;
-        let age_file = path.join(AGE_FILE);
-        let age: DiskAge =
-            if age_file.try_exists().map_err(io)? { read(&age_file)? } else { DiskAge::default() };
+        let age = open_age(&path.join(AGE_FILE))?;
         Ok(Self {
             path: path.to_owned(),
             stored: Mutex::new(stored),
@@ -216,15 +196,6 @@ impl DataDir {
         self.update(|stored| stored.identity.generation = generation)
     }
 
-    pub(super) fn allows_cuts(&self) -> bool {
-        self.stored().identity.format >= FORMAT_WITH_CUTS
-    }
-
-    /// Raises the format version. Blocks.
-    pub(super) fn allow_cuts(&self) -> io::Result<()> {
-        self.update(|stored| stored.identity.format = FORMAT_WITH_CUTS)
-    }
-
     pub(super) fn age(&self) -> DiskAge {
         self.age.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -232,7 +203,7 @@ impl DataDir {
     /// Persists the age of the disk. Blocks.
     pub(super) fn save_age(&self, age: DiskAge) -> io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        write_json(&self.path.join(AGE_FILE), &age)?;
+        write_with_spare(&self.path.join(AGE_FILE), &age)?;
         *self.age.lock().unwrap_or_else(PoisonError::into_inner) = age;
         Ok(())
     }
@@ -242,7 +213,7 @@ impl DataDir {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.stored().clone();
         change(&mut next);
-        write_json(&self.path.join("identity.json"), &next)?;
+        write_with_spare(&self.path.join(IDENTITY_FILE), &next)?;
         *self.stored() = next;
         Ok(())
     }
@@ -293,15 +264,50 @@ fn lock(path: &Path) -> Result<Lock, DataDirError> {
     }
 }
 
-fn read<T: DeserializeOwned>(file: &Path) -> Result<T, DataDirError> {
-    let text = fs::read(file).map_err(|error| DataDirError::Io { path: file.to_owned(), error })?;
-    serde_json::from_slice(&text)
-        .map_err(|e| DataDirError::Damaged { path: file.to_owned(), why: e.to_string() })
+/// Reads or creates the identity, and raises its format version.
+fn open_identity(dir: &Path, node: &NodeId, layout: &str) -> Result<Stored, DataDirError> {
+    let file = dir.join(IDENTITY_FILE);
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::InvalidData => DataDirError::Damaged { path: file.clone(), why: error.to_string() },
+        _ => DataDirError::Io { path: file.clone(), error },
+    };
+    let Some(mut stored) = read_with_spare::<Stored>(&file).map_err(failed)? else {
+        let identity = Identity {
+            format: FORMAT,
+            store_id: random_id().map_err(failed)?,
+            node_id: node.clone(),
+            layout: layout.to_owned(),
+            generation: 0,
+        };
+        let stored = Stored { identity, cluster_id: None };
+        write_with_spare(&file, &stored).map_err(failed)?;
+        return Ok(stored);
+    };
+    check(dir, &stored.identity, node, layout)?;
+    if stored.identity.format < FORMAT {
+        stored.identity.format = FORMAT;
+        write_with_spare(&file, &stored).map_err(failed)?;
+        tracing::info!(path = %dir.display(), format = FORMAT, "upgraded the data directory; older builds can no longer open it");
+    }
+    restore_with_spare(&file, &stored);
+    Ok(stored)
+}
+
+fn open_age(file: &Path) -> Result<DiskAge, DataDirError> {
+    match read_with_spare::<DiskAge>(file) {
+        Ok(age) => Ok(age.inspect(|age| restore_with_spare(file, age)).unwrap_or_default()),
+        // The lowest age is always safe: the copies count as rolled back until they have caught up.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            tracing::error!(file = %file.display(), %error, "the file is damaged, so this node's copies count as rolled back");
+            Ok(DiskAge::default())
+        }
+        Err(error) => Err(DataDirError::Io { path: file.to_owned(), error }),
+    }
 }
 
 fn check(path: &Path, held: &Identity, node: &NodeId, layout: &str) -> Result<(), DataDirError> {
     let path = path.to_owned();
-    if held.format > FORMAT_WITH_CUTS {
+    if held.format > FORMAT {
         return Err(DataDirError::Newer(path, held.format));
     }
     if held.node_id != *node {
@@ -390,6 +396,36 @@ mod tests {
         fs::create_dir_all(dir.path().join("shards/000001")).unwrap();
         let opened = DataDir::open(dir.path(), &node("d1"), "4 dimensions").unwrap();
         assert_eq!((opened.cluster_id(), opened.identity().generation), (None, 3));
+        assert!(fs::read_to_string(dir.path().join("identity.json")).unwrap().contains(r#""format": 3"#));
+    }
+
+    #[test]
+    fn damaged_or_deleted_file_is_restored_from_its_other_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(dir.path(), &node("d1"), "4 dimensions");
+        let state = || open().map(|opened| (opened.identity(), opened.age())).unwrap();
+        let damage = |name: &str| {
+            let file = dir.path().join(name);
+            fs::write(&file, fs::read_to_string(&file).unwrap().replace(": 7", ": 6")).unwrap();
+        };
+        let incarnation = ruvector_cluster_protocol::ids::Incarnation(7);
+        open().unwrap().save_age(DiskAge { incarnation, ..DiskAge::default() }).unwrap();
+        open().unwrap().save_generation(7).unwrap();
+        let before = state();
+        for name in ["identity.json", "identity.spare", "age.spare", "age.json"] {
+            damage(name);
+            assert_eq!(state(), before, "{name}");
+            fs::remove_file(dir.path().join(name)).unwrap();
+            assert_eq!(state(), before, "{name}");
+        }
+        ["age.json", "age.spare"].into_iter().for_each(damage);
+        assert_eq!(state().1, DiskAge::default());
+        ["identity.json", "identity.spare"].into_iter().for_each(damage);
+        let error = open().unwrap_err().to_string();
+        assert!(
+            error.contains("identity.json is damaged") && error.contains("empty data directory"),
+            "{error}"
+        );
     }
 
     #[test]

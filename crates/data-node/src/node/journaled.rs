@@ -31,12 +31,13 @@ mod integrity;
 mod journal;
 mod memory;
 mod recovery;
+mod space;
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use ruvector_cluster_protocol::causes::with_causes;
@@ -71,6 +72,8 @@ pub struct Kept<S: ShardStore> {
     maintenance: Mutex<()>,
     /// The files of a deleted copy still exist, in a renamed directory.
     has_trash: AtomicBool,
+    /// The database reclaims no space before this time on the boot clock.
+    reclaim_after_ms: AtomicU64,
     faults: Mutex<Faults>,
     repairs: integrity::Repairs,
     cuts_of_new_copy: Mutex<Cuts>,
@@ -110,6 +113,7 @@ impl<S: ShardStore> Kept<S> {
             actions: Mutex::default(),
             maintenance: Mutex::default(),
             has_trash: AtomicBool::new(false),
+            reclaim_after_ms: AtomicU64::new(0),
             faults: Mutex::default(),
             repairs: integrity::Repairs::default(),
             cuts_of_new_copy: Mutex::default(),
@@ -208,14 +212,15 @@ impl<S: ShardStore> Kept<S> {
         let mut waits = false;
         if copy.is_journal_long() {
             self.rotate_journal(copy)?;
-        } else if copy.needs_compaction(idle) {
+        } else if copy.needs_compaction(idle) && self.has_space_for(copy) {
             waits = !self.compact_database(copy)?;
         }
         let is_behind = copy.tend(idle)?;
         if !is_behind && copy.is_manifest_due(idle) {
             self.rotate_journal(copy)?;
         }
-        Ok(is_behind || waits)
+        // A database that is about to be replaced need not reclaim its space.
+        Ok(waits || self.reclaim(copy, idle)? || is_behind)
     }
 
     /// Flushes most of the journal's content to the database, and starts a new journal.
@@ -241,11 +246,8 @@ impl<S: ShardStore> Kept<S> {
     fn compact_database(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
         let Some(_compacting) = copy.lock_compaction() else { return Ok(false) };
         let begun_ms = SystemClock.boot_ms();
-        let mut moved = Ok(false);
-        if self.has_space_for(copy) {
-            copy.flush_most()?;
-            moved = self.compact(copy);
-        }
+        copy.flush_most()?;
+        let moved = self.compact(copy);
         if !matches!(moved, Ok(true)) {
             copy.back_off(begun_ms);
         }
@@ -414,6 +416,10 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
 
     fn set_cuts_of_new_copy(&self, cuts: Cuts) {
         *unpoison(self.cuts_of_new_copy.lock()) = cuts;
+    }
+
+    fn compaction_bytes(&self) -> Option<u64> {
+        self.space_wanted()
     }
 
     fn failing(&self) -> Option<Failing> {

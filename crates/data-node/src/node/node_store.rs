@@ -98,14 +98,6 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         true
     }
 
-    async fn allow_cuts(&self) -> Result<(), StoreError> {
-        if !self.dir.allows_cuts() {
-            let dir = self.dir.clone();
-            spawn_blocking(move || dir.allow_cuts()).await.map_err(std::io::Error::other)??;
-        }
-        Ok(())
-    }
-
     async fn divide(
         &self,
         copy: Arc<Self::Copy>,

@@ -29,3 +29,23 @@ pub struct Stamp {
     /// Size of the value, in bytes.
     pub bytes: u64,
 }
+
+/// How a database uses its disk space, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Space {
+    /// The size of the database without its garbage. Reclaiming needs this much free space.
+    pub live_bytes: u64,
+    /// What deleted and overwritten rows take.
+    pub garbage_bytes: u64,
+    /// The part of `live_bytes` that is already copied. It is positive exactly while reclaiming is in progress.
+    pub moved_bytes: u64,
+}
+
+impl Space {
+    /// Creates a report.
+    #[must_use]
+    pub fn new(live_bytes: u64, garbage_bytes: u64, moved_bytes: u64) -> Self {
+        Self { live_bytes, garbage_bytes, moved_bytes }
+    }
+}

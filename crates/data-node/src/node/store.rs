@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::content::{Content, Held};
 use super::damage::Damage;
-use super::row::{Row, Stamp, StoreFault};
+use super::row::{Row, Space, Stamp, StoreFault};
 use crate::replica::{Key, Value};
 
 /// The database of one shard's copy. Calls may block, since they run on threads for blocking calls.
@@ -121,6 +121,24 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     fn admit_forwarded(_options: &Self::Options, _count: usize) -> bool {
         true
     }
+
+    /// Returns the use of disk space, if the database implements [`reclaim`](ShardStore::reclaim). Otherwise space
+    /// is freed only once most rows are deleted, by replacing the database. This method must not block.
+    fn space(&self) -> Option<Space> {
+        None
+    }
+
+    /// Takes one short step in freeing the garbage, without changing any row. Returns whether more steps follow.
+    /// Writes run between the steps.
+    ///
+    /// # Errors
+    /// If the step failed. The database must then stay usable, and release the extra space.
+    fn reclaim(&self) -> Result<bool, StoreFault> {
+        Ok(false)
+    }
+
+    /// Abandons any unfinished [`reclaim`](ShardStore::reclaim) and releases its space, because the disk is too full.
+    fn cancel_reclaim(&self) {}
 
     /// Returns the number of rows that wait for background work, such as indexing. A split waits until its halves have caught up,
     /// so that searches are as fast after it as before.

@@ -9,6 +9,8 @@ use ruvector_cluster_security::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::files::{decode_json, encode_json};
+
 const FILE: &str = "security.json";
 const FORMAT: u32 = 1;
 const REMEDY: &str =
@@ -35,7 +37,14 @@ impl Stored {
         if !path.try_exists().map_err(|error| SecurityError::of_file(&path, error))? {
             return Ok(Self { path, format: FORMAT, ..Self::default() });
         }
-        match serde_json::from_str::<Self>(&files::read_private(&path)?) {
+        let text = match files::read_private(&path) {
+            // Bytes that are not text are damage too, and get the same remedy below.
+            Err(_) if std::fs::read(&path).is_ok_and(|bytes| str::from_utf8(&bytes).is_err()) => {
+                String::new()
+            }
+            read => read?,
+        };
+        match decode_json::<Self>(text.as_bytes()) {
             Ok(stored) if stored.format == FORMAT => Ok(Self { path, ..stored }),
             // serde's error could quote the key.
             Ok(_) | Err(_) => Err(SecurityError::of_file(
@@ -51,7 +60,7 @@ impl Stored {
     }
 
     pub(super) async fn write(&self) -> Result<(), SecurityError> {
-        let (path, text) = (self.path.clone(), serde_json::to_string(self).map_err(SecurityError::new)?);
+        let (path, text) = (self.path.clone(), encode_json(self).map_err(SecurityError::new)?);
         tokio::task::spawn_blocking(move || files::write_private(&path, &text))
             .await
             .map_err(SecurityError::new)?

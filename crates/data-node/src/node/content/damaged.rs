@@ -151,6 +151,13 @@ impl Content {
         }
     }
 
+    /// Whether no row is older than a write of its key in the tail of the log. Released journals have nothing
+    /// else that reveals a database which fell back to an earlier commit.
+    pub(in crate::node) fn has_tail_writes(&self) -> bool {
+        let mut writes = self.state.tail.entries_after(Position::default());
+        writes.all(|write| self.entries.get(&write.key).is_none_or(|row| row.position >= write.position))
+    }
+
     /// Whether the database has a row after `newest`, the journal's highest stamp, that no pending change explains.
     pub(in crate::node) fn is_behind(&self, rows: &BTreeMap<Key, Stamp>, newest: Position) -> bool {
         rows.values().filter(|row| row.position > newest).any(|Stamp { key, position, .. }| {

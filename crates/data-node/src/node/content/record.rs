@@ -45,6 +45,9 @@ pub(in crate::node) struct Base {
     /// Keys whose row in the database is to be deleted, if it has one.
     #[serde(default, rename = "doomed")]
     pub(in crate::node) pending_deletes: Vec<Key>,
+    /// The most rows that the copy has had with this database.
+    #[serde(default)]
+    pub(in crate::node) peak_rows: u64,
     /// A lower bound for the number of rows in the database. Builds before 0.1.5 don't record it.
     #[serde(default)]
     pub(in crate::node) stored_rows: u64,

@@ -10,7 +10,6 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::copy::remove_dir;
-use super::halves::bytes_below;
 use crate::files::sync_parent;
 use crate::replica::Key;
 
@@ -76,4 +75,13 @@ fn link_all(from: &Path, prefix: &str, into: &Path) -> io::Result<()> {
     }
     fs::File::open(into)?.sync_all()?;
     sync_parent(into)
+}
+
+/// Returns the size of the files in `dir` and its subdirectories. Skips those that are removed meanwhile.
+fn bytes_below(dir: &Path) -> u64 {
+    let bytes = |entry: std::fs::DirEntry| {
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.len() })
+    };
+    std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(bytes).sum()
 }

@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::Cut;
+use ruvector_cluster_protocol::wire::split_space_bytes;
 use tokio::task::spawn_blocking;
 
 use super::copy::{Copy, unpoison};
-use super::recovery::DISK_BYTES_PER_BYTE;
 use super::{Kept, Slot, memory};
 use crate::copies::{Halves, Idle};
 use crate::node::ShardStore;
@@ -32,7 +32,7 @@ const MAX_BACKLOG: u64 = 16_384;
 /// The halves are ready if their backlog exceeds the copy's by at most this many rows.
 const READY_BACKLOG: u64 = 512;
 /// The halves fail below this much free space, so that they don't make the node's copies fail.
-const MIN_FREE_BYTES: u64 = 16 << 20;
+const MIN_FREE_BYTES: u64 = split_space_bytes(0);
 
 /// How many steps with ready halves announce the cut: about 5 s. Another node may need much longer for its halves.
 const MAX_ANNOUNCEMENTS: u32 = 200;
@@ -93,10 +93,7 @@ impl<S: ShardStore> Division<S> {
     pub(super) fn start(from: Arc<Kept<S>>, into: Arc<Kept<S>>) -> Result<Self, StoreError> {
         let whole = from.copy()?;
         let last_bytes = whole.size().bytes;
-        // The files may be much larger than the halves, if many rows were deleted.
-        let needed =
-            bytes_below(&from.dir).min(last_bytes.saturating_mul(DISK_BYTES_PER_BYTE)).max(last_bytes);
-        let (needed, free) = (needed.saturating_add(MIN_FREE_BYTES), from.available_bytes()?);
+        let (needed, free) = (split_space_bytes(last_bytes), from.available_bytes()?);
         if free < needed {
             return Err(io::Error::other(format!(
                 "the halves need {needed} bytes of disk space, but only {free} are free"
@@ -246,15 +243,6 @@ impl<S: ShardStore> Division<S> {
             self.lower.remove_unused();
         }
     }
-}
-
-/// Returns the size of the files in `dir` and its subdirectories. Skips those that are removed meanwhile.
-pub(super) fn bytes_below(dir: &Path) -> u64 {
-    let bytes = |entry: std::fs::DirEntry| {
-        let metadata = entry.metadata().ok()?;
-        Some(if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.len() })
-    };
-    std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(bytes).sum()
 }
 
 /// Runs the steps of a division on threads for blocking calls.

@@ -17,10 +17,7 @@ use crate::replica::store::{StoreAction, StoreError};
 /// A disk with less free space than this, in bytes, counts as full, so that other copies take over before a write gets stuck.
 const LOW_SPACE_BYTES: u64 = 1 << 20;
 /// After a disk was full, retries wait for this much free space, in bytes. Otherwise the copy would fail again immediately.
-const MIN_SPACE_BYTES: u64 = 4 << 20;
-
-/// Bytes on disk that a database may need for each byte of keys and values.
-pub(super) const DISK_BYTES_PER_BYTE: u64 = 8;
+pub(super) const MIN_SPACE_BYTES: u64 = 4 << 20;
 
 /// The current faults.
 #[derive(Debug, Default)]
@@ -108,12 +105,6 @@ impl<S: ShardStore> Kept<S> {
     fn check_space(&self) -> Result<(), StoreError> {
         let is_full = self.available_bytes()? < MIN_SPACE_BYTES;
         if is_full { Err(StoreError::Full) } else { Ok(()) }
-    }
-
-    /// Whether the disk has space for a second database of the copy, by a generous estimate.
-    pub(super) fn has_space_for(&self, copy: &Copy<S>) -> bool {
-        let wanted = copy.size().bytes.saturating_mul(DISK_BYTES_PER_BYTE).saturating_add(MIN_SPACE_BYTES);
-        self.available_bytes().is_ok_and(|free| free >= wanted)
     }
 
     pub(super) fn available_bytes(&self) -> io::Result<u64> {

@@ -15,7 +15,11 @@ fn truncated_database_does_not_open_as_an_empty_copy() {
     store.close().unwrap();
     drop(store);
     let mut files = std::fs::read_dir(dir.path().join("7")).unwrap().map(|file| file.unwrap());
-    std::fs::write(files.find(|file| file.file_name() != "journal").unwrap().path(), "").unwrap();
+    std::fs::write(
+        files.find(|file| file.file_name().to_string_lossy().starts_with("database-")).unwrap().path(),
+        "",
+    )
+    .unwrap();
     let error = open(dir.path()).state().unwrap_err().to_string();
     assert!(error.contains("has lost rows"), "{error}");
 }
@@ -196,6 +200,41 @@ fn saved_index_is_loaded_repaired_or_rebuilt() {
         assert_eq!(shard.counts(), (0, POINTS - 99));
     }
     shard.assert_recall("null", |_| true);
+}
+
+#[test]
+fn space_of_a_deleted_minority_is_reclaimed_after_a_restart_without_indexing_again() {
+    let mut shard = Indexed::new();
+    let deletes = (1..=POINTS / 3).map(|n| write(1, POINTS + n, &n.to_string(), None));
+    shard.store.append(&deletes.collect::<Vec<_>>()).unwrap();
+    shard.model.retain(|n, _| !(1..=POINTS / 3).contains(n));
+    shard.store.close().unwrap();
+    let database = shard.saved_files()[0].with_extension("");
+    let before = database.metadata().unwrap().len();
+    shard = shard.reopen();
+    assert!(shard.store.compaction_bytes().is_some());
+    while shard.store.tend(Idle::Yes).unwrap() {}
+    assert!(database.metadata().unwrap().len() < before * 2 / 3);
+    assert_eq!((shard.counts(), shard.store.compaction_bytes()), ((POINTS * 2 / 3, 0), None));
+    shard.assert_recall("null", |_| true);
+}
+
+#[test]
+fn overwrites_do_not_grow_a_copy_that_is_never_idle() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Kept::<Points>::open(dir.path().join("7"), StoreOptions::new(1_024, Metric::Euclidean));
+    store.create().unwrap();
+    let value = value::encode(&[1.0; 1_024], "").ok();
+    // Each round writes 1 MiB.
+    for round in 0..10 {
+        let point =
+            |n: u64| Write { value: value.clone(), ..write(1, round * 256 + n, &n.to_string(), None) };
+        store.append(&(1..=256).map(point).collect::<Vec<_>>()).unwrap();
+        store.tend(Idle::No).unwrap();
+        let files = std::fs::read_dir(dir.path().join("7")).unwrap().map(|file| file.unwrap());
+        let databases = files.filter(|file| file.file_name().to_string_lossy().starts_with("database-"));
+        assert!(databases.map(|file| file.metadata().unwrap().len()).sum::<u64>() < 7 << 20);
+    }
 }
 
 #[test]

@@ -60,13 +60,25 @@ pub(super) struct Retired<S> {
 }
 
 impl<S: ShardStore> Copy<S> {
+    /// Whether the database has lost more rows than it has left.
+    fn is_mostly_deleted(&self) -> bool {
+        let content = unpoison(self.content.read());
+        let since_open = self.rows_deleted.load(Ordering::SeqCst) + content.pending_delete_count();
+        let gone = since_open.max(content.peak_rows.saturating_sub(content.vectors()));
+        gone >= MIN_DELETED && gone > content.vectors()
+    }
+
+    /// Whether the database is to be replaced, because of deletes or damage.
+    pub(in crate::node::journaled) fn awaits_replacement(&self) -> bool {
+        self.needs_rewrite.load(Ordering::SeqCst) || self.is_mostly_deleted()
+    }
+
     /// Whether the copy should be compacted now.
     pub(in crate::node::journaled) fn needs_compaction(&self, idle: Idle) -> bool {
-        let content = unpoison(self.content.read());
-        let gone = self.rows_deleted.load(Ordering::SeqCst) + content.pending_delete_count();
-        let may_now = idle == Idle::Yes || content.vectors() <= MAX_BESIDE_WRITES;
-        let is_worth_it = gone >= MIN_DELETED && gone > content.vectors();
-        is_worth_it && may_now && SystemClock.boot_ms() >= self.backoff_until_ms.load(Ordering::SeqCst)
+        let may_now = idle == Idle::Yes || self.size().vectors <= MAX_BESIDE_WRITES;
+        self.is_mostly_deleted()
+            && may_now
+            && SystemClock.boot_ms() >= self.backoff_until_ms.load(Ordering::SeqCst)
     }
 
     /// Backs off after a compaction that started at `begun_ms` failed or was aborted.
@@ -159,8 +171,11 @@ impl<S: ShardStore> Copy<S> {
         let (records, pending_deletes) = {
             let content = unpoison(self.content.read());
             let pending_deletes = content.pending_deletes_except(gone);
-            let base =
-                Base { pending_deletes: pending_deletes.iter().cloned().collect(), ..content.base(&name) };
+            let base = Base {
+                pending_deletes: pending_deletes.iter().cloned().collect(),
+                peak_rows: 0,
+                ..content.base(&name)
+            };
             (content.records(base), pending_deletes)
         };
         let prepared = match Journal::prepare(&self.dir.join("journal"), &records) {

@@ -108,7 +108,9 @@ impl<S: ShardStore> Copy<S> {
         if is_emptied || (!has_manifest && found < expected) {
             return Err(OpenError::RowsMissing { database, found, expected });
         }
-        if is_full && !has_manifest && !sum.map_or(!has_damage, |sum| content.has_sum(sum)) {
+        let is_current =
+            || sum.map_or_else(|| !has_damage && content.has_tail_writes(), |sum| content.has_sum(sum));
+        if is_full && !has_manifest && !is_current() {
             return Err(OpenError::File(database, "is damaged or outdated, and no manifest lists its rows"));
         }
         if is_full && content.is_behind(&stamps, newest) {

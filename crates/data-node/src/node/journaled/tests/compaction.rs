@@ -41,6 +41,26 @@ fn space_of_deleted_rows_is_reclaimed() {
 }
 
 #[test]
+fn deletes_before_a_restart_count_towards_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    store.append(&(1..=500).map(|n| write(1, n, &format!("k{n}"), Some(n))).collect::<Vec<_>>()).unwrap();
+    store.close().unwrap();
+    drop(store);
+    let before = databases(dir.path());
+    for (numbers, is_compacted) in [(1..=100, false), (101..=300, true)] {
+        let store = open(dir.path());
+        store
+            .append(&numbers.map(|n| write(1, 500 + n, &format!("k{n}"), None)).collect::<Vec<_>>())
+            .unwrap();
+        while store.tend(Idle::Yes).unwrap() {}
+        assert_eq!(databases(dir.path()) != before, is_compacted);
+    }
+    assert_eq!(open(dir.path()).compaction_bytes(), None);
+}
+
+#[test]
 fn write_during_compaction_is_kept() {
     for then in ["crash", "go on"] {
         let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());

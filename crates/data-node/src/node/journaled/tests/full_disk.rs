@@ -57,6 +57,23 @@ fn cause(store: &Kept<Plain>) -> Option<CopyFault> {
 }
 
 #[test]
+fn compaction_runs_with_the_free_space_that_it_reports() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let store = open(disk.0.path());
+    store.create().unwrap();
+    store.append(&(1..=400).map(|n| write(1, n, &format!("k{n}"), Some(n))).collect::<Vec<_>>()).unwrap();
+    store.tend(Idle::Yes).unwrap();
+    store.append(&(1..=300).map(|n| write(1, 400 + n, &format!("k{n}"), None)).collect::<Vec<_>>()).unwrap();
+    let needed = store.compaction_bytes().unwrap();
+    for (free, still_needed) in [(needed / 2, Some(needed)), (needed + 4_096, None)] {
+        std::fs::write(disk.ballast(), vec![1; (store.available_bytes().unwrap() - free) as usize]).unwrap();
+        while store.tend(Idle::Yes).unwrap() {}
+        assert_eq!(store.compaction_bytes(), still_needed);
+        disk.empty();
+    }
+}
+
+#[test]
 fn write_on_full_disk_succeeds_once_space_is_free() {
     let Some(disk) = SmallDisk::mount() else { return };
     let store = open(disk.0.path());

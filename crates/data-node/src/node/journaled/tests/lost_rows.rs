@@ -56,6 +56,21 @@ fn short_lived_keys_do_not_hide_a_loss() {
     assert!(error_with_empty_database(dir.path()).ends_with("it has 0, and should have at least 3"));
 }
 
+#[test]
+fn released_journal_reveals_a_database_that_fell_back() {
+    for has_overwrite in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut tail = flushed(dir.path()).state().unwrap().unwrap().tail;
+        if has_overwrite {
+            tail.push(crate::replica::tail::TailEntry { position: at(1, 4), key: "a".into() }, 9);
+        }
+        let database = damage::file(dir.path(), "database").file_name().unwrap().to_string_lossy().into();
+        let base = Base { database, full: true, tail, stored_rows: 3, ..Base::default() };
+        journal::Journal::replace(&dir.path().join("7/journal"), &[[Record::Base(base)]]).unwrap();
+        assert_eq!(open(dir.path()).state().unwrap().unwrap().full, !has_overwrite);
+    }
+}
+
 /// After a downgrade, an older build appends to a journal that this build has started.
 #[test]
 fn delete_by_an_older_build_voids_the_bound() {

@@ -1,0 +1,34 @@
+//! Reads a file at ascending offsets with few system calls, and without moving the file's shared cursor.
+
+use std::fs::File;
+use std::io;
+
+use super::read_at;
+
+/// Small enough for the bytes to stay in the CPU's cache until they are verified.
+const READ_AHEAD_BYTES: usize = 128 << 10;
+
+pub(super) struct Window<'a> {
+    file: &'a File,
+    pub(super) file_bytes: u64,
+    start: u64,
+    buffer: Vec<u8>,
+}
+
+impl<'a> Window<'a> {
+    pub(super) fn new(file: &'a File) -> io::Result<Self> {
+        Ok(Self { file, file_bytes: file.metadata()?.len(), start: 0, buffer: Vec::new() })
+    }
+
+    /// Returns `count` bytes at `offset`, or fewer at the end of the file.
+    pub(super) fn read(&mut self, offset: u64, count: usize) -> io::Result<&[u8]> {
+        let rest = usize::try_from(self.file_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let count = count.min(rest);
+        if offset < self.start || offset + count as u64 > self.start + self.buffer.len() as u64 {
+            self.start = offset;
+            self.buffer.resize(count.max(READ_AHEAD_BYTES).min(rest), 0);
+            read_at(self.file, &mut self.buffer, offset)?;
+        }
+        Ok(&self.buffer[(offset - self.start) as usize..][..count])
+    }
+}
