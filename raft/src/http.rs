@@ -1,5 +1,5 @@
 //! Implements the [`Transport`] between control nodes on HTTP/2. Connections start as HTTP/2 ("prior knowledge"), without an
-//! upgrade from HTTP/1.1. The server uses axum, and the client uses reqwest.
+//! upgrade from HTTP/1.1. The server uses axum, and the client is a [`PeerClient`].
 //!
 //! Every message is a POST to `/peer/v1/<kind>`. Headers carry the version of this protocol (the *wire version*), the sender, the
 //! receiver and the cluster id. A two-way (*duplex*) stream is a single long-lived POST. The request body and the response body
@@ -30,9 +30,9 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use reqwest::dns::Resolve;
-use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
+use reqwest::{RequestBuilder, Response, StatusCode};
 use ruvector_cluster_process::serving::Tls;
-use ruvector_cluster_security::{Credentials, Https, NodeKind, SendError, send};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, PeerClient, ReceiveWindow, SendError};
 
 use crate::transport::{
     Envelope, Listening, Messages, PeerHandler, Refusal, RpcKind, Transport, TransportError, WIRE_VERSION,
@@ -50,8 +50,6 @@ const HEADER_CLUSTER: &str = "x-ruvector-cluster";
 /// The maximum message size. An append request holds at most a few MiB of entries, and a snapshot chunk is smaller.
 const MESSAGE_LIMIT_BYTES: usize = 64 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// A connection is dropped if a ping gets no response for this long.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// The HTTP/2 transport.
 pub struct HttpTransport {
@@ -68,13 +66,13 @@ pub struct HttpTransport {
 
 /// One connection to each peer.
 struct Pool {
-    plain: Client,
+    plain: PeerClient,
     tls: Option<Https>,
 }
 
 impl Pool {
     async fn send(&self, peer: &str, request: RequestBuilder) -> Result<Response, TransportError> {
-        send(self.tls.as_ref(), request).await.map_err(|error| failed(peer, error))
+        self.plain.send(self.tls.as_ref(), request).await.map_err(|error| failed(peer, error))
     }
 }
 
@@ -84,7 +82,7 @@ impl HttpTransport {
     /// # Errors
     /// When the HTTP client cannot be set up.
     pub fn new() -> Result<Self, reqwest::Error> {
-        Self::over(Client::builder)
+        Self::over(None)
     }
 
     /// Creates a plaintext transport that resolves host names with `resolver`.
@@ -92,7 +90,7 @@ impl HttpTransport {
     /// # Errors
     /// As [`HttpTransport::new`].
     pub fn resolving(resolver: Arc<dyn Resolve>) -> Result<Self, reqwest::Error> {
-        Self::over(|| Client::builder().dns_resolver(resolver.clone()))
+        Self::over(Some(resolver))
     }
 
     /// Creates a TLS transport. Until security is enforced, it falls back to plaintext for nodes without TLS.
@@ -108,17 +106,9 @@ impl HttpTransport {
         Ok(secure)
     }
 
-    fn over(builder: impl Fn() -> ClientBuilder) -> Result<Self, reqwest::Error> {
+    fn over(resolver: Option<Arc<dyn Resolve>>) -> Result<Self, reqwest::Error> {
         let client = || {
-            builder()
-                .http2_prior_knowledge()
-                .no_proxy()
-                .connect_timeout(CONNECT_TIMEOUT)
-                .http2_keep_alive_interval(KEEP_ALIVE)
-                .http2_keep_alive_timeout(KEEP_ALIVE)
-                .http2_initial_stream_window_size(4 << 20)
-                .http2_initial_connection_window_size(16 << 20)
-                .build()
+            PeerClient::new(resolver.clone(), CONNECT_TIMEOUT, ReceiveWindow::Fixed)
                 .map(|plain| Pool { plain, tls: None })
         };
         Ok(Self {

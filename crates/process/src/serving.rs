@@ -19,9 +19,11 @@
 //! - Handlers must not act on a partial body, because a connection may be evicted while its request is arriving.
 
 mod bodies;
+mod paced;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -47,6 +49,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use bodies::{RequestBody, ResponseBody};
+use paced::{Allowance, Paced};
 
 /// The size limit of a request line and its headers. The longest legitimate requests carry a key of a few KiB in the query.
 const HEAD_LIMIT_BYTES: u32 = 64 << 10;
@@ -307,7 +310,11 @@ pub(crate) async fn serve_after(
 fn builder(bounds: &Bounds) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(HEAD_LIMIT_BYTES as usize);
-    builder.http2().max_header_list_size(HEAD_LIMIT_BYTES).max_concurrent_streams(bounds.streams);
+    builder
+        .http2()
+        .max_header_list_size(HEAD_LIMIT_BYTES)
+        .max_concurrent_streams(bounds.streams)
+        .max_pending_accept_reset_streams(paced::MAX_CANCELLED);
     builder
 }
 
@@ -393,17 +400,20 @@ async fn run(
             Ok::<_, Infallible>(response.map(|body| ResponseBody { body, guard }))
         }
     });
+    let allowance = Allowance::default();
+    let stream = Paced { stream, allowance: allowance.clone() };
     let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let mut stopping = false;
     loop {
+        let paced = poll_fn(|context| {
+            allowance.renew();
+            serving.as_mut().poll(context)
+        });
         tokio::select! {
             biased;
             () = unauthorized.as_mut() => return,
-            ended = serving.as_mut() => {
-                if let Err(error) = ended {
-                    tracing::trace!(%error, "connection failed");
-                }
-                return;
+            ended = paced => {
+                return ended.unwrap_or_else(|error| tracing::trace!(%error, "connection failed"));
             }
             // A request may have come since the connection was found idle. None can come between this check and the return.
             () = connection.activity.evict.notified() => if connection.activity.is_idle() { return },

@@ -94,15 +94,7 @@ impl Connector {
     }
 
     fn tcp(&self, uri: &Uri) -> Connecting<TcpStream> {
-        let resolver = self.resolver.clone();
-        let mut tcp =
-            HttpConnector::new_with_resolver(service_fn(move |name| resolve(resolver.clone(), name)));
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_keepalive(Some(KEEPALIVE));
-        tcp.set_keepalive_interval(Some(KEEPALIVE));
-        tcp.set_connect_timeout(Some(self.timeout));
-        tcp.oneshot(uri.clone()).map_ok(TokioIo::into_inner).err_into().boxed()
+        tcp(self.resolver.clone(), self.timeout, uri)
     }
 
     async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
@@ -140,6 +132,17 @@ impl Connector {
             vec![if self.is_between_nodes { b"h2".to_vec() } else { b"http/1.1".to_vec() }];
         Ok((config, ServerName::try_from(state.roots.trust.server_name(self.kind))?))
     }
+}
+
+/// Opens a TCP connection to the host of `uri`.
+pub(crate) fn tcp(resolver: Option<Arc<dyn Resolve>>, timeout: Duration, uri: &Uri) -> Connecting<TcpStream> {
+    let mut tcp = HttpConnector::new_with_resolver(service_fn(move |name| resolve(resolver.clone(), name)));
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_keepalive(Some(KEEPALIVE));
+    tcp.set_keepalive_interval(Some(KEEPALIVE));
+    tcp.set_connect_timeout(Some(timeout));
+    tcp.oneshot(uri.clone()).map_ok(TokioIo::into_inner).err_into().boxed()
 }
 
 async fn resolve(

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use http::{HeaderValue, header};
-use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use reqwest::dns::Resolve;
 use reqwest::{Body, Request, RequestBuilder, Response};
@@ -165,17 +165,26 @@ impl Https {
             ..self.connector.clone()
         };
         let fell_back = connector.fell_back.clone();
-        let client = Client::builder(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .pool_timer(TokioTimer::new())
-            .http2_only(connector.is_between_nodes)
-            .http2_keep_alive_interval(PING_AFTER)
-            .http2_keep_alive_timeout(PING_AFTER)
-            .http2_initial_stream_window_size(4 << 20)
-            .http2_initial_connection_window_size(16 << 20)
-            .build(connector);
+        let client = pool_builder().http2_only(connector.is_between_nodes).build(connector);
         Pool { version, fell_back, client: Arc::new(client) }
     }
+}
+
+/// Returns the settings that all connection pools share.
+pub(crate) fn pool_builder() -> Builder {
+    let mut builder = Client::builder(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .pool_timer(TokioTimer::new())
+        .http2_keep_alive_interval(PING_AFTER)
+        .http2_keep_alive_timeout(PING_AFTER)
+        // Otherwise a write on a connection that broke while idle would have an unknown outcome.
+        .http2_keep_alive_while_idle(true)
+        .http2_initial_stream_window_size(4 << 20)
+        .http2_initial_connection_window_size(16 << 20)
+        // Late responses to cancelled requests count against this limit. h2 discards their frames.
+        .http2_max_local_error_reset_streams(None);
+    builder
 }
 
 impl fmt::Debug for Https {

@@ -6,6 +6,7 @@
 //! | certificate authority | [`Authority`] |
 //! | this process's certificates and trusted CAs | [`Credentials`] |
 //! | server and client handshakes | [`accept`], [`Https`] |
+//! | calls between nodes, with or without TLS | [`PeerClient`] |
 //! | authentication and authorization | [`Peer::proof`] gets the credentials, and [`Roster::judge`] (pure) checks them |
 //!
 //! Invariants:
@@ -26,6 +27,7 @@ mod error;
 pub mod files;
 mod https;
 mod own_certificate;
+mod peer_client;
 mod provider;
 mod roles;
 mod roster;
@@ -47,6 +49,7 @@ pub use directory::SecurityDir;
 pub use error::SecurityError;
 pub use https::{Https, SendError, send};
 pub use own_certificate::OwnCertificate;
+pub use peer_client::{PeerClient, ReceiveWindow};
 pub use roles::{Identity, Need, Role};
 pub use roster::{Denied, Proof, Roster};
 pub use token::{Digest, Token, TokenRecord};

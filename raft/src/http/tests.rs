@@ -1,3 +1,5 @@
+use reqwest::Client;
+
 use super::*;
 
 struct Echo;

@@ -28,7 +28,7 @@ use crate::copies::{Addressee, Outcome};
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
 use http::{StatusCode, header};
-use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, PeerClient, ReceiveWindow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -155,7 +155,7 @@ impl Timeouts {
 /// The client to other data nodes; cloning is cheap.
 #[derive(Clone)]
 pub(super) struct Peers {
-    http: reqwest::Client,
+    http: PeerClient,
     tls: Option<Https>,
     addressing: Arc<Addressing>,
     /// Set by [`Peers::follow`].
@@ -234,18 +234,9 @@ impl Peers {
         )
     }
 
-    fn connections() -> Result<reqwest::Client, reqwest::Error> {
-        reqwest::Client::builder()
-            .no_proxy()
-            .dns_resolver(ruvector_cluster_protocol::resolve::shared())
-            .http2_prior_knowledge()
-            .http2_keep_alive_interval(Duration::from_secs(2))
-            .http2_keep_alive_timeout(Duration::from_secs(2))
-            // A write on a connection that broke while it was idle would have an unknown outcome.
-            .http2_keep_alive_while_idle(true)
-            .http2_adaptive_window(true)
-            .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
-            .build()
+    fn connections() -> Result<PeerClient, reqwest::Error> {
+        let resolver = ruvector_cluster_protocol::resolve::shared();
+        PeerClient::new(Some(resolver), Duration::from_millis(CONNECT_TIMEOUT_MS), ReceiveWindow::Adaptive)
     }
 
     /// Sets the cluster that this node belongs to. From then on all calls name it.
@@ -427,7 +418,7 @@ impl Peers {
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONTENT_LENGTH, body.len())
             .body(idle_timeout.body(body.clone()));
-        match idle_timeout.wait_for(send(self.tls.as_ref(), request)).await {
+        match idle_timeout.wait_for(self.http.send(self.tls.as_ref(), request)).await {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(error)) if !error.may_be_delivered() => Err(PeerError::NotReached(error.into())),
             Some(Err(error)) => Err(PeerError::NoAnswer(error.into())),

@@ -1,3 +1,5 @@
+mod cancellation;
+
 use axum::routing::{get, post};
 use ruvector_cluster_security::{Authority, Https, NodeKey, NodeKind, now_ms};
 use tokio::task::JoinSet;

@@ -1,0 +1,117 @@
+//! Sends HTTP/2 requests from one node to another.
+//!
+//! A response may arrive after its request was cancelled. By default, the crate h2 closes a connection once
+//! that has happened 1,024 times in its life, which fails all other requests on it. reqwest can't lift that
+//! limit, so it only builds the requests, and hyper sends them.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use http::Uri;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioIo;
+use reqwest::dns::Resolve;
+use reqwest::{Body, RequestBuilder, Response};
+use tokio::net::TcpStream;
+use tower::service_fn;
+use tower::util::BoxCloneSyncService;
+
+use crate::connect;
+use crate::error::BoxError;
+use crate::https::{Https, SendError, pool_builder};
+
+/// How often a request is sent again if the server has not processed it.
+const MAX_RETRIES: usize = 2;
+/// h2's errors for a request that the server has not processed (RFC 9113, section 8.7): a graceful GOAWAY,
+/// and REFUSED_STREAM.
+const UNPROCESSED: [&str; 2] = [
+    "connection error received: not a result of an error",
+    "stream error received: refused stream before processing any application logic",
+];
+
+/// How much response data a connection may have in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReceiveWindow {
+    /// 16 MiB, and 4 MiB per request.
+    Fixed,
+    /// Follows the link's bandwidth and delay.
+    Adaptive,
+}
+
+/// A client with one plaintext HTTP/2 connection to each node. Clones share the connections.
+#[derive(Clone, Debug)]
+pub struct PeerClient {
+    requests: reqwest::Client,
+    plain: Client<BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>, Body>,
+}
+
+impl PeerClient {
+    /// Creates a client that connects on first use. Without a `resolver`, it uses the system's.
+    ///
+    /// # Errors
+    /// If reqwest can't be set up.
+    pub fn new(
+        resolver: Option<Arc<dyn Resolve>>,
+        connect_timeout: Duration,
+        window: ReceiveWindow,
+    ) -> Result<Self, reqwest::Error> {
+        let connect =
+            move |uri: Uri| connect::tcp(resolver.clone(), connect_timeout, &uri).map_ok(TokioIo::new);
+        let plain = pool_builder()
+            .http2_only(true)
+            .http2_adaptive_window(window == ReceiveWindow::Adaptive)
+            .build(BoxCloneSyncService::new(service_fn(connect)));
+        Ok(Self { requests: reqwest::Client::builder().no_proxy().build()?, plain })
+    }
+
+    /// Starts a `GET` request for [`PeerClient::send`].
+    pub fn get(&self, url: String) -> RequestBuilder {
+        self.requests.get(url)
+    }
+
+    /// Starts a `POST` request for [`PeerClient::send`].
+    pub fn post(&self, url: String) -> RequestBuilder {
+        self.requests.post(url)
+    }
+
+    /// Sends a request over `tls`, or else in plaintext. Returns once the response headers have arrived.
+    /// The caller must limit the wait.
+    ///
+    /// # Errors
+    /// [`SendError`].
+    pub async fn send(&self, tls: Option<&Https>, request: RequestBuilder) -> Result<Response, SendError> {
+        let (mut request, mut retries) = (request.build()?, 0..MAX_RETRIES);
+        loop {
+            // A streamed body can't be cloned, so it is sent only once.
+            let spare = retries.next().and_then(|_| request.try_clone());
+            let sent = match tls {
+                Some(tls) => tls.execute(request).await,
+                None => self.send_plain(request).await,
+            };
+            match (sent, spare) {
+                (Err(error), Some(spare)) if is_unprocessed(&error) => request = spare,
+                (sent, _) => return sent,
+            }
+        }
+    }
+
+    async fn send_plain(&self, request: reqwest::Request) -> Result<Response, SendError> {
+        if request.url().scheme() != "http" {
+            return Err(SendError::NotSent("the URL needs TLS, but this node has no certificate".into()));
+        }
+        let request = http::Request::<Body>::try_from(request)?;
+        match self.plain.request(request).await {
+            Ok(response) => Ok(response.map(Body::wrap).into()),
+            Err(error) if error.is_connect() => Err(SendError::NotSent(error.into())),
+            Err(error) => Err(SendError::NoAnswer(error.into())),
+        }
+    }
+}
+
+fn is_unprocessed(error: &SendError) -> bool {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    causes.any(|cause| UNPROCESSED.contains(&cause.to_string().as_str()))
+}
