@@ -66,6 +66,8 @@ pub(super) struct WriteCall {
     pub(super) layout: Option<LayoutHash>,
     /// The epoch that the writes were routed by.
     pub(super) epoch: Option<Epoch>,
+    /// The time until the request's deadline; `None` from older builds.
+    pub(super) left_ms: Option<u64>,
     /// The writes, in order. A position other than the default makes a write conditional, except for older builds.
     pub(super) writes: Vec<Write>,
 }

@@ -80,10 +80,10 @@ impl<S: ShardStore> Inner<S> {
                     "rows" => to_json(&integrity.answer_rows(shard, read(body)?).await),
                     "versions" => to_json(&integrity.answer_versions(shard, read(body)?).await),
                     "writes" => {
-                        let WriteCall { layout, epoch, writes } = read(body)?;
-                        self.check_layout(layout)?;
-                        self.check_throttle(&writes)?;
-                        to_json(&self.gateway.write_here(shard, epoch, writes).await)
+                        let call: WriteCall = read(body)?;
+                        self.check_layout(call.layout)?;
+                        self.check_throttle(&call.writes)?;
+                        to_json(&self.gateway.write_here(shard, call).await)
                     }
                     "reads" => to_json(&node_store::read(&self.copies, shard, read::<ReadCall>(body)?).await),
                     _ => Err(unknown()),

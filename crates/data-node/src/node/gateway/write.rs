@@ -17,7 +17,7 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::map::MapGuard;
 use tokio::time::{Instant, timeout_at};
 
-use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
+use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
 use crate::node::peer_error::PeerError;
 use crate::node::peers::{Consistency, WriteCall};
@@ -92,13 +92,14 @@ impl<S: ShardStore> Gateway<S> {
     pub(in crate::node) async fn write_here(
         &self,
         shard: ShardId,
-        epoch: Option<Epoch>,
-        writes: Vec<Write>,
+        WriteCall { epoch, left_ms, writes, .. }: WriteCall,
     ) -> Vec<Outcome<Position>> {
         if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
             return vec![Outcome::Unavailable; writes.len()];
         }
-        self.write_locally(shard, epoch, writes).await
+        // A refusal must reach the sender while it waits, or the outcome would be unknown.
+        let wait = Duration::from_millis(left_ms.unwrap_or(HOLD_MS).min(HOLD_MS));
+        self.write_locally(shard, epoch, writes, Instant::now() + wait).await
     }
 
     async fn write_shard(
@@ -181,12 +182,12 @@ impl<S: ShardStore> Gateway<S> {
         let Some(target) = target else { return none_done() };
         let timeout_ms = attempts.left_ms() + SETTLE_MS;
         if target.at.node == self.node {
-            let written = self.write_locally(shard, Some(target.epoch), writes.to_vec());
+            let written = self.write_locally(shard, Some(target.epoch), writes.to_vec(), attempts.deadline);
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             return timeout_at(until, written).await.map_or_else(|_| all_unknown(), Ok);
         }
-        let layout = Some(self.peers.layout_hash());
-        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
+        let (layout, left_ms) = (Some(self.peers.layout_hash()), Some(attempts.left_ms()));
+        let call = WriteCall { layout, epoch: Some(target.epoch), left_ms, writes: writes.to_vec() };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
         match self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => Ok(outcomes),
