@@ -17,6 +17,7 @@
 mod bodies;
 mod open_files;
 mod threads;
+mod turns;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub use bodies::ReceivedBody;
 pub(super) use bodies::{decode_json, discard, receive};
 pub(super) use open_files::check_spare_descriptors;
 pub use open_files::raise_open_files;
-pub(super) use threads::StoreThreads;
+pub(super) use threads::{SearchThreads, StoreThreads};
 
 /// How long a request waits for a permit before it is rejected. Clients should retry after the same time.
 pub(super) const PERMIT_WAIT: Duration = Duration::from_secs(1);

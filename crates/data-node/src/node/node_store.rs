@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 
 use super::dir::DataDir;
 use super::journaled::Kept;
-use super::limits::StoreThreads;
+use super::limits::SearchThreads;
 use super::peers::{Consistency, ReadCall};
 use super::store::ShardStore;
 use crate::agent::HostError;
@@ -180,7 +180,7 @@ pub(super) async fn stamps<S: ShardStore>(
 /// shard that has to wait delays no other. `max_wait` limits that wait, but not the search itself.
 pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
-    threads: &StoreThreads,
+    threads: &SearchThreads<'_>,
     (shard, epoch, cut_count): (ShardId, Option<Epoch>, usize),
     query: Arc<S::Query>,
     consistency: Consistency,
@@ -193,7 +193,8 @@ pub(super) async fn search<S: ShardStore>(
         let search = search.clone();
         async move {
             steps.fetch_add(1, Ordering::Relaxed);
-            let found = threads.search(async move { store.run(search).await.flatten() }).await.flatten();
+            let found =
+                threads.run(|turn| store.run(move |store| turn.run(|| search(store)))).await.flatten();
             steps.fetch_add(1, Ordering::Relaxed);
             found
         }

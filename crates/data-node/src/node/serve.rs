@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_security::Identity;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::content::Stage;
 use super::node_store;
@@ -16,6 +17,9 @@ use super::{Inner, PEER_PATH};
 use crate::copies::ConfirmCall;
 use crate::replica::encoding;
 use crate::replica::wire::Write;
+
+/// Longer queries are decoded on a blocking thread, so that they don't delay replication.
+const SHORT_QUERY_BYTES: usize = 64 << 10;
 
 /// The response to a request that can't be handled.
 struct BadRequest {
@@ -90,7 +94,7 @@ impl<S: ShardStore> Inner<S> {
                 }
             }
             ["search"] => {
-                let call: SearchCall<S::Query> = read(body)?;
+                let call: SearchCall<S::Query> = read_query(body).await?;
                 self.check_layout(call.layout)?;
                 serde_json::to_vec(&self.gateway.search_here(call).await).map_err(unencodable)
             }
@@ -158,6 +162,17 @@ fn check_sender(sender: Option<&Identity>, named: &NodeId) -> Result<(), BadRequ
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, BadRequest> {
     serde_json::from_slice(body)
         .map_err(|error| BadRequest { status: StatusCode::BAD_REQUEST, why: error.to_string() })
+}
+
+async fn read_query<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result<T, BadRequest> {
+    if body.len() <= SHORT_QUERY_BYTES {
+        return read(body);
+    }
+    let body = body.to_vec();
+    // If the caller cancels the request, a decoding that has not started yet is skipped.
+    let decoding = AbortOnDropHandle::new(tokio::task::spawn_blocking(move || read(&body)));
+    let status = StatusCode::INTERNAL_SERVER_ERROR;
+    decoding.await.map_err(|error| BadRequest { status, why: error.to_string() })?
 }
 
 /// Encodes one of this crate's responses.

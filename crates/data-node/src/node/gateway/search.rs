@@ -267,10 +267,11 @@ impl<S: ShardStore> Gateway<S> {
         deadline: Instant,
     ) -> Vec<Outcome<S::Found>> {
         let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
+        let threads = self.threads.search();
         let each = shards.into_iter().map(|(shard, epoch)| {
             let shard = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
             let search =
-                node_store::search(&self.copies, &self.threads, shard, query.clone(), consistency, max_wait);
+                node_store::search(&self.copies, &threads, shard, query.clone(), consistency, max_wait);
             async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await

@@ -126,16 +126,23 @@ async fn wait_for_permit_is_bounded() {
     assert!(next.is_ok());
 }
 
+async fn job<T: Send + 'static>(
+    search: &SearchThreads<'_>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    search.run(|turn| async { tokio::task::spawn_blocking(|| turn.run(work)).await.ok() }).await
+}
+
 #[tokio::test]
 async fn cancelled_search_is_skipped_and_reads_do_not_wait() {
     let threads = StoreThreads::start(1).unwrap();
+    let (first, second) = (threads.search(), threads.search());
     let (release, released) = std::sync::mpsc::channel::<()>();
-    let blocked = tokio::task::spawn_blocking(move || released.recv().unwrap_or_default());
-    let running = threads.search(async move { blocked.await.unwrap() });
+    let running = job(&first, move || released.recv().unwrap_or_default());
     let begun = Arc::new(AtomicBool::new(false));
     let given_up = {
         let begun = begun.clone();
-        threads.search(async move { begun.store(true, Ordering::SeqCst) })
+        job(&second, move || begun.store(true, Ordering::SeqCst))
     };
     let mut given_up = Box::pin(given_up);
     let mut running = Box::pin(running);
@@ -145,6 +152,52 @@ async fn cancelled_search_is_skipped_and_reads_do_not_wait() {
     assert_eq!(threads.read(async { tokio::task::spawn_blocking(|| 7).await.unwrap() }).await, 7);
     release.send(()).unwrap();
     running.await.unwrap();
-    assert_eq!(threads.search(async { 8 }).await, Some(8));
+    assert_eq!(job(&threads.search(), || 8).await, Some(8));
     assert!(!begun.load(Ordering::SeqCst));
+}
+
+#[tokio::test]
+async fn endless_search_lets_others_run_and_ends_with_its_request() {
+    let threads = StoreThreads::start(2).unwrap();
+    let (long, (end, mut ended)) = (threads.search(), tokio::sync::mpsc::unbounded_channel());
+    let jobs = std::iter::repeat_n(end, 8).map(|end| {
+        job(&long, move || {
+            while turns::keep_searching() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            end.send(()).unwrap();
+        })
+    });
+    let others = async {
+        for n in 0..3 {
+            assert_eq!(job(&threads.search(), move || n).await, Some(n));
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = futures::future::join_all(jobs) => panic!("the search ended before its request"),
+        done = tokio::time::timeout(Duration::from_secs(30), others) => done.unwrap(),
+    }
+    drop(long);
+    let ends = [ended.recv().await, ended.recv().await, ended.recv().await];
+    assert_eq!(ends, [Some(()), Some(()), None], "one job per core has started");
+}
+
+#[tokio::test]
+async fn search_of_many_shards_lets_others_run_between_them() {
+    let (threads, finished) = (StoreThreads::start(1).unwrap(), Arc::new(AtomicUsize::new(0)));
+    let (long, short) = (threads.search(), threads.search());
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let rank = move || finished.fetch_add(1, Ordering::SeqCst);
+    let slow = job(&long, move || released.recv().map(|()| std::thread::sleep(turns::SLICE)));
+    let all_queued = async { release.send(()).unwrap() };
+    let (_, long, short, ()) = tokio::join!(slow, job(&long, rank.clone()), job(&short, rank), all_queued);
+    assert_eq!((short, long), (Some(0), Some(1)));
+}
+
+#[tokio::test]
+async fn panic_in_a_search_frees_its_core() {
+    let threads = StoreThreads::start(1).unwrap();
+    assert_eq!(job(&threads.search(), || panic!("a damaged file")).await, None::<()>);
+    assert_eq!(job(&threads.search(), || 8).await, Some(8));
 }

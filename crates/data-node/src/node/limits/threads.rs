@@ -1,8 +1,9 @@
 //! Provides the thread pools for clients' reads and searches.
 //!
-//! Searches are CPU-bound. So their pool has one thread per core, and those threads have a lower priority than everything else on
-//! the machine. The operating system therefore prefers heartbeats, replication and health checks to searches. Reads are short and
-//! have their own pool, so that they neither wait for searches nor delay replication.
+//! Searches are CPU-bound. So they take turns on the cores (module `turns`), and their threads have a lower
+//! priority than everything else on the machine. The operating system therefore prefers heartbeats,
+//! replication and health checks to searches. Reads are short and have their own pool, so that they neither
+//! wait for searches nor delay replication.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -10,10 +11,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::Semaphore;
+
+use super::turns::{Scheduler, Search, Turn};
 
 /// Read threads per core. Some of them wait for the disk.
 const READS_PER_CORE: usize = 4;
+/// How many long searches can pause on all cores at once. Each needs a spare thread per core.
+const PAUSED_SEARCHES: usize = 16;
 /// The nice increment of search threads. Under contention, a search gets a third of another thread's CPU time.
 #[cfg(target_os = "linux")]
 const SEARCH_NICENESS: i32 = 5;
@@ -54,11 +58,8 @@ async fn within<T>(pool: Option<&Handle>, work: impl Future<Output = T>) -> T {
 
 /// A node's thread pools.
 pub(in crate::node) struct StoreThreads {
-    /// The runtime that polls searches.
-    own: Handle,
-    searching: Arc<Pool>,
-    /// One permit per thread. A search whose client has disconnected leaves the queue.
-    running_searches: Arc<Semaphore>,
+    searching: Pool,
+    scheduler: Arc<Scheduler>,
     reading: Pool,
 }
 
@@ -69,33 +70,44 @@ impl StoreThreads {
     /// If the system can't start the threads.
     pub(in crate::node) fn start(cores: usize) -> io::Result<Self> {
         Ok(Self {
-            own: Handle::current(),
-            searching: Arc::new(Pool::start("searches", cores, lower_priority)?),
-            running_searches: Arc::new(Semaphore::new(cores)),
+            searching: Pool::start("searches", cores * (1 + PAUSED_SEARCHES), lower_priority)?,
+            scheduler: Scheduler::new(cores, cores * PAUSED_SEARCHES),
             reading: Pool::start("reads", cores * READS_PER_CORE, || {})?,
         })
     }
 
-    /// Runs the search of one shard once a thread is free. The search is skipped if the caller has cancelled by then, and
-    /// otherwise runs to completion. Returns `None` if it panicked.
-    pub(in crate::node) async fn search<T, F>(&self, search: F) -> Option<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
-    {
-        let permit = self.running_searches.clone().acquire_owned().await.ok()?;
-        let pool = self.searching.clone();
-        let searching = async move {
-            let found = pool.run(search).await;
-            drop(permit);
-            found
-        };
-        self.own.spawn(searching).await.ok()
+    /// Starts a search of any number of shards.
+    pub(in crate::node) fn search(&self) -> SearchThreads<'_> {
+        SearchThreads { pool: &self.searching, search: Search::new(self.scheduler.clone()) }
     }
 
     /// Runs a read.
     pub(in crate::node) async fn read<T>(&self, read: impl Future<Output = T>) -> T {
         self.reading.run(read).await
+    }
+}
+
+/// One search's access to the threads. Dropping it cancels the jobs that still run. The futures of their
+/// results borrow it, so the incomplete result of a cancelled job is never used.
+pub(in crate::node) struct SearchThreads<'a> {
+    pool: &'a Pool,
+    search: Arc<Search>,
+}
+
+impl SearchThreads<'_> {
+    /// Runs the search of one shard once it has a core. `job` passes the turn on to its blocking call.
+    pub(in crate::node) async fn run<T, F>(&self, job: impl FnOnce(Turn) -> F) -> Option<T>
+    where
+        F: Future<Output = Option<T>>,
+    {
+        let turn = self.search.turn().await?;
+        self.pool.run(job(turn)).await
+    }
+}
+
+impl Drop for SearchThreads<'_> {
+    fn drop(&mut self) {
+        self.search.cancel();
     }
 }
 
