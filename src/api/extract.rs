@@ -178,7 +178,9 @@ fn make_integers(json: &mut Value) {
 }
 
 fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, ApiError> {
+    let mut has_dry_run = false;
     let mut ignore = |name: String| {
+        has_dry_run |= name.replace(['_', '-'], "").eq_ignore_ascii_case("dryrun");
         if ignored.len() < MAX_IGNORED {
             ignored.push(name.chars().take(128).collect());
         }
@@ -209,6 +211,10 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
         },
     )?;
     deserializer.end().map_err(|e| ApiError::malformed(format!("the body is not JSON: {e}")))?;
+    // Ignoring this field would carry out a request that the client only wanted to try.
+    if has_dry_run {
+        return Err(ApiError::malformed("this endpoint has no `dry_run`; nothing was done"));
+    }
     Ok(value)
 }
 

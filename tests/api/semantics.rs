@@ -81,6 +81,8 @@ async fn a_registration_asks_whether_the_node_is_known(served: &Served) {
     let misspelt = json!({"addr": "d2.invalid:1", "store_id": "s9", "rak": "r1", "capcity": 2});
     let answer = call(api, "PUT", "/v1/nodes/d9", Some(misspelt), 200).await;
     assert_eq!(answer.body["ignored"], json!(["capcity", "rak"]));
+    let dry_run = json!({"addr": "d2.invalid:1", "store_id": "s9", "dry_run": true});
+    call(api, "PUT", "/v1/nodes/d9", Some(dry_run), 400).await;
 }
 
 async fn what_is_known_is_not_sent_again(served: &Served) {
