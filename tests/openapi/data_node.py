@@ -30,6 +30,8 @@ INVALID: list[tuple[str, Any, int]] = [
     ("/v1/scroll", {"limit": 10_001}, 422),
     ("/v1/delete", {"filter": {}}, 422),
     ("/v1/delete", {"ids": ["a"], "all": True}, 422),
+    ("/v1/delete", {"all": True, "dry_run": "yes"}, 400),
+    ("/v1/count", {"filter": {"$id": {"$nin": [1]}}}, 422),
     ("/v1/count", {"filter": {"$not": 1}}, 422),
     ("/v1/count", {"filter": {"$or": []}}, 422),
     ("/v1/count", {"filter": {"$and": [{}]}}, 422),

@@ -162,6 +162,12 @@ class Points(DataNodes):
         self.assertEqual(self.bodies(), [{"filter": {"n": 1}}, {"all": True}])
         self.assertRaises(DataOutcomeUnknown, vectors.delete_all, deadline=300)
 
+    def test_dry_run_is_sent_in_the_body_where_older_nodes_reject_it(self) -> None:
+        vectors = self.on(new_node(lambda _: problem(422, "invalid")))
+        self.assertRaises(Invalid, vectors.delete_where, {"n": 1}, dry_run=True)
+        self.assertRaises(Invalid, vectors.delete_all, dry_run=True)
+        self.assertEqual(self.bodies(), [{"filter": {"n": 1}, "dry_run": True}, {"all": True, "dry_run": True}])
+
     def test_failing_delete_by_filter_is_retried_only_for_the_deadline_of_the_client(self) -> None:
         clock = VirtualClock(self)
         self.assertRaises(DataOutcomeUnknown, self.on(new_node(lambda _: HANG_UP), deadline=15).delete_all)

@@ -83,6 +83,7 @@ class Real(Scripted):
         self.assertEqual(list(self.vectors.scroll(odd, page_size=7)), points[1::2])
         self.assertEqual(self.vectors.scroll_page(odd, with_metadata=False, with_vector=False, page_size=1).points, (Point("f01", ()),))
         self.assertRaisesRegex(Invalid, r"\$near", self.vectors.count, {"n": {"$near": 1}})
+        self.assertEqual(self.vectors.delete_where(odd, dry_run=True), 20)
         self.assertEqual([self.vectors.count(odd), self.vectors.delete_where(odd), self.vectors.count(odd)], [20, 20, 0])
         self.assertEqual(self.vectors.count(), self.vectors.delete_all())
         self.assertEqual(list(self.vectors.scroll()), [])

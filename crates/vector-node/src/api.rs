@@ -4,7 +4,10 @@
 
 mod batch;
 mod body;
+mod delete;
 mod list;
+mod narrowing;
+mod parsing;
 mod points;
 mod problem;
 mod response;
@@ -31,8 +34,9 @@ use ruvector_cluster_protocol::wire::Role;
 use serde::{Deserialize, Serialize};
 
 use crate::store::{Found, Metric, Points, StoreOptions};
-use batch::Batch;
-use body::{Answer, parse_request};
+use batch::{Batch, RawWriteRequest};
+use body::{Changed, parse_change};
+use narrowing::Effect;
 use points::{PointJson, WHOLE};
 use shards::Shards;
 
@@ -53,12 +57,20 @@ const OPENAPI: &str = include_str!("../openapi.json");
 struct Service<S: Store> {
     node: DataNode<S>,
     options: StoreOptions,
+    queries: parsing::Budget,
+    forwarded_queries: parsing::Budget,
     responses: response::Budget,
 }
 
 impl<S: Store> Clone for Service<S> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), options: self.options.clone(), responses: self.responses.clone() }
+        Self {
+            node: self.node.clone(),
+            options: self.options.clone(),
+            queries: self.queries.clone(),
+            forwarded_queries: self.forwarded_queries.clone(),
+            responses: self.responses.clone(),
+        }
     }
 }
 
@@ -195,11 +207,12 @@ pub fn routes(node: DataNode<Points>, options: StoreOptions) -> Router {
 }
 
 pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
-    let service = Service { node, options, responses: response::Budget::default() };
+    let (queries, forwarded_queries, responses) = Default::default();
+    let service = Service { node, options, queries, forwarded_queries, responses };
     Router::new()
         .route("/v1/vectors", post(write_points))
-        .route("/v1/vectors/{id}", get(read_point).delete(delete_point))
-        .route("/v1/delete", post(points::delete))
+        .route("/v1/vectors/{id}", get(read_point).delete(delete::one))
+        .route("/v1/delete", post(delete::many))
         .route("/v1/get", post(points::get))
         .route("/v1/count", post(points::count))
         .route("/v1/scroll", post(points::scroll))
@@ -261,20 +274,21 @@ async fn answer_peer<S: Store>(State(service): State<Service<S>>, head: Parts, b
 
 async fn write_points<S: Store>(
     State(service): State<Service<S>>,
+    effect: Effect,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let options = service.options.clone();
-    let (batch, ignored) =
-        parse_request(&headers, body, move |body| Batch::of_points(body, &options)).await?;
-    if let Some(indexer) = service.options.indexer() {
+    let take = move |body: RawWriteRequest| Ok((effect.and(body.dry_run), Batch::of_points(body, &options)?));
+    let ((effect, batch), ignored) = parse_change(&headers, body, take).await?;
+    if let Some(indexer) = service.options.indexer().filter(|_| effect == Effect::Real) {
         let copies = service.node.router().cache().load().map_or(1, |map| map.replication_factor);
         if !indexer.admit(batch.len() as u64 * u64::from(copies)).await {
             return Err(ApiError::index_behind(indexer.backlog()));
         }
     }
-    let (written, epoch) = batch.write(&service.node, requested_epoch(&headers)?).await?;
-    Ok(with_epoch(epoch, Json(Answer { answer: WriteResponse { written }, ignored })))
+    let (written, epoch) = batch.write(&service.node, requested_epoch(&headers)?, effect).await?;
+    Ok(with_epoch(epoch, Json(Changed::new(WriteResponse { written }, ignored, effect))))
 }
 
 async fn read_point<S: Store>(
@@ -301,17 +315,6 @@ async fn read_point<S: Store>(
 fn point_response(id: String, read: &PointRead) -> Result<Response, ApiError> {
     let value = read.value.as_ref().ok_or_else(|| ApiError::not_found(&format!("vector {id}")))?;
     Ok(Json(PointJson::new(id, Some(value), WHOLE)?).into_response())
-}
-
-async fn delete_point<S: Store>(
-    State(service): State<Service<S>>,
-    id: Result<Path<String>, PathRejection>,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
-    let Path(id) = id?;
-    check_id(&id)?;
-    let epoch = service.node.try_delete(vec![Key::from(id)], requested_epoch(&headers)?).await?;
-    Ok(with_epoch(epoch, axum::http::StatusCode::NO_CONTENT))
 }
 
 async fn stats<S: Store>(State(service): State<Service<S>>) -> Json<Stats> {

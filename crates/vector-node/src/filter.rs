@@ -1,8 +1,11 @@
-//! Defines filters on the metadata of points. The syntax and the matching rules are a subset of MongoDB's.
+//! Defines filters on the metadata and ids of points. Their syntax and rules are a subset of MongoDB's.
 //!
 //! A filter sees metadata as *terms*: pairs of a dotted path and a value (see [`terms`]). Each condition asks whether a point has
 //! a term with a given path, whose value is in a set or in a range. [`Filter::matches`] evaluates a filter for one point. A shard's
 //! inverted index evaluates it for all points at once, and must give the same result.
+//!
+//! Nodes up to 0.1.9 have another rule for null on a dotted path ([`NullRule`]). A filter that depends on it
+//! travels between nodes inside an array, which those nodes reject. They also reject `$id`.
 
 mod parse;
 pub(crate) mod terms;
@@ -13,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow, RangeBounds};
 use std::sync::Arc;
 
+use ruvector_cluster_data_node::replica::Key;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -29,6 +33,29 @@ struct Parsed {
     root: Condition,
     /// The paths of all conditions.
     paths: BTreeSet<String>,
+    /// See [`Filter::doubtful_ids`].
+    doubtful_ids: BTreeSet<&'static str>,
+    /// Whether it has a [`Condition::Lacks`].
+    has_lacks: bool,
+}
+
+/// When a path through an array counts as missing, and so equals null.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum NullRule {
+    /// As in MongoDB.
+    #[default]
+    AnyObjectLacks,
+    /// For queries from older nodes, so that all their shards follow one rule.
+    NoElementHas,
+}
+
+/// A point as a filter sees it.
+#[derive(Default)]
+struct Candidate<'a> {
+    id: &'a str,
+    metadata: &'a [u8],
+    /// The terms at the filter's paths.
+    values: BTreeMap<&'a str, Vec<Term>>,
 }
 
 /// A node of a filter's syntax tree.
@@ -41,6 +68,11 @@ pub(crate) enum Condition {
     In(String, BTreeSet<Term>),
     /// The path has a value in this range.
     Within(String, (Bound<Term>, Bound<Term>)),
+    /// The dotted path leads to a missing field ([`terms::lacks`]).
+    Lacks(String),
+    IdIn(BTreeSet<Box<str>>),
+    /// At most one end is bounded.
+    IdWithin((Bound<Key>, Bound<Key>)),
 }
 
 impl Filter {
@@ -49,16 +81,21 @@ impl Filter {
     /// # Errors
     /// A message that names the malformed part, or the limit that the filter exceeds.
     pub(crate) fn parse(json: Box<RawValue>) -> Result<Self, String> {
-        let (root, paths) = parse::parse(&json)?;
-        Ok(Self(Arc::new(Parsed { json, root, paths })))
+        parse::parse(json, NullRule::AnyObjectLacks).map(Arc::new).map(Self)
+    }
+
+    /// Returns the fields, such as `id`, that the client may have mistaken for the point's id, and whose
+    /// conditions hold for every point without that field.
+    pub(crate) fn doubtful_ids(&self) -> &BTreeSet<&'static str> {
+        &self.0.doubtful_ids
     }
 
     pub(crate) fn root(&self) -> &Condition {
         &self.0.root
     }
 
-    /// Whether a point with this metadata text matches.
-    pub(crate) fn matches(&self, metadata: &[u8]) -> bool {
+    /// Whether a point with this id and metadata text matches.
+    pub(crate) fn matches(&self, id: &str, metadata: &[u8]) -> bool {
         let mut values: BTreeMap<&str, Vec<Term>> = BTreeMap::new();
         terms::walk(metadata, |path, value| {
             if let Some(path) = self.0.paths.get(path) {
@@ -66,31 +103,40 @@ impl Filter {
             }
             ControlFlow::Continue(())
         });
-        self.root().holds(&values)
+        self.root().holds(&Candidate { id, metadata, values })
     }
 }
 
 impl Condition {
-    fn holds(&self, values: &BTreeMap<&str, Vec<Term>>) -> bool {
-        let at = |path: &String| values.get(path.as_str()).into_iter().flatten();
+    fn holds(&self, point: &Candidate<'_>) -> bool {
+        let at = |path: &String| point.values.get(path.as_str()).into_iter().flatten();
         match self {
-            Self::All(parts) => parts.iter().all(|part| part.holds(values)),
-            Self::Any(parts) => parts.iter().any(|part| part.holds(values)),
-            Self::Not(part) => !part.holds(values),
+            Self::All(parts) => parts.iter().all(|part| part.holds(point)),
+            Self::Any(parts) => parts.iter().any(|part| part.holds(point)),
+            Self::Not(part) => !part.holds(point),
             Self::In(path, set) => at(path).any(|value| set.contains(value)),
             Self::Within(path, range) => at(path).any(|value| range.contains(value)),
+            Self::Lacks(path) => terms::lacks(point.metadata, path),
+            Self::IdIn(ids) => ids.contains(point.id),
+            Self::IdWithin(range) => range.contains(&Key::from(point.id)),
         }
     }
 }
 
 impl Serialize for Filter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.json.serialize(serializer)
+        let json = &self.0.json;
+        if self.0.has_lacks { [json].serialize(serializer) } else { json.serialize(serializer) }
     }
 }
 
 impl<'de> Deserialize<'de> for Filter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(Deserialize::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+        let json = Box::<RawValue>::deserialize(deserializer)?;
+        let parsed = match serde_json::from_str::<[Box<RawValue>; 1]>(json.get()) {
+            Ok([inner]) => parse::parse(inner, NullRule::AnyObjectLacks),
+            Err(_) => parse::parse(json, NullRule::NoElementHas),
+        };
+        parsed.map(Arc::new).map(Self).map_err(serde::de::Error::custom)
     }
 }

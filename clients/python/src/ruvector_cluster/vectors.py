@@ -95,20 +95,22 @@ class Vectors:
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
         return self._batch(DELETE).run(ids)
 
-    def delete_where(self, filter: Filter, *, deadline: float = 3_600.0) -> int:
-        """Deletes the points whose metadata matches `filter`, and returns their number.
+    def delete_where(self, filter: Filter, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
+        """Deletes the points that match `filter`, and returns their number.
 
         The call may take minutes, so it has its own `deadline`, in seconds. It is not atomic: after any error some points may be
         deleted, and repeating the call is safe. If an attempt fails and a retry succeeds, the result counts only the retry's points.
+
+        With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.9 then causes Invalid.
         """
         members = filter_members(filter)
         if not filter:
             raise ConfigError(f"filter is {filter!r}, which matches every point: give a condition, or call `delete_all`")
-        return self._delete_matching(members, deadline)
+        return self._delete_matching(members, deadline, dry_run=dry_run)
 
-    def delete_all(self, *, deadline: float = 3_600.0) -> int:
+    def delete_all(self, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
         """Deletes every point in the cluster, and returns their number. Runs and fails as `delete_where`."""
-        return self._delete_matching(members_of({"all": True}), deadline)
+        return self._delete_matching(members_of({"all": True}), deadline, dry_run=dry_run)
 
     def search(
         self,
@@ -200,8 +202,11 @@ class Vectors:
         response = self._caller.call(DataCall("GET", "/v1/info", None, node=node, needs_search_api=True))
         return replace(response.read(NodeInfo), node=response.node)
 
-    def _delete_matching(self, members: list[bytes], deadline: float) -> int:
-        call = DataCall("POST", "/v1/delete", None, object_json(members), is_write=True, needs_search_api=True, is_slow=True)
+    def _delete_matching(self, members: list[bytes], deadline: float, *, dry_run: bool) -> int:
+        if dry_run:
+            # Older nodes reject this field beside `filter` or `all`. In the query, they would ignore it and delete.
+            members = [*members, *members_of({"dry_run": True})]
+        call = DataCall("POST", "/v1/delete", None, object_json(members), is_write=not dry_run, needs_search_api=True, is_slow=True)
         deleted: int = self._caller.call(replace(call, deadline_s=bound("deadline", deadline))).read_part("deleted", int)
         return deleted
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::list::List;
+use super::narrowing::Effect;
 use super::vector::Components;
 use super::{ApiError, Store, check_id};
 use crate::store::StoreOptions;
@@ -25,6 +26,8 @@ const SHOWN_CHARS: usize = 64;
 #[serde(expecting = "an object with `points`")]
 pub(super) struct RawWriteRequest {
     points: List<RawPoint>,
+    #[serde(default)]
+    pub(super) dry_run: Option<bool>,
 }
 
 /// A point with its metadata as text.
@@ -124,7 +127,11 @@ impl Batch {
         mut self,
         node: &DataNode<S>,
         epoch: Option<Epoch>,
+        effect: Effect,
     ) -> Result<(usize, Option<Epoch>), ApiError> {
+        if effect == Effect::DryRun {
+            return Ok((self.ids.len(), None));
+        }
         let writes = std::mem::take(&mut self.writes).into_iter().collect();
         match node.try_write_batch(writes, epoch).await {
             Ok(epoch) => Ok((self.ids.len(), epoch)),
@@ -195,13 +202,13 @@ pub(super) fn id_at(body: &[u8], path: &str) -> Option<String> {
     #[derive(Deserialize)]
     struct Points<'a> {
         #[serde(borrow)]
-        points: Vec<&'a RawValue>,
+        points: List<&'a RawValue>,
     }
     #[derive(Deserialize)]
     struct Named {
         id: String,
     }
     let index: usize = path.strip_prefix("points[")?.split_once(']')?.0.parse().ok()?;
-    let point = *serde_json::from_slice::<Points<'_>>(body).ok()?.points.get(index)?;
+    let point = *serde_json::from_slice::<Points<'_>>(body).ok()?.points.items.get(index)?;
     Some(id_in_parentheses(&serde_json::from_str::<Named>(point.get()).ok()?.id))
 }

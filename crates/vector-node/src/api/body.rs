@@ -1,9 +1,9 @@
 //! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
 //!
 //! An unknown field is usually not an error, because newer clients may send more fields. The response lists the unknown fields,
-//! so that the client can notice typos. There are two exceptions, where ignoring a field could return or delete the wrong
-//! points: a field that looks like a filter under the wrong name, and any unknown field of a count, a scroll or a delete by
-//! filter ([`reject_unknown`]).
+//! so that the client can notice typos. There are two exceptions, where ignoring a field could return or
+//! change the wrong points: a field that narrows the request in other databases ([`narrowing`]), and any
+//! unknown field of a count, a scroll or a delete by filter ([`reject_unknown`]).
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -19,7 +19,8 @@ use serde_ignored::Path;
 use serde_path_to_error::Track;
 
 use super::batch::id_at;
-use super::{ApiError, Service, Store};
+use super::narrowing::{self, Effect, Rule};
+use super::{ApiError, Service, Store, parsing};
 
 /// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
@@ -27,9 +28,6 @@ const SHORT_BYTES: usize = 64 << 10;
 const MAX_NAMED: usize = 16;
 /// Maximum length of a listed field name.
 const MAX_NAME_BYTES: usize = 128;
-
-/// The fields with which other databases restrict a search.
-const FILTER_NAMES: [&str; 6] = ["filter", "filters", "where", "query_filter", "expr", "namespace"];
 
 /// A response, with the fields of the request that were ignored.
 #[derive(Serialize)]
@@ -40,29 +38,51 @@ pub(super) struct Answer<T> {
     pub(super) ignored: Vec<String>,
 }
 
+/// The response to a request that changes data.
+#[derive(Serialize)]
+pub(super) struct Changed<T> {
+    #[serde(flatten)]
+    answer: Answer<T>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
+}
+
+impl<T> Changed<T> {
+    pub(super) fn new(answer: T, ignored: Vec<String>, effect: Effect) -> Self {
+        Self { answer: Answer { answer, ignored }, dry_run: effect == Effect::DryRun }
+    }
+}
+
 /// Middleware that reads the body before the handler runs, and counts it against the node's limits until the response.
 pub(super) async fn receive<S: Store>(
-    State(Service { node, .. }): State<Service<S>>,
+    State(Service { node, queries, forwarded_queries, .. }): State<Service<S>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let received = match parts.uri.path() {
+    let path = parts.uri.path();
+    let is_read = matches!(path, "/v1/search" | "/v1/search/batch" | "/v1/get" | "/v1/count" | "/v1/scroll");
+    let received = match path {
         // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
-        "/v1/search" | "/v1/search/batch" | "/v1/get" | "/v1/count" | "/v1/scroll" => {
-            node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?
-        }
+        _ if is_read => node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
         "/v1/debug" => node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
         _ => node.receive(&parts, body.into_data_stream()).await?,
     };
     // Other nodes send plain JSON.
-    let is_from_client = parts.method == Method::POST && !parts.uri.path().starts_with(PEER_PATH);
+    let is_from_client = parts.method == Method::POST && !path.starts_with(PEER_PATH);
     let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
+    let is_forwarded_query = path.starts_with(PEER_PATH) && path.ends_with("/search");
+    let _parsed = if is_read || path == "/v1/delete" || is_forwarded_query {
+        let (budget, json) = (if is_forwarded_query { forwarded_queries } else { queries }, received.clone());
+        Some(off_runtime(json.len(), move || Ok(budget.reserve(&json)?)).await?)
+    } else {
+        None
+    };
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 
-/// Parses a JSON body and passes it to `take`. Returns the result and the ignored fields.
+/// Parses the JSON body of a read, and passes it to `take`. Returns the result and the ignored fields.
 ///
 /// # Errors
 /// 400 naming the field that is wrong, and those of `take`.
@@ -75,14 +95,41 @@ where
     T: DeserializeOwned,
     U: Send + 'static,
 {
+    check_content_type(headers)?;
+    parse_with(narrowing::of_read, body, take).await
+}
+
+/// Like [`parse_request`], for a request that changes data.
+pub(super) async fn parse_change<T: DeserializeOwned, U: Send + 'static>(
+    headers: &HeaderMap,
+    body: Bytes,
+    take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
+) -> Result<(U, Vec<String>), ApiError> {
+    check_content_type(headers)?;
+    parse_with(narrowing::of_change, body, take).await
+}
+
+fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
     if !is_json(headers) {
         let given = headers.get(header::CONTENT_TYPE).map_or("none".to_owned(), |given| format!("{given:?}"));
         let detail =
             format!("the request needs `Content-Type: application/json`, but has {given}; nothing was done");
         return Err(ApiError::malformed(detail));
     }
+    Ok(())
+}
+
+/// Parses a body as JSON, whatever its content type.
+pub(super) async fn parse_with<T: DeserializeOwned, U: Send + 'static>(
+    rule: Rule,
+    body: Bytes,
+    take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
+) -> Result<(U, Vec<String>), ApiError> {
+    let permit = if body.len() > SHORT_BYTES { parsing::permit(body.len()).await } else { None };
     off_runtime(body.len(), move || {
-        let (request, ignored) = parse(&body)?;
+        // The thread keeps the permit, since it continues if the client disconnects.
+        let _permit = permit;
+        let (request, ignored) = parse(&body, rule)?;
         Ok((take(request)?, ignored))
     })
     .await
@@ -114,11 +161,12 @@ fn is_json(headers: &HeaderMap) -> bool {
     kind == "application/json" || (kind.starts_with("application/") && kind.ends_with("+json"))
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError> {
-    let (mut ignored, mut misnamed_filter) = (Vec::new(), None);
+fn parse<T: DeserializeOwned>(body: &[u8], rule: Rule) -> Result<(T, Vec<String>), ApiError> {
+    let (mut ignored, mut refusal) = (Vec::new(), None);
     let name = |path: Path<'_>| {
-        if is_filter(&path) {
-            misnamed_filter = Some(name_of(&path));
+        if refusal.is_none() {
+            refusal =
+                rule(&path).map(|hint| narrowing::unsupported(&format!("field `{}`", name_of(&path)), hint));
         }
         if ignored.len() < MAX_NAMED {
             ignored.push(name_of(&path));
@@ -139,13 +187,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
         let hint = if is_at_non_finite(body, &error) { " (JSON has no NaN or Infinity)" } else { "" };
         ApiError::malformed(format!("{why}: {}{hint}; nothing was done", in_json_terms(&error)))
     })?;
-    match misnamed_filter {
-        None => Ok((request, ignored)),
-        Some(name) => Err(ApiError::invalid(format!(
-            "field `{name}` is not supported here: a filter must be named `filter`, and belongs in a count, a scroll, a delete \
-             or a search (in a batch, inside each search); nothing was done"
-        ))),
-    }
+    refusal.map_or(Ok((request, ignored)), Err)
 }
 
 /// Whether the error is at `NaN` or `Infinity`, which Python's `json` module writes by default.
@@ -153,12 +195,6 @@ fn is_at_non_finite(body: &[u8], error: &serde_json::Error) -> bool {
     let line = body.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
     let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..)).unwrap_or_default();
     error.is_syntax() && (rest.starts_with(b"NaN") || rest.starts_with(b"Infinity"))
-}
-
-/// Whether an unknown field looks like a filter. The fields of a point to write don't.
-fn is_filter(path: &Path<'_>) -> bool {
-    let is_named = matches!(path, Path::Map { key, .. } if FILTER_NAMES.iter().any(|name| name.eq_ignore_ascii_case(key)));
-    is_named && !name_of(path).starts_with("points[")
 }
 
 /// Formats a path as `points[0].metdata`.

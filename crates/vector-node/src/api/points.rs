@@ -1,4 +1,4 @@
-//! Serves the requests that read many points, or select them by a filter: get, count, scroll and delete.
+//! Serves the requests that read many points: get, count and scroll.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use serde_json::value::RawValue;
 use super::batch::{Batch, MAX_POINTS};
 use super::body::{Answer, parse_request, reject_unknown};
 use super::list::List;
-use super::shards::{Shards, Store};
-use super::{ApiError, DeleteResponse, Service, requested_epoch, with_epoch};
+use super::shards::Store;
+use super::{ApiError, Service};
 use crate::filter::{Condition, Filter};
 use crate::query::With;
 use crate::store::DamagedRow;
@@ -25,10 +25,6 @@ use crate::value;
 
 /// The number of points in a page, unless the request sets `limit`.
 const DEFAULT_LIMIT: usize = 100;
-/// The number of points that a delete by filter finds and deletes at a time.
-const DELETES_AT_A_TIME: usize = 2_048;
-/// How often a delete by filter reads a page again, if its points keep being overwritten.
-const MAX_RECHECKS: usize = 3;
 /// Starts each cursor, so that an id given as a cursor is noticed.
 const CURSOR_PREFIX: &str = "c1.";
 pub(super) const WHOLE: With = With { vector: true, metadata: true };
@@ -192,91 +188,4 @@ fn id_of_cursor(cursor: &str) -> Result<Key, ApiError> {
                 .to_owned(),
         )
     })
-}
-
-#[derive(Deserialize)]
-#[serde(expecting = "an object with `ids`, `filter` or `all`")]
-struct DeleteBody {
-    ids: Option<List<String>>,
-    filter: Option<Box<RawValue>>,
-    all: Option<bool>,
-}
-
-enum Deletion {
-    Ids(Batch),
-    /// Without a filter, all points.
-    Matching(Option<Filter>),
-}
-
-impl DeleteBody {
-    fn validate(self) -> Result<Deletion, ApiError> {
-        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was deleted")));
-        match (self.ids, self.filter, self.all == Some(true)) {
-            (Some(ids), None, false) => Batch::of_ids(ids).map(Deletion::Ids),
-            (None, json @ Some(_), false) => match parse_filter(json)? {
-                None => refuse(
-                    r#"an empty filter would delete every point: if you mean that, send {"all": true}"#,
-                ),
-                filter => Ok(Deletion::Matching(filter)),
-            },
-            (None, None, true) => Ok(Deletion::Matching(None)),
-            (None, None, false) => Err(ApiError::malformed(
-                "the body needs the field `ids`, `filter` or `all`; nothing was done".to_owned(),
-            )),
-            _ => refuse("the body may have only one of `ids`, `filter` and `all`"),
-        }
-    }
-}
-
-pub(super) async fn delete<S: Store>(
-    State(service): State<Service<S>>,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Result<Response, ApiError> {
-    let (deletion, ignored) = parse_request(&headers, body, DeleteBody::validate).await?;
-    let (deleted, epoch) = match deletion {
-        Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?).await?,
-        Deletion::Matching(filter) => {
-            reject_unknown(&ignored, "`filter` or `all`")?;
-            let (mut shards, mut deleted) = (service.primaries(), 0);
-            let done = delete_matching(&mut shards, filter.as_ref(), &mut deleted).await;
-            done.map_err(|error| error.after_deleting(deleted))?;
-            (deleted, None)
-        }
-    };
-    Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
-}
-
-/// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after its page was read may
-/// no longer match, so it is kept, and the page is read again.
-async fn delete_matching<S: Store>(
-    shards: &mut Shards<'_, S>,
-    filter: Option<&Filter>,
-    deleted: &mut usize,
-) -> Result<(), ApiError> {
-    let (mut after, mut rechecks) = (None, 0);
-    loop {
-        let (mut page, last) =
-            shards.scroll(after.clone(), DELETES_AT_A_TIME, filter, With::default()).await?;
-        let mut kept = 0;
-        if filter.is_none() {
-            shards.node.try_delete(page.keys().cloned().collect(), None).await?;
-        } else {
-            // Whether an unreadable point matches is unknown.
-            page.retain(|_, point| point.value.is_some());
-            let stamped = page.values().map(|point| (point.key.clone(), point.position));
-            shards.node.try_delete_unchanged(stamped.collect()).await?;
-            let remaining = shards.get(page.keys().cloned().collect(), With::default()).await;
-            kept = remaining.inspect_err(|_| *deleted += page.len())?.len();
-        }
-        *deleted += page.len() - kept;
-        if kept > 0 && rechecks < MAX_RECHECKS {
-            rechecks += 1;
-            continue;
-        }
-        (after, rechecks) = (last, 0);
-        if after.is_none() {
-            return Ok(());
-        }
-    }
 }

@@ -172,7 +172,7 @@ impl Searches {
             let query = metric.prepare(search.vector.clone());
             hits.retain_mut(|hit| {
                 let value = values.get(hit.id.as_str()).and_then(|point| point.value.as_ref());
-                let score = value.and_then(|value| score_of(value, search, &query, metric));
+                let score = value.and_then(|value| score_of(&hit.id, value, search, &query, metric));
                 // Another kind of processor may round differently.
                 let is_same =
                     score.is_some_and(|score| (score - hit.score).abs() <= 1e-5 * score.abs().max(1.0));
@@ -187,9 +187,9 @@ impl Searches {
 }
 
 /// Returns the score of a point, if it matches the filter. `query` is the prepared vector of `search`.
-fn score_of(value: &Value, search: &Search, query: &[f32], metric: Metric) -> Option<f32> {
+fn score_of(id: &str, value: &Value, search: &Search, query: &[f32], metric: Metric) -> Option<f32> {
     let (vector, metadata) = value::split(value).ok()?;
-    let matches = search.filter.as_ref().is_none_or(|filter| filter.matches(metadata));
+    let matches = search.filter.as_ref().is_none_or(|filter| filter.matches(id, metadata));
     matches.then(|| metric.score(query, &metric.prepare(vector)))
 }
 

@@ -65,7 +65,7 @@ impl<S: Store> Shards<'_, S> {
         Ok((found.into_iter().map(S::reply).collect(), missing))
     }
 
-    fn count_of_shards(&self) -> usize {
+    pub(super) fn count_of_shards(&self) -> usize {
         self.node.router().cache().load().map_or(1, |map| map.shard_count()).max(1)
     }
 

@@ -7,8 +7,8 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::Condition;
 use super::terms::{MAX_PATH_BYTES, MAX_PATH_KEYS, Term};
+use super::{Candidate, Condition, NullRule, Parsed};
 
 const MAX_BYTES: usize = 1 << 20;
 /// The maximum nesting of `$and` and `$or`.
@@ -21,19 +21,25 @@ const MAX_VALUES: usize = 10_000;
 const SHOWN_CHARS: usize = 64;
 /// An array under one of these names gets its own error message.
 const QDRANT_CLAUSES: [&str; 3] = ["must", "should", "must_not"];
+/// Other databases' names for the id. Here, they are ordinary fields of the metadata.
+const ID_NAMES: [&str; 2] = ["id", "_id"];
 
-/// Returns the syntax tree of a filter, and the paths in it.
-pub(super) fn parse(json: &RawValue) -> Result<(Condition, BTreeSet<String>), String> {
+pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, String> {
     if json.get().len() > MAX_BYTES {
         return Err(format!("`filter` has {} bytes, more than the limit of {MAX_BYTES}", json.get().len()));
     }
-    let mut parser = Parser::default();
-    Ok((parser.filter(json, "filter", 0)?, parser.paths))
+    let mut parser = Parser { null_rule, ..Parser::default() };
+    let root = parser.filter(&json, "filter", 0)?;
+    let Parser { paths, doubtful_ids, has_lacks, .. } = parser;
+    Ok(Parsed { json, root, paths, doubtful_ids, has_lacks })
 }
 
 #[derive(Default)]
 struct Parser {
+    null_rule: NullRule,
     paths: BTreeSet<String>,
+    doubtful_ids: BTreeSet<&'static str>,
+    has_lacks: bool,
     conditions: usize,
     values: usize,
 }
@@ -50,9 +56,10 @@ impl Parser {
             match key.as_str() {
                 "$and" => self.filters(value, &place, depth + 1).map(Condition::All),
                 "$or" => self.filters(value, &place, depth + 1).map(Condition::Any),
-                _ if key.starts_with('$') => {
-                    Err(format!("`{place}` is an unknown operator: use `$and`, `$or` or a field's name here"))
-                }
+                "$id" => self.operators(value, &place, Self::id_operator),
+                _ if key.starts_with('$') => Err(format!(
+                    "`{place}` is an unknown operator: use `$and`, `$or`, `$id` or a field's name"
+                )),
                 path => self.field(path, value, &place),
             }
         });
@@ -84,13 +91,52 @@ impl Parser {
             ));
         }
         self.paths.insert(path.to_owned());
-        let Some(operators) = entries(json) else { return self.operator(path, "$eq", json, place) };
+        let condition = self.operators(json, place, |parser, name, operand, place| {
+            parser.operator(path, name, operand, place)
+        })?;
+        let id_name = ID_NAMES.into_iter().find(|name| *name == path);
+        self.doubtful_ids.extend(id_name.filter(|_| condition.holds(&Candidate::default())));
+        Ok(condition)
+    }
+
+    /// Parses an object of operators, or a value that stands for `$eq`.
+    fn operators(
+        &mut self,
+        json: &RawValue,
+        place: &str,
+        operator: impl Fn(&mut Self, &str, &RawValue, &str) -> Result<Condition, String>,
+    ) -> Result<Condition, String> {
+        let operators = entries(json);
+        self.conditions += operators.as_ref().map_or(1, Vec::len);
+        if self.conditions > MAX_CONDITIONS {
+            return Err(format!(
+                "`filter` has more than {MAX_CONDITIONS} conditions: use `$in` for many values"
+            ));
+        }
+        let Some(operators) = operators else { return operator(self, "$eq", json, place) };
         if operators.is_empty() {
-            return Err(format!(r#"`{place}` needs a value or an operator, such as {{"$exists": true}}"#));
+            return Err(format!(r#"`{place}` needs a value or an operator, such as {{"$ne": "a"}}"#));
         }
         let parts =
-            operators.iter().map(|(name, operand)| self.operator(path, name, operand, &inside(place, name)));
+            operators.iter().map(|(name, operand)| operator(self, name, operand, &inside(place, name)));
         parts.collect::<Result<_, _>>().map(Condition::All)
+    }
+
+    fn id_operator(&mut self, name: &str, json: &RawValue, place: &str) -> Result<Condition, String> {
+        let bound = || id(json, place).map(Into::into);
+        Ok(match name {
+            "$eq" => Condition::IdIn([id(json, place)?].into()),
+            "$ne" => not(Condition::IdIn([id(json, place)?].into())),
+            "$in" => Condition::IdIn(self.set(json, place, id)?),
+            "$nin" => not(Condition::IdIn(self.set(json, place, id)?)),
+            "$gt" => Condition::IdWithin((Excluded(bound()?), Unbounded)),
+            "$gte" => Condition::IdWithin((Included(bound()?), Unbounded)),
+            "$lt" => Condition::IdWithin((Unbounded, Excluded(bound()?))),
+            "$lte" => Condition::IdWithin((Unbounded, Included(bound()?))),
+            _ => {
+                return Err(format!("`{place}`: ids take only $eq, $ne, $gt, $gte, $lt, $lte, $in and $nin"));
+            }
+        })
     }
 
     fn operator(
@@ -100,18 +146,12 @@ impl Parser {
         json: &RawValue,
         place: &str,
     ) -> Result<Condition, String> {
-        self.conditions += 1;
-        if self.conditions > MAX_CONDITIONS {
-            return Err(format!(
-                "`filter` has more than {MAX_CONDITIONS} conditions: use `$in` for many values"
-            ));
-        }
         let within = |range| Condition::Within(path.to_owned(), range);
         match name {
-            "$eq" => Ok(one_of(path, [scalar(json, place)?].into())),
-            "$ne" => Ok(not(one_of(path, [scalar(json, place)?].into()))),
-            "$in" => Ok(one_of(path, self.scalars(json, place)?)),
-            "$nin" => Ok(not(one_of(path, self.scalars(json, place)?))),
+            "$eq" => Ok(self.one_of(path, [scalar(json, place)?].into())),
+            "$ne" => Ok(not(self.one_of(path, [scalar(json, place)?].into()))),
+            "$in" => self.set(json, place, scalar).map(|values| self.one_of(path, values)),
+            "$nin" => self.set(json, place, scalar).map(|values| not(self.one_of(path, values))),
             "$gt" => ordered(json, place).map(|(term, (_, last))| within((Excluded(term), last))),
             "$gte" => ordered(json, place).map(|(term, (_, last))| within((Included(term), last))),
             "$lt" => ordered(json, place).map(|(term, (first, _))| within((first, Excluded(term)))),
@@ -128,21 +168,38 @@ impl Parser {
         }
     }
 
-    fn scalars(&mut self, json: &RawValue, place: &str) -> Result<BTreeSet<Term>, String> {
+    fn set<T: Ord>(
+        &mut self,
+        json: &RawValue,
+        place: &str,
+        element: fn(&RawValue, &str) -> Result<T, String>,
+    ) -> Result<BTreeSet<T>, String> {
         let values = elements(json).ok_or_else(|| format!("`{place}` must be an array"))?;
         self.values += values.len();
         if self.values > MAX_VALUES {
             return Err(format!("`filter` has more than {MAX_VALUES} values in `$in` and `$nin`"));
         }
-        values.into_iter().map(|value| scalar(value, place)).collect()
+        values.into_iter().map(|value| element(value, place)).collect()
+    }
+
+    /// Builds the condition that `path` has one of `values`. A missing field counts as null.
+    fn one_of(&mut self, path: &str, values: BTreeSet<Term>) -> Condition {
+        let has_null = values.contains(&Term::Null);
+        let present = Condition::In(path.to_owned(), values);
+        if !has_null {
+            return present;
+        }
+        // Without a dot, a path passes through no array, so both rules agree.
+        let needs_lacks = path.contains('.') && self.null_rule == NullRule::AnyObjectLacks;
+        self.has_lacks |= needs_lacks;
+        let missing = if needs_lacks { Condition::Lacks(path.to_owned()) } else { not(exists(path)) };
+        Condition::Any(vec![present, missing])
     }
 }
 
-/// Builds the condition that `path` has one of `values`. A missing field counts as null.
-fn one_of(path: &str, values: BTreeSet<Term>) -> Condition {
-    let has_null = values.contains(&Term::Null);
-    let present = Condition::In(path.to_owned(), values);
-    if has_null { Condition::Any(vec![present, not(exists(path))]) } else { present }
+/// Parses an operand of `$id`. A number equals no id, so `$nin` with numbers would match every point.
+fn id(json: &RawValue, place: &str) -> Result<Box<str>, String> {
+    serde_json::from_str(json.get()).map_err(|_| format!("`{place}` takes only strings, as ids are strings"))
 }
 
 fn exists(path: &str) -> Condition {
@@ -155,7 +212,7 @@ fn not(condition: Condition) -> Condition {
 
 fn scalar(json: &RawValue, place: &str) -> Result<Term, String> {
     match Term::of(json) {
-        Term::Nested => Err(format!(
+        Term::Nested | Term::Array => Err(format!(
             "`{place}` takes only strings, numbers, true, false and null: use `$in` to match one of several values"
         )),
         term => Ok(term),
@@ -170,7 +227,9 @@ fn ordered(json: &RawValue, place: &str) -> Result<(Term, Range), String> {
     match Term::of(json) {
         term @ Term::Number(_) => Ok((term, (Excluded(Term::Bool(true)), Excluded(first_text)))),
         term @ Term::Text(_) => Ok((term, (Included(first_text), Unbounded))),
-        Term::Nested | Term::Null | Term::Bool(_) => Err(format!("`{place}` must be a number or a string")),
+        Term::Nested | Term::Array | Term::Null | Term::Bool(_) => {
+            Err(format!("`{place}` must be a number or a string"))
+        }
     }
 }
 

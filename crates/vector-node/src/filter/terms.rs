@@ -1,8 +1,8 @@
 //! Flattens a point's metadata into *terms*, the form that filters match and that shards index.
 //!
-//! `{"a": {"b": [1, {"c": "x"}]}}` has these terms: `a` is *nested* (an object or an array), `a.b` is nested, `a.b` is 1, and
-//! `a.b.c` is "x". So a condition on an array holds if it holds for any element. As in MongoDB, the elements of an array directly
-//! inside another array yield no terms.
+//! `{"a": {"b": [1, {"c": "x"}]}}` has these terms: `a` is an object, `a.b` is an array, `a.b` is 1, `a.b` is
+//! an object, and `a.b.c` is "x". So a condition on an array holds if it holds for any element. As in
+//! MongoDB, the elements of an array directly inside another array yield no terms.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -17,8 +17,9 @@ pub(crate) const MAX_PATH_KEYS: usize = 16;
 /// A value in the metadata. Values of one type are adjacent in the order of terms.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Term {
-    /// An object or an array. Only `$exists` matches it.
+    /// An object. No operand equals it, or an array.
     Nested,
+    Array,
     Null,
     Bool(bool),
     Number(Number),
@@ -54,6 +55,7 @@ impl Term {
             "true" => Self::Bool(true),
             "false" => Self::Bool(false),
             text if text.starts_with('"') => serde_json::from_str(text).map_or(Self::Nested, Self::Text),
+            text if text.starts_with('[') => Self::Array,
             text => Number::parse(text).map_or(Self::Nested, Self::Number),
         }
     }
@@ -92,4 +94,21 @@ fn walk_object(
         path.truncate(parent_bytes);
     }
     ControlFlow::Continue(())
+}
+
+/// Whether `path` leads to a missing field, by MongoDB's rules. In an array, the path continues in each
+/// object, and one that lacks the field is enough. Other elements don't count.
+pub(crate) fn lacks(json: &[u8], path: &str) -> bool {
+    // Anything but an object has no fields.
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(json).unwrap_or_default();
+    let lacks_below = |(dot, _): (usize, &str)| {
+        let Some(value) = fields.get(&path[..dot]) else { return true };
+        let lacks_rest = |value: &RawValue| lacks(value.get().as_bytes(), &path[dot + 1..]);
+        match serde_json::from_str::<Vec<&RawValue>>(value.get()) {
+            Ok(elements) => elements.into_iter().filter(|one| one.get().starts_with('{')).any(lacks_rest),
+            Err(_) => lacks_rest(value),
+        }
+    };
+    // Keys may contain dots, so the field must be missing however the path is divided.
+    !fields.contains_key(path) && path.match_indices('.').all(lacks_below)
 }

@@ -10,6 +10,8 @@ fn filters_follow_the_rules_of_mongodb() {
         "doc":{"lang":"de","parts":[{"n":1},{"n":5}]},"flat.key":true,"deep":[[7]],"twice":1,"twice":2,"zero":-0.0}"#;
     let matching = [
         "{}",
+        r#"{"$id":"p1","id":null}"#,
+        r#"{"$id":{"$in":["p1"],"$nin":["p2"],"$ne":"p","$gt":"p","$gte":"p1","$lte":"p1","$lt":"q"}}"#,
         r#"{"tenant":"a","year":{"$gte":2020,"$lt":2021}}"#,
         r#"{"year":2.02e3,"zero":0,"twice":2}"#,
         r#"{"big":{"$gt":9007199254740992,"$lt":9007199254740994}}"#,
@@ -21,6 +23,7 @@ fn filters_follow_the_rules_of_mongodb() {
         r#"{"$or":[{"tenant":"b"},{"$and":[{"year":{"$gt":-1.5}},{"tags":"x"}]}]}"#,
     ];
     let others = [
+        r#"{"$or":[{"$id":{"$nin":["p1"]}},{"$id":{"$gt":"p1"}},{"$id":{"$lt":"p1"}},{"id":"p1"}]}"#,
         r#"{"tenant":"b"}"#,
         r#"{"tenant":"b","tenant":"a"}"#,
         r#"{"year":"2020"}"#,
@@ -38,7 +41,7 @@ fn filters_follow_the_rules_of_mongodb() {
     ];
     for (filters, expected) in [(&matching[..], true), (&others[..], false)] {
         for json in filters {
-            assert_eq!(parse(json).unwrap().matches(metadata.as_bytes()), expected, "{json}");
+            assert_eq!(parse(json).unwrap().matches("p1", metadata.as_bytes()), expected, "{json}");
         }
     }
 }
@@ -46,7 +49,7 @@ fn filters_follow_the_rules_of_mongodb() {
 #[test]
 fn missing_or_unreadable_metadata_have_no_fields() {
     for metadata in [&b""[..], b"{", b"[1]", b"\xff"] {
-        assert!(parse(r#"{"a":{"$exists":false}}"#).unwrap().matches(metadata));
+        assert!(parse(r#"{"a":{"$exists":false}}"#).unwrap().matches("p1", metadata));
     }
 }
 
@@ -69,6 +72,8 @@ fn malformed_filter_is_refused_with_its_place() {
         (r#"{"a":{"$exists":1}}"#, "must be true or false"),
         (&format!(r#"{{"{}":1}}"#, "k".repeat(257)), "at most 256 bytes"),
         (&format!(r#"{{"a":"{}"}}"#, "k".repeat(1 << 20)), "more than the limit"),
+        (r#"{"$id":{"$nin":[1]}}"#, "`filter.$id.$nin` takes only strings"),
+        (r#"{"$id":{"$exists":true}}"#, "ids take only"),
         (&nested, "at most 8 levels"),
         (&many, "more than 256 conditions"),
         (&values, "more than 10000 values"),
@@ -76,4 +81,28 @@ fn malformed_filter_is_refused_with_its_place() {
         let error = parse(json).unwrap_err();
         assert!(error.contains(message), "{error}");
     }
+}
+
+#[test]
+fn null_matches_an_array_in_which_any_object_lacks_the_field() {
+    let lacking = ["1", "{}", r#"{"b":1}"#, r#"[{"b":1}]"#, r#"[{"b":{"c":1}},{}]"#, r#"{"b":[{"c":1},{}]}"#];
+    let others = ["[]", "[null]", "[[{}]]", r#"[{"b":[]}]"#, r#"[{"b":{"c":1}},7]"#, r#"[{"b.c":1}]"#];
+    for (values, is_null) in [(lacking, true), (others, false)] {
+        for metadata in values.map(|value| format!(r#"{{"a":{value}}}"#)) {
+            let conditions = ["null", r#"{"$in":[null,5]}"#, r#"{"$ne":null}"#, r#"{"$nin":[null,5]}"#];
+            let filters = conditions.map(|condition| parse(&format!(r#"{{"a.b.c":{condition}}}"#)).unwrap());
+            let found = filters.map(|filter| filter.matches("p1", metadata.as_bytes()));
+            assert_eq!(found, [is_null, is_null, !is_null, !is_null], "{metadata}");
+        }
+    }
+}
+
+#[test]
+fn null_rule_of_the_sending_node_applies() {
+    let sent = |json| serde_json::to_string(&parse(json).unwrap()).unwrap();
+    let matches = |wire: &str| serde_json::from_str::<Filter>(wire).unwrap().matches("p1", br#"{"a":[]}"#);
+    let (same, changed) = (r#"{"a":null,"a.b":1}"#, r#"{"a.b":null}"#);
+    assert_eq!(sent(same), same);
+    assert!(parse(&sent(changed)).is_err(), "an older node takes only an object");
+    assert_eq!((matches(&sent(changed)), matches(changed)), (false, true));
 }

@@ -4,6 +4,9 @@
 //!
 //! A row that can't be decoded is logged. It matches no filter. Searches and counts skip it. A get, or a scroll (a paged
 //! listing) without a filter, lists it without a value.
+//!
+//! A query calls [`View::keep_searching`] before each search and each point that it reads, never while it
+//! holds the table's lock. Once the request has ended, the query returns early, and its reply is discarded.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +40,8 @@ impl<S: ShardStore> Content<'_, S> {
     pub(super) fn answer(&self, request: &Request) -> Result<Reply, StoreFault> {
         match request {
             Request::Search(searches) => {
-                searches.iter().map(|search| self.search(search)).collect::<Result<_, _>>().map(Reply::Hits)
+                let wanted = searches.iter().take_while(|_| self.view.keep_searching());
+                wanted.map(|search| self.search(search)).collect::<Result<_, _>>().map(Reply::Hits)
             }
             Request::Count(filter) => {
                 let (slots, unchecked) = self.select(&self.points.memory.read(), filter.as_ref());
@@ -92,10 +96,10 @@ impl<S: ShardStore> Content<'_, S> {
         filter: Option<&Filter>,
         mut visit: impl FnMut(&Key, &[u8]),
     ) -> Result<(), StoreFault> {
-        for id in ids {
+        for id in ids.iter().take_while(|_| self.view.keep_searching()) {
             let Stored::Point(value) = self.point(id)? else { continue };
             let (components, metadata) = value::parts(&value)?;
-            if filter.is_none_or(|filter| filter.matches(metadata)) {
+            if filter.is_none_or(|filter| filter.matches(id, metadata)) {
                 visit(id, components);
             }
         }
@@ -142,7 +146,7 @@ impl<S: ShardStore> Content<'_, S> {
     ) -> Result<Page, StoreFault> {
         let Payload { with: With { vector, metadata }, max_bytes, defers } = payload;
         let (mut points, mut deferred, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for key in ids {
+        for key in ids.into_iter().take_while(|_| self.view.keep_searching()) {
             let listed = points.len() + deferred.len();
             if (bytes >= max_bytes || listed >= limit) && listed > 0 {
                 return Ok(Page { points, deferred, is_full: true });
@@ -164,7 +168,7 @@ impl<S: ShardStore> Content<'_, S> {
                 Stored::Unreadable => None,
                 Stored::Point(value) => {
                     let (components, text) = value::parts(&value)?;
-                    if filter.is_some_and(|filter| !filter.matches(text)) {
+                    if filter.is_some_and(|filter| !filter.matches(&key, text)) {
                         continue;
                     }
                     Some(value::join(

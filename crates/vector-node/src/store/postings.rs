@@ -12,6 +12,7 @@ use std::ops::Bound::Unbounded;
 use std::ops::ControlFlow;
 
 use roaring::{MultiOps, RoaringBitmap};
+use ruvector_cluster_data_node::replica::Key;
 
 use super::Slot;
 use crate::filter::terms::{self, Term};
@@ -64,6 +65,9 @@ enum Slots {
     One(Slot),
     Many(Box<RoaringBitmap>),
 }
+
+/// The slot of each id.
+type Ids = BTreeMap<Key, Slot>;
 
 /// The result of a condition.
 #[derive(Default)]
@@ -119,31 +123,41 @@ impl Postings {
     }
 
     /// Evaluates `filter` for the points in `slots`. Returns those that match, and those that are undecided.
-    pub(super) fn select(&self, filter: &Filter, slots: RoaringBitmap) -> (RoaringBitmap, RoaringBitmap) {
-        let Selection { certain, possible } = self.evaluate(filter.root(), slots);
+    pub(super) fn select(
+        &self,
+        filter: &Filter,
+        slots: RoaringBitmap,
+        ids: &Ids,
+    ) -> (RoaringBitmap, RoaringBitmap) {
+        let Selection { certain, possible } = self.evaluate(filter.root(), slots, ids);
         let undecided = possible - &certain;
         (certain, undecided)
     }
 
-    fn evaluate(&self, condition: &Condition, slots: RoaringBitmap) -> Selection {
+    fn evaluate(&self, condition: &Condition, slots: RoaringBitmap, ids: &Ids) -> Selection {
         match condition {
             _ if slots.is_empty() => Selection::default(),
             Condition::All(parts) => {
                 parts.iter().fold(Selection { certain: slots.clone(), possible: slots }, |all, part| {
-                    let Selection { certain, possible } = self.evaluate(part, all.possible);
+                    let Selection { certain, possible } = self.evaluate(part, all.possible, ids);
                     Selection { certain: certain & all.certain, possible }
                 })
             }
             Condition::Any(parts) => parts.iter().fold(Selection::default(), |any, part| {
-                let Selection { certain, possible } = self.evaluate(part, slots.clone());
+                let Selection { certain, possible } = self.evaluate(part, slots.clone(), ids);
                 Selection { certain: certain | any.certain, possible: possible | any.possible }
             }),
             Condition::Not(part) => {
-                let Selection { certain, possible } = self.evaluate(part, slots.clone());
+                let Selection { certain, possible } = self.evaluate(part, slots.clone(), ids);
                 Selection { certain: &slots - possible, possible: slots - certain }
             }
-            Condition::In(path, set) => self
-                .lookup(path, &slots, |field| union(set.iter().filter_map(|value| field.values.get(value)))),
+            Condition::In(path, set) => self.lookup(path, &slots, |Field { values, .. }| {
+                // Every shard gets the whole set, which may have far more values than the shard.
+                match values.len() < set.len() {
+                    true => union(values.iter().filter_map(|(value, slots)| set.get(value).and(Some(slots)))),
+                    false => union(set.iter().filter_map(|value| values.get(value))),
+                }
+            }),
             Condition::Within(path, (first, last)) => self.lookup(path, &slots, |field| {
                 let listed = union(
                     field.values.range::<Term, _>((first.as_ref(), last.as_ref())).map(|(_, slots)| slots),
@@ -151,7 +165,23 @@ impl Postings {
                 // Whatever the omitted values are, they exist.
                 if matches!((first, last), (Unbounded, Unbounded)) { listed | &field.omitted } else { listed }
             }),
+            Condition::Lacks(path) => self.lacking(path, &slots),
+            Condition::IdIn(set) => Selection::exactly(set.iter().filter_map(|id| ids.get(&**id)), &slots),
+            Condition::IdWithin(range) => {
+                Selection::exactly(ids.range::<Key, _>(range.clone()).map(|(_, slot)| slot), &slots)
+            }
         }
+    }
+
+    /// Evaluates [`Condition::Lacks`]. The index doesn't record which element of an array has a field, so a
+    /// point is undecided if the path passes through an array.
+    fn lacking(&self, path: &str, slots: &RoaringBitmap) -> Selection {
+        let arrays = |field: &Field| union(field.values.get(&Term::Array).into_iter());
+        let parents = path.match_indices('.').map(|(dot, _)| &path[..dot]);
+        let undecided = parents.map(|parent| self.lookup(parent, slots, arrays).possible).union();
+        let existing = self.lookup(path, slots, |field| union(field.values.values()) | &field.omitted);
+        let certain = slots - existing.possible - &undecided;
+        Selection { possible: undecided | &certain, certain }
     }
 
     /// Evaluates a condition on one path. `matching` returns the points for which the path's index proves it.
@@ -165,6 +195,13 @@ impl Postings {
         let certain = field.map(matching).unwrap_or_default() & slots;
         let omitted = field.map(|field| &field.omitted).into_iter().union() | &self.omitted;
         Selection { possible: (omitted & slots) | &certain, certain }
+    }
+}
+
+impl Selection {
+    fn exactly<'a>(matching: impl Iterator<Item = &'a Slot>, slots: &RoaringBitmap) -> Self {
+        let certain = matching.collect::<RoaringBitmap>() & slots;
+        Self { possible: certain.clone(), certain }
     }
 }
 

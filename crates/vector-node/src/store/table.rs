@@ -208,7 +208,7 @@ impl Table {
             slots.remove(*slot);
         }
         match filter {
-            Some(filter) => self.postings.select(filter, slots),
+            Some(filter) => self.postings.select(filter, slots, &self.slots),
             None => (slots, RoaringBitmap::new()),
         }
     }

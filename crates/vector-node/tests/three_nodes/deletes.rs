@@ -77,3 +77,65 @@ async fn delete_by_filter_keeps_points_that_are_overwritten_meanwhile() {
         assert_eq!(cluster.query("d1", "/v1/count", &json!({})).await, json!({"count": 1_000}));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_runs_and_narrowed_requests_change_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.write("d1", (0..5).map(point).collect()).await;
+    let before = cluster.query("d1", "/v1/scroll", &json!({})).await;
+    for (path, body, verb, count) in [
+        ("/v1/delete", json!({"ids": [point(0).id]}), "deleted", 1),
+        ("/v1/delete", json!({"filter": {"n": {"$gt": 1}}}), "deleted", 3),
+        ("/v1/delete", json!({"all": true}), "deleted", 5),
+        ("/v1/vectors", json!({"points": [point(9)]}), "written", 1),
+    ] {
+        let with = |name: &str, value: bool| {
+            let mut body = body.clone();
+            body[name] = json!(value);
+            body
+        };
+        for (query, in_body) in [("", true), ("?dry_run=True", false), ("?dry_run=false", true)] {
+            let response = cluster.query("d2", &format!("{path}{query}"), &with("dry_run", in_body)).await;
+            assert_eq!(response, json!({verb: count, "dry_run": true}));
+        }
+        cluster.assert_rejected(&format!("{path}?dry_run"), &body, 400, "`dry_run`").await;
+        for name in ["dryRun", "namespace", "partitionName", "shard_key", "where_document", "limit"] {
+            cluster.assert_rejected(&format!("{path}?{name}=1"), &body, 422, name).await;
+            cluster.assert_rejected(path, &with(name, true), 422, name).await;
+        }
+    }
+    let scoped = json!({"points": [{"id": "a", "vector": point(0).vector, "tenant": "b"}]});
+    cluster.assert_rejected("/v1/vectors", &scoped, 422, "points[0].tenant").await;
+    let url = cluster.url("d3", &format!("/v1/vectors/{}", path_of(0)));
+    let delete = |query: &str| cluster.http.delete(format!("{url}{query}"));
+    for (request, status) in [
+        (delete("?dry_run=true"), 204),
+        (delete("").json(&json!({"dry_run": true})), 204),
+        (delete("?filter[n]=1"), 422),
+        (delete("").json(&json!({"namespace": "a"})), 422),
+        (delete("").header("if-match", "*"), 422),
+    ] {
+        assert_eq!(request.send().await.unwrap().status(), status);
+    }
+    assert_eq!(cluster.query("d1", "/v1/scroll", &json!({})).await, before);
+    let harmless = "/v1/delete?wait=true&trace_id=7&dry_run=false";
+    assert_eq!(cluster.query("d1", harmless, &json!({"all": true})).await, json!({"deleted": 5}));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filter_on_a_missing_id_field_does_not_delete_everything() {
+    let cluster = Cluster::start().await;
+    let all_but_first = |field: &str| json!({"filter": {"$or": [{field: {"$nin": [point(0).id]}}]}});
+    let deleted = async |body| cluster.query("d2", "/v1/delete", &body).await["deleted"].clone();
+    assert_eq!(deleted(all_but_first("id")).await, 0, "an empty cluster has nothing to lose");
+    cluster.write("d1", (0..5).map(point).collect()).await;
+    for field in ["id", "_id"] {
+        cluster.assert_rejected("/v1/delete", &all_but_first(field), 422, "`$id`").await;
+    }
+    assert_eq!(deleted(json!({"filter": {"id": {"$ne": 1, "$exists": true}}})).await, 0);
+    assert_eq!(deleted(all_but_first("$id")).await, 4);
+    assert_eq!(cluster.read("d3", &path_of(0)).await, Some(point(0)));
+    let metadata = Some([("id".to_owned(), json!(point(0).id))].into());
+    cluster.write("d1", vec![IdPoint { metadata, ..point(1) }]).await;
+    assert_eq!(deleted(all_but_first("id")).await, 1, "the field is in use");
+}

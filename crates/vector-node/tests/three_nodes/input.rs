@@ -17,7 +17,7 @@ impl Cluster {
     }
 
     /// Requires a rejection with this status, whose text contains `named`.
-    async fn assert_rejected(&self, path: &str, body: &Value, status: u16, named: &str) {
+    pub(super) async fn assert_rejected(&self, path: &str, body: &Value, status: u16, named: &str) {
         let (got, problem) = self.post("d1", path, body).await;
         let code = if status == 400 { "malformed" } else { "invalid" };
         assert_eq!((got, &problem["code"]), (status, &json!(code)), "{path}, {named}: {problem}");
@@ -240,7 +240,7 @@ async fn bad_filter_is_rejected_on_every_route_and_deletes_nothing() {
         (json!({"all": false}), 400, "`filter`"),
         (json!({"filter": {"n": 0}, "ids": [point(0).id]}), 422, "only one of"),
         (json!({"filter": {"n": 0}, "all": true}), 422, "only one of"),
-        (json!({"filter": {"n": 0}, "dry_run": true}), 422, "unknown field `dry_run`"),
+        (json!({"filter": {"n": 0}, "dry_rn": true}), 422, "unknown field `dry_rn`"),
         (json!({"all": true, "filtr": {"n": 1}}), 422, "unknown field `filtr`"),
     ] {
         cluster.assert_rejected("/v1/delete", &body, status, named).await;

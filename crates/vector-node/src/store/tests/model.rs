@@ -46,6 +46,9 @@ fn metadata() -> impl Strategy<Value = String> {
         6 => (scalar(), scalar()).prop_map(|(a, b)| format!(r#"{{"a":{a},"b":{{"c":{b}}}}}"#)),
         4 => (scalar(), scalar()).prop_map(|(a, b)| format!(r#"{{"a":[{a},{b},{a}],"b":[{{"c":{b}}}]}}"#)),
         1 => scalar().prop_map(|a| format!(r#"{{"a":[{}{a}]}}"#, "7,".repeat(70))),
+        3 => proptest::sample::select(vec!["[]", "[1]", "1", "{}", r#"[{"c":1},{}]"#, r#"[{}],"b.c":1"#])
+            .prop_map(|b| format!(r#"{{"b":{b}}}"#)),
+        1 => Just(format!(r#"{{"b":[{}{{}}]}}"#, r#"{"c":1},"#.repeat(70))),
         1 => scalar().prop_map(move |a| format!(r#"{{{wide}"a":{a}}}"#)),
     ]
 }
@@ -62,7 +65,10 @@ fn filter() -> impl Strategy<Value = String> {
     ];
     let leaf = (select(vec!["a", "a", "b", "b.c", "w7"]), operator)
         .prop_map(|(path, op)| format!(r#"{{"{path}":{{{op}}}}}"#));
-    leaf.prop_recursive(2, 4, 2, move |inner| {
+    let by_id = (select(vec!["$eq", "$ne", "$gt", "$gte", "$lt", "$lte"]), 0..KEYS)
+        .prop_map(|(name, id)| format!(r#"{{"$id":{{"{name}":"{id}"}}}}"#));
+    let by_null = select(vec![r#"{"b.c":null}"#, r#"{"b.c":{"$ne":null}}"#]).prop_map(str::to_owned);
+    prop_oneof![6 => leaf, 1 => by_id, 1 => by_null].prop_recursive(2, 4, 2, move |inner| {
         (select(vec!["$and", "$or"]), inner.clone(), inner)
             .prop_map(|(name, a, b)| format!(r#"{{"{name}":[{a},{b}]}}"#))
     })
@@ -91,8 +97,9 @@ fn check(store: &Kept<Points>, model: &Model, metric: Metric, search: Search) {
     let ask = |request| store.try_search(&Query(request)).unwrap().0;
     let (filter, query) = (search.filter.clone(), metric.prepare(search.vector.clone()));
     let mut matching = model.clone();
-    matching
-        .retain(|_, (_, metadata)| filter.as_ref().is_none_or(|filter| filter.matches(metadata.as_bytes())));
+    matching.retain(|id, (_, metadata)| {
+        filter.as_ref().is_none_or(|filter| filter.matches(id, metadata.as_bytes()))
+    });
 
     let score = |vector: &Vec<f32>| metric.score(&query, &metric.prepare(vector.clone()));
     let all = matching.iter().map(|(id, (vector, _))| Found { id: id.to_string(), score: score(vector) });

@@ -1,0 +1,195 @@
+//! Serves deletes: of one point, by ids, by a filter, and of all points.
+//!
+//! A dry run is decided on the node that receives the request. Other nodes get only counts for it, so an
+//! older node can't mistake it for a delete.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::replica::wire::Write;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::batch::Batch;
+use super::body::{Changed, parse_change, parse_with, reject_unknown};
+use super::list::List;
+use super::narrowing::{self, Effect};
+use super::points::parse_filter;
+use super::shards::{Shards, Store};
+use super::{ApiError, DeleteResponse, Service, check_id, requested_epoch, with_epoch};
+use crate::filter::Filter;
+use crate::query::With;
+
+/// The number of points that a delete by filter finds at a time.
+const DELETES_AT_A_TIME: usize = 2_048;
+/// How often a delete by filter reads a page again, if its points keep being overwritten.
+const MAX_RECHECKS: usize = 3;
+/// How often it repeats deletes whose outcome is unknown.
+const MAX_RETRIES: usize = 2;
+/// The deletes per shard that share one deadline. A shard takes this many in one write, and on a slow disk,
+/// each write waits for seconds.
+const DELETES_PER_SHARD: usize = 256;
+
+/// The optional body of `DELETE /v1/vectors/{id}`.
+#[derive(Deserialize)]
+struct DeleteOptions {
+    dry_run: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `ids`, `filter` or `all`")]
+struct DeleteBody {
+    ids: Option<List<String>>,
+    filter: Option<Box<RawValue>>,
+    all: Option<bool>,
+    #[serde(default)]
+    dry_run: Option<bool>,
+}
+
+enum Deletion {
+    Ids(Batch),
+    /// Without a filter, all points.
+    Matching(Option<Filter>),
+}
+
+impl DeleteBody {
+    fn validate(self) -> Result<Deletion, ApiError> {
+        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was deleted")));
+        match (self.ids, self.filter, self.all == Some(true)) {
+            (Some(ids), None, false) => Batch::of_ids(ids).map(Deletion::Ids),
+            (None, json @ Some(_), false) => match parse_filter(json)? {
+                None => refuse(
+                    r#"an empty filter would delete every point: if you mean that, send {"all": true}"#,
+                ),
+                filter => Ok(Deletion::Matching(filter)),
+            },
+            (None, None, true) => Ok(Deletion::Matching(None)),
+            (None, None, false) => Err(ApiError::malformed(
+                "the body needs the field `ids`, `filter` or `all`; nothing was done".to_owned(),
+            )),
+            _ => refuse("the body may have only one of `ids`, `filter` and `all`"),
+        }
+    }
+}
+
+pub(super) async fn one<S: Store>(
+    State(service): State<Service<S>>,
+    id: Result<Path<String>, PathRejection>,
+    mut effect: Effect,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let Path(id) = id?;
+    check_id(&id)?;
+    // The route needs no body, but a client may put its options there.
+    if body.trim_ascii_start().starts_with(b"{") {
+        let take = move |DeleteOptions { dry_run }| Ok(effect.and(dry_run));
+        (effect, _) = parse_with(narrowing::of_change, body, take).await?;
+    }
+    let epoch = requested_epoch(&headers)?;
+    let epoch = match effect {
+        Effect::Real => service.node.try_delete(vec![Key::from(id)], epoch).await?,
+        Effect::DryRun => None,
+    };
+    Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn many<S: Store>(
+    State(service): State<Service<S>>,
+    effect: Effect,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let take = move |body: DeleteBody| Ok((effect.and(body.dry_run), body.validate()?));
+    let ((effect, deletion), ignored) = parse_change(&headers, body, take).await?;
+    let (deleted, epoch) = match deletion {
+        Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?, effect).await?,
+        Deletion::Matching(filter) => {
+            reject_unknown(&ignored, "`filter` or `all`, and `dry_run`")?;
+            let (mut shards, mut deleted) = (service.primaries(), 0);
+            if let Some(filter) = &filter {
+                reject_mistaken_id(&shards, filter).await?;
+            }
+            if effect == Effect::DryRun {
+                deleted = usize::try_from(shards.count(filter).await?).unwrap_or(usize::MAX);
+            } else {
+                let done = delete_matching(&mut shards, filter.as_ref(), &mut deleted).await;
+                done.map_err(|error| error.after_deleting(deleted))?;
+            }
+            (deleted, None)
+        }
+    };
+    Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted }, ignored, effect))))
+}
+
+/// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client
+/// means the points' ids, but the condition would hold for every point.
+async fn reject_mistaken_id<S: Store>(shards: &Shards<'_, S>, filter: &Filter) -> Result<(), ApiError> {
+    for field in filter.doubtful_ids() {
+        let exists = RawValue::from_string(format!(r#"{{"{field}":{{"$exists":true}}}}"#));
+        let exists = parse_filter(Some(exists.expect("the names of ids need no escaping")))?;
+        if shards.count(exists).await? == 0 && shards.count(None).await? > 0 {
+            return Err(ApiError::invalid(format!(
+                "no point has a metadata field `{field}`, so the condition on it holds for every point: \
+                 to select points by their ids, use `$id`; nothing was deleted"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after
+/// its page was read may no longer match, so it is kept, and the page is read again.
+async fn delete_matching<S: Store>(
+    shards: &mut Shards<'_, S>,
+    filter: Option<&Filter>,
+    deleted: &mut usize,
+) -> Result<(), ApiError> {
+    let (mut after, mut rechecks) = (None, 0);
+    loop {
+        let (page, last) = shards.scroll(after.clone(), DELETES_AT_A_TIME, filter, With::default()).await?;
+        // Whether an unreadable point matches a filter is unknown.
+        let page: Vec<Write> =
+            page.into_values().filter(|point| filter.is_none() || point.value.is_some()).collect();
+        let mut kept = 0;
+        for points in page.chunks(DELETES_PER_SHARD * shards.count_of_shards()) {
+            let ids: Vec<Key> = points.iter().map(|point| point.key.clone()).collect();
+            if filter.is_none() {
+                shards.node.try_delete(ids, None).await?;
+                *deleted += points.len();
+                continue;
+            }
+            delete_unchanged(shards, points).await?;
+            let remaining = shards.get(ids.into_iter().collect(), With::default()).await;
+            let remaining = remaining.inspect_err(|_| *deleted += points.len())?.len();
+            *deleted += points.len() - remaining;
+            kept += remaining;
+        }
+        if kept > 0 && rechecks < MAX_RECHECKS {
+            rechecks += 1;
+            continue;
+        }
+        (after, rechecks) = (last, 0);
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Deletes the points that still have their stamps.
+async fn delete_unchanged<S: Store>(shards: &Shards<'_, S>, points: &[Write]) -> Result<(), RequestError> {
+    let mut retries = 0;
+    loop {
+        let stamped = points.iter().map(|point| (point.key.clone(), point.position)).collect();
+        match shards.node.try_delete_unchanged(stamped).await {
+            // One slow write must not end a long delete. The stamps make a repetition harmless.
+            Err(RequestError::Failed(GatewayError::Unknown)) if retries < MAX_RETRIES => retries += 1,
+            done => return done,
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Finds the options that narrow a request: to a dry run, to a part of the data, or by a condition.
+//!
+//! Unknown fields and query parameters are usually accepted, because newer clients and proxies add them. But
+//! if the node ignored another database's `namespace`, it would change points that the client wanted to keep.
+//! So such names are refused. They are compared without case, `_` and `-`.
+
+use axum::extract::{FromRequestParts, Query};
+use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
+use axum::http::request::Parts;
+use serde_ignored::Path;
+
+use super::ApiError;
+
+/// What a name means in other databases.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Filter,
+    DryRun,
+    Namespace,
+    Scope,
+    Container,
+    Condition,
+    Selector,
+}
+
+impl Kind {
+    fn of(name: &str) -> Option<Self> {
+        Some(match name.replace(['_', '-'], "").to_ascii_lowercase().as_str() {
+            "filter" | "filters" | "where" | "queryfilter" | "expr" => Self::Filter,
+            "dryrun" | "dry" | "validateonly" | "simulate" | "noop" | "whatif" => Self::DryRun,
+            "namespace" => Self::Namespace,
+            "namespaces" | "tenant" | "tenantid" | "collection" | "collectionname" | "partition"
+            | "partitions" | "partitionname" | "partitionnames" | "partitionkey" | "partitiontag"
+            | "shardkey" | "shardkeys" | "shardkeyselector" | "routing" => Self::Scope,
+            "ns" | "db" | "dbname" | "database" | "index" | "indexname" | "class" | "classname" | "table"
+            | "tablename" => Self::Container,
+            "q" | "query" | "match" | "selector" | "selection" | "predicate" | "condition" | "prefix"
+            | "idprefix" | "filterby" | "wheredocument" | "metadatafilter" | "deletebyfilter"
+            | "deletecondition" | "upsertcondition" | "updatefilter" | "updatemode" | "optype"
+            | "onconflict" | "ifseqno" | "ifprimaryterm" | "ifversion" | "ifexists" | "ifnotexists"
+            | "limit" | "maxdocs" | "justone" => Self::Condition,
+            "id" | "ids" | "points" => Self::Selector,
+            _ => return None,
+        })
+    }
+
+    fn hint(self) -> &'static str {
+        match self {
+            Self::Filter => {
+                "a filter must be named `filter`, and belongs in the body of a count, a scroll, a delete or \
+                 a search (in a batch, inside each search)"
+            }
+            Self::DryRun => "for a dry run of the whole request, send `dry_run`",
+            Self::Namespace | Self::Scope | Self::Container => {
+                "all points share one set of ids, so store the name in `metadata`, and use a `filter` on it"
+            }
+            Self::Condition => "writes are unconditional, and a delete takes only `ids`, `filter` or `all`",
+            Self::Selector => "points are selected in the body or the path",
+        }
+    }
+}
+
+/// Whether a request that changes data takes effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    Real,
+    DryRun,
+}
+
+impl Effect {
+    /// Adds a `dry_run` option. If options disagree, the dry run wins.
+    pub(super) fn and(self, dry_run: Option<bool>) -> Self {
+        if dry_run == Some(true) { Self::DryRun } else { self }
+    }
+}
+
+/// Reads the query and the headers of a request that changes data.
+impl<S: Sync> FromRequestParts<S> for Effect {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        if let Some(name) = [IF_MATCH, IF_NONE_MATCH].iter().find(|name| head.headers.contains_key(*name)) {
+            return Err(unsupported(&format!("header `{name}`"), "points have no ETag"));
+        }
+        let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(&head.uri)
+            .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
+        let mut effect = Self::Real;
+        for (name, value) in parameters {
+            // Some clients flatten objects, as in `filter[year]=2020`.
+            let root = name.split(['[', '.']).next().unwrap_or_default();
+            if name == "dry_run" {
+                let dry_run = value.to_ascii_lowercase().parse().map_err(|_| {
+                    let why = "the query parameter `dry_run` must be `true` or `false`; nothing was done";
+                    ApiError::malformed(why.to_owned())
+                })?;
+                effect = effect.and(Some(dry_run));
+            } else if let Some(hint) = Kind::of(root).map(Kind::hint) {
+                return Err(unsupported(&format!("query parameter `{name:.64}`"), hint));
+            }
+        }
+        Ok(effect)
+    }
+}
+
+/// Returns what to send instead of an unknown field, if the field must not be ignored.
+pub(super) type Rule = fn(&Path<'_>) -> Option<&'static str>;
+
+/// The [`Rule`] for requests that only read.
+pub(super) fn of_read(field: &Path<'_>) -> Option<&'static str> {
+    let Path::Map { key, .. } = field else { return None };
+    Kind::of(key).filter(|kind| matches!(kind, Kind::Filter | Kind::Namespace)).map(Kind::hint)
+}
+
+/// The [`Rule`] for requests that change data.
+pub(super) fn of_change(field: &Path<'_>) -> Option<&'static str> {
+    let Path::Map { parent, key } = field else { return None };
+    let narrows = |kind: &Kind| match kind {
+        Kind::DryRun | Kind::Namespace | Kind::Scope => true,
+        // Within a point, these are more likely columns of the client's table than options.
+        Kind::Filter | Kind::Container | Kind::Condition => matches!(parent, Path::Root),
+        // The body has selected its points already, and `id` may name the request.
+        Kind::Selector => false,
+    };
+    Kind::of(key).filter(narrows).map(Kind::hint)
+}
+
+pub(super) fn unsupported(what: &str, hint: &str) -> ApiError {
+    ApiError::invalid(format!("{what} is not supported here: {hint}; nothing was done"))
+}
