@@ -17,6 +17,7 @@ pub(crate) mod data_nodes;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
 pub(crate) mod must_stop;
+pub(crate) mod newest_copy;
 mod remedy;
 mod rolled_back;
 pub(crate) mod safe_to_stop;

@@ -34,6 +34,7 @@ mod shard;
 mod since;
 mod splits;
 mod state;
+mod state_id;
 pub mod view;
 mod wall_clock;
 

@@ -15,7 +15,7 @@ use super::output::{View, list, maybe, word, yes_or_no};
 use super::target::Target;
 use super::terminal::Consent;
 use super::{repeated, splits};
-use crate::health::must_stop;
+use crate::health::{must_stop, newest_copy};
 use crate::text::bytes;
 
 #[derive(clap::Subcommand)]
@@ -57,7 +57,7 @@ pub(super) enum Verb {
     ForcePrimary {
         /// The shard
         id: u32,
-        /// A live data node among the shard's replicas; on any other node the shard starts empty
+        /// The live data node with the newest copy, as `shards show` names it; without a copy, the shard starts empty
         #[arg(long, value_name = "ID")]
         node: NodeId,
         /// Confirm that the writes that this node lacks will be lost
@@ -85,7 +85,8 @@ impl Verb {
             }
             Self::Show { id } => {
                 let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
-                let below = shard.waiting_for.iter().map(waiting_line).chain(splits::line(&shard)).collect();
+                let below = shard.waiting_for.iter().map(waiting_line).chain(splits::line(&shard));
+ let below = below.chain(newest_copy::comparison(&shard)).collect();
                 target.output.print(&json, &View { below, ..view(&[shard]).upright() })
             }
             Self::Split(split) => split.run(target, &cluster).await,
@@ -94,27 +95,11 @@ impl Verb {
                 target.output.print_all(&json, &explained(&explanation, node.as_ref())?)
             }
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
-                let (before, ShardDetails { shard, must_stop, .. }) =
-                    cluster.get(&format!("/v1/shards/{id}")).await?;
-                if !must_stop.is_empty() {
+                let (before, details) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
+                if !details.must_stop.is_empty() {
                     require_not_down(&cluster, &node).await?;
                 }
-                let loss = match shard.replicas.contains(&node) {
-                    true => format!("Writes that only {} have will be lost permanently", list(&shard.in_sync)),
-                    false if shard.learners.contains(&node) => {
-                        "Its copy is out of sync or incomplete: the writes that it lacks will be lost permanently"
-                            .to_owned()
-                    }
-                    false => format!(
-                        "It is not one of the replicas ({}): the shard may start EMPTY",
-                        list(&shard.replicas)
-                    ),
-                };
-                consent.confirm(&format!(
-                    "Shard {id} is {}. {node} will become its primary. {loss}.{}",
-                    word(&shard.status),
-                    must_stop::warning(&must_stop)
-                ))?;
+                consent.confirm(&consequences(&details, &node))?;
                 let request = ForcePrimaryRequest { node: node.clone(), accept_data_loss };
                 let json = match cluster
                     .write(Method::POST, &format!("/v1/shards/{id}/force-primary"), &request)
@@ -123,7 +108,7 @@ impl Verb {
                     // On a repeat, other copies may have caught up, so the cluster sees nothing to force.
                     Err(failure)
                         if failure.code.as_deref() == Some("conflict")
-                            && repeated::was_forced(&cluster, &shard, &node).await? =>
+                            && repeated::was_forced(&cluster, &details.shard, &node).await? =>
                     {
                         before
                     }
@@ -133,6 +118,29 @@ impl Verb {
             }
         }
     }
+}
+
+/// Describes what is lost if `node` is forced to become the primary.
+fn consequences(details: &ShardDetails, node: &NodeId) -> String {
+    let ShardDetails { shard, candidates, must_stop, .. } = details;
+    let loss = if shard.replicas.contains(node) || candidates.iter().any(|copy| copy.node == *node) {
+        "It overwrites all other copies: the writes that it lacks will be lost permanently".to_owned()
+    } else if shard.learners.contains(node) {
+        "Its copy is out of sync or incomplete: the writes that it lacks will be lost permanently".to_owned()
+    } else {
+        format!("It is not one of the replicas ({}): the shard may start EMPTY", list(&shard.replicas))
+    };
+    let (id, status, stop) = (shard.id, word(&shard.status), must_stop::warning(must_stop));
+    let mut lines = vec![format!("Shard {id} is {status}. {node} will become its primary. {loss}.{stop}")];
+    lines.extend(newest_copy::comparison(details));
+    lines.extend(newest_copy::newer_than(details, node).map(|newest| {
+        format!("WARNING: the newer copy on {newest} will be overwritten. To keep it, use --node={newest}.")
+    }));
+    lines.join("\n")
+}
+
+fn newest_line(ShardDetails { shard, candidates, .. }: &ShardDetails) -> Option<String> {
+    Some(format!("Shard {}: the newest copy on a live node is on {}.", shard.id, candidates.first()?.node))
 }
 
 /// Fails if the cluster would refuse to force `node` because it is unknown or down, so that the operator stops no node in vain.
@@ -170,7 +178,7 @@ fn view(shards: &[ShardDetails]) -> View {
         columns: &["SHARD", "STATUS", "PRIMARY", "REPLICAS", "IN-SYNC", "VECTORS", "SIZE"],
         wide_columns: &["FILLING", "EPOCH", "PARENT", "SPLIT-OFF"],
         rows: shards.iter().map(row).collect(),
-        below: shards.iter().filter_map(splits::line).collect(),
+        below: shards.iter().flat_map(|shard| splits::line(shard).into_iter().chain(newest_line(shard))).collect(),
         ..View::default()
     }
 }

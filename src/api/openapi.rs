@@ -172,6 +172,7 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         "rack" => (text, "Only items in this rack"),
         "shard" => (generator.subschema_for::<ShardId>().into(), "Only items that involve this shard"),
         "state_hash" => (switch, "Adds a hash of the replicated state"),
+        "state_id" => (text, "The `state_id` of earlier assignments"),
         "status" => (generator.subschema_for::<ShardStatus>().into(), "Only shards with this status"),
         "wait_for" => (one_of(["healthy", "degraded"]), "The status that ends the wait"),
         "wait_ms" => (

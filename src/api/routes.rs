@@ -118,7 +118,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Reports a data node's persisted history to a restored cluster
     POST   "/v1/nodes/{id}/history",        OwnNode,  Leader(Registration), NOTHING, NodeHistory => CurrentGeneration, resume::recovery::history;
     /// Returns or streams the shard copies assigned to a data node
-    GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "consistency"]), () => Events<FullAssignments>, assignments::assignments;
+    GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "state_id", "consistency"]), () => Events<FullAssignments>, assignments::assignments;
     /// Reports migration progress and the state of a data node's copies
     POST   "/v1/nodes/{id}/reports",        OwnNode,  Leader(NodeWrite),    NOTHING, reports::ReportsRequest => reports::ReportsResponse, reports::report;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_protocol::ids::{NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
 use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
-use super::Remedy;
+use super::{Remedy, newest_copy};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
 use crate::text::some;
@@ -54,7 +54,9 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
             some(unreported)
         );
     }
-    let Some((position, node)) = newest_copy(state, leader_view, row) else { return intact };
+    let candidates = newest_copy::candidates(state, leader_view, row);
+    let Some(newest) = candidates.first() else { return intact };
+    let (position, node) = (newest_copy::position(newest), &newest.node);
     let lacks = match position >= state.checkpoint(shard) {
         true => "has every write that the cluster knows of, but may lack the last ones",
         false => "lacks acknowledged writes",
@@ -63,16 +65,4 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
         "{intact}. Otherwise the newest copy of shard {shard} is on {node}, and {lacks}. To accept that, run `ruvector-cluster shards \
          force-primary {shard} --node={node} --accept-data-loss`, and check health again"
     )
-}
-
-/// Returns the full copy with the highest position on a live node, assigned or not. Ties go to a replica.
-fn newest_copy<'a>(
-    state: &Metadata,
-    leader_view: &'a LeaderView,
-    row: &ShardRow,
-) -> Option<(Position, &'a NodeId)> {
-    let is_full = |node: &NodeId| leader_view.held(node, row.id).is_some_and(|held| !held.filling);
-    let nodes = leader_view.nodes.iter().filter(|(node, _)| state.is_alive(node) && is_full(node));
-    let copies = nodes.filter_map(|(node, last)| Some((last.position(row.id)?, node)));
-    copies.max_by_key(|(position, node)| (*position, row.replicas.contains(node)))
 }

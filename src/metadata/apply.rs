@@ -59,7 +59,7 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
 ///   `without_quorum`.
 /// - Version 7: the replication factor can change, and shards can split.
-pub const COMMAND_VERSION: u32 = 7;
+pub const COMMAND_VERSION: u32 = 8;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {

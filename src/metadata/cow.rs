@@ -203,6 +203,17 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         }
     }
 
+    /// Returns the value of the highest key.
+    pub(super) fn last_value(&self) -> Option<&V> {
+        let mut node = &*self.root;
+        loop {
+            match node {
+                Node::Inner(children) => node = &children.last()?.1,
+                Node::Leaf(entries) => return entries.last().map(|(_, value)| value),
+            }
+        }
+    }
+
     /// Returns the entry with the lowest key.
     pub(super) fn first(&self) -> Option<(&K, &V)> {
         let mut node = &*self.root;

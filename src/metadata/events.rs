@@ -180,6 +180,10 @@ impl Events {
         self.older.from(&(revision, 0)).chain(self.recent.from(&(revision, 0))).map(|(_, event)| &**event)
     }
 
+    pub(super) fn newest(&self) -> Option<&EventRow> {
+        self.recent.last_value().map(|event| &event.row)
+    }
+
     /// Iterates over a snapshot of all events, in order.
     pub(super) fn owned(&self) -> impl Iterator<Item = Arc<StoredEvent>> + use<> {
         self.older.owned().chain(self.recent.owned()).map(|(_, event)| event)

@@ -28,6 +28,7 @@ mod install;
 mod lease;
 mod memory;
 mod reports;
+mod seen;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -60,12 +61,7 @@ pub use reports::{Outbox, Reporter};
 
 use install::Installer;
 use memory::Memory;
-
-/// Timeout of an attempt to register with one control node, in milliseconds.
-const ATTEMPT_MS: u64 = 2_000;
-
-/// Timeout of a registration with all its attempts, in milliseconds. Each failure is logged.
-const REGISTERING_MS: u64 = 3_000;
+use seen::Seen;
 
 /// New assignments for a host to install.
 #[derive(Clone, Debug)]
@@ -269,6 +265,7 @@ pub struct Agent {
     lease: LeaseWatch,
     outbox: Outbox,
     memory: Memory,
+    seen: Seen,
     /// The log says that the node has stopped serving because its lease expired. The node may serve again in a later session.
     is_stop_logged: AtomicBool,
     failed_heartbeats: Recurring,
@@ -301,15 +298,16 @@ impl Agent {
     ) -> Self {
         let (memory, is_stop_logged, failed_heartbeats) =
             (Memory::default(), AtomicBool::new(false), Recurring::default());
-        Self { config, control, host, clock, lease, outbox, memory, is_stop_logged, failed_heartbeats }
+        let seen = Seen::default();
+        Self { config, control, host, clock, lease, outbox, memory, seen, is_stop_logged, failed_heartbeats }
     }
 
     /// Persists the agent's knowledge in `cluster.json` in the existing directory `dir`: the control nodes that the node
     /// discovers, and the history that a restored cluster needs. Without this, the node forgets both when it restarts. Blocks to
-    /// read the file.
+    /// read the file. `seen.json` gets the id of the control nodes' latest state.
     #[must_use]
     pub fn remembering_in(self, dir: &Path) -> Self {
-        Self { memory: Memory::open(dir, &self.control), ..self }
+        Self { memory: Memory::open(dir, &self.control), seen: Seen::open(dir), ..self }
     }
 
     /// Registers and runs sessions until `shutdown`, then waits up to 2 s for other nodes to take over. When this returns, the
@@ -318,7 +316,12 @@ impl Agent {
     /// # Errors
     /// [`AgentError`]. The process should print it and exit.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), AgentError> {
-        let ended = self.serve(&shutdown).await;
+        let persisting = self.seen.persist();
+        let ended = tokio::select! {
+            biased;
+            ended = self.serve(&shutdown) => ended,
+            never = persisting => match never {},
+        };
         self.lease.reset();
         self.host.pause().await;
         ended
@@ -405,23 +408,15 @@ impl Agent {
 
     /// Registers, and retries until it succeeds: a node that has not registered can't be a primary.
     async fn register(&self) -> Result<Registered, AgentError> {
-        let registration = || {
-            let build = match self.host.split_report() {
-                Some(_) => ControlClient::registration_with_splits,
-                None => ControlClient::registration,
-            };
-            let call = build(&self.config.node, &self.config.registration)?;
-            Ok(call.within(ATTEMPT_MS, REGISTERING_MS))
-        };
         let mut backoff = Backoff::new(100, 2_000);
-        let mut call = registration().map_err(AgentError::Refused)?;
+        let mut call = self.registration().map_err(AgentError::Refused)?;
         loop {
             let error = match self.enter(&call).await {
                 Ok(registered) => {
                     if self.generation_is_current(registered.generation).await {
                         return Ok(registered);
                     }
-                    call = registration().map_err(AgentError::Refused)?;
+                    call = self.registration().map_err(AgentError::Refused)?;
                     format!(
                         "the control nodes are at generation {}, but this node has already seen generation {}",
                         registered.generation,
@@ -434,7 +429,7 @@ impl Agent {
                     // effect once, and can't end a session that a later registration started. A rejected registration gets a new
                     // key, since the old key would return the rejection again.
                     if error.status().is_some() {
-                        call = registration().map_err(AgentError::Refused)?;
+                        call = self.registration().map_err(AgentError::Refused)?;
                     } else {
                         // Unresponsive control nodes use up the timeout, and must not keep the node from trying the others.
                         self.control.prefer(self.control.preferred() + 1);

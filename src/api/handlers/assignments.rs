@@ -15,7 +15,8 @@ use tokio::sync::watch;
 
 use crate::api::app::App;
 use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::{Params, node_id};
+use crate::api::extract::parameters::{Consistency, Params, node_id};
+use crate::api::handlers::nodes::ahead;
 use crate::api::limits::Permit;
 use crate::api::response;
 use crate::metadata::{Metadata, view};
@@ -32,6 +33,11 @@ pub(crate) async fn assignments(
     let wait = params.wait()?;
     let permit = app.limits.stream()?;
     let state = app.read(&params).await?;
+    // A stale read may lack the state merely because this control node lags.
+    let seen = params.given("state_id").filter(|_| matches!(params.consistency(), Ok(Consistency::Linearizable)));
+    if seen.is_some_and(|state_id| state.lost_revision(state_id).is_some()) {
+        return Err(ahead::end_of_session());
+    }
     subscription.build(&state, since)?;
     if wants_stream(&headers) {
         return Ok(stream(app, subscription, since, permit));
@@ -40,7 +46,13 @@ pub(crate) async fn assignments(
     let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
     waiting.node = None;
     let body = subscription.build(&state, since)?;
-    response::ok(body.revision, &view::with_splits(&state, body))
+    response::ok(body.revision, &with_all_fields(&state, body))
+}
+
+fn with_all_fields(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
+    let mut full = view::with_splits(state, assigned);
+    full.state_id = state.state_id();
+    full
 }
 
 /// A data node that waits for assignments. The server drops a request whose connection breaks, and that is a sign that the node
@@ -130,7 +142,7 @@ impl Updates {
                 let body = self.subscription.build(&state, self.sent).ok()?;
                 self.first = false;
                 self.sent = body.revision;
-                return Some(view::with_splits(&state, body));
+                return Some(with_all_fields(&state, body));
             }
             tokio::select! {
                 changed = self.wakeups.changed() => changed.ok()?,

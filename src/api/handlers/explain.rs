@@ -10,6 +10,8 @@ use crate::api::extract::parameters::{Consistency, Params, shard_id};
 use crate::api::handlers::shards::no_shard;
 use crate::api::response::{self, HandlerResult};
 use crate::coordinator;
+use crate::health::newest_copy;
+use crate::api::handlers::rows;
 
 /// `GET /v1/shards/{id}/explain`.
 ///
@@ -29,6 +31,9 @@ pub(crate) async fn explain(
     let now = app.now();
     let from = state.clone();
     let explained = app.plan(move || coordinator::explain(&from, leader_view.as_deref(), now, id)).await?;
-    let explained = explained.ok_or_else(|| no_shard(&state, id))?;
+    let (mut explained, row) = explained.zip(state.shard(id)).ok_or_else(|| no_shard(&state, id))?;
+    for sentence in newest_copy::comparison(&rows::shard_now(&app, &state, row)) {
+        explained.summary += &format!(" {sentence}");
+    }
     response::ok(state.revision(), &explained)
 }

@@ -156,6 +156,12 @@ fn combine(
         (from_leader.findings, targets),
         app.clock.wall_ms(),
     );
+    let unavailable = health.reasons.iter_mut().find(|reason| reason.code == "shards_unavailable");
+    if let Some((reason, copies)) = unavailable.zip(from_leader.newest_copies) {
+        reason.detail += &format!("; {copies}");
+    }
+    // A rollback comes first, since it causes the other problems, and their remedies don't apply.
+    health.reasons.sort_by_key(|reason| reason.code != "nodes_ahead");
     let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
     health.extend(findings);
     lost.extend(control_nodes::out_of_contact(health.leader.as_ref(), members));

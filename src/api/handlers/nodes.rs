@@ -1,6 +1,6 @@
 //! Endpoints for data nodes: registration, heartbeats, drain and maintenance.
 
-mod ahead;
+pub(crate) mod ahead;
 mod heartbeat;
 mod registration;
 
@@ -25,7 +25,7 @@ use crate::api::handlers::resume::recovery;
 use crate::api::handlers::rows;
 use crate::api::peers::read_queue::RowView;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::health::{drain_plan, must_stop};
+use crate::health::{drain_plan, must_stop, newest_copy};
 use crate::metadata::{
     Answer, Command, DRAIN_OUTLASTS_MAINTENANCE, Register, Rejection, RejectionCode, RequestKey, Wish,
     end_the_drain,
@@ -92,7 +92,9 @@ pub(crate) async fn register(
     Path(id): Path<String>,
     registration: Registration,
 ) -> HandlerResult {
-    let (id, write) = (node_id(&id)?, registration.admit(&app.published())?);
+    let id = node_id(&id)?;
+    ahead::check_registration(&app, &id, registration.seen()).await?;
+    let write = registration.admit(&app.published())?;
     let body = write.body;
     check_host_port(&body.addr).map_err(|why| ApiError::invalid(format!("field `addr`: {why}")))?;
     if let Some(existence) = write.existence {
@@ -110,7 +112,7 @@ pub(crate) async fn register(
     let (fence, lease_over_of) = lease_over.unzip();
     let caller = write.caller.or_node(&id);
     let command = Command::Register(Register {
-        node: id,
+        node: id.clone(),
         addr: body.addr,
         store_id: body.store_id,
         zone: body.zone,
@@ -123,7 +125,7 @@ pub(crate) async fn register(
         if_match: write.if_match,
     });
     let proposed = app.propose_fenced(&caller, write.key, fence, command).await;
-    let (revision, answer) = proposed.map_err(|error| name_old_process(error, must_stop_addr.as_deref()))?;
+    let (revision, answer) = proposed.map_err(|error| explain_loss(&app, &id, error))?;
     let Answer::Registered { node: row } = answer else {
         return Err(ApiError::unexpected("a registration"));
     };
@@ -156,9 +158,16 @@ pub(crate) async fn register(
     response::tagged(row.revision, response::ok(revision, &registered))
 }
 
-/// Adds the process that must be stopped to a `last_copy` error, which suggests accepting the loss of data.
-fn name_old_process(mut error: ApiError, addr: Option<&str>) -> ApiError {
+/// Extends a `last_copy` error, which suggests accepting the loss of data. Adds the other copies of the
+/// node's shards, and the process that must be stopped.
+fn explain_loss(app: &App, node: &NodeId, mut error: ApiError) -> ApiError {
     if error.code == Code::Rejected(RejectionCode::LastCopy) {
+        let state = app.published();
+        let shards = state.shards_of(node).filter_map(|shard| state.shard(shard));
+        if let Some(copies) = app.leader_view().and_then(|view| newest_copy::summary(&state, &view, shards)) {
+            error.detail += &format!(". To keep more data, first run `shards force-primary` with {copies}");
+        }
+        let addr = state.node(node).and_then(|row| must_stop::for_new_store(&state, row));
         let process = addr.map(|addr| format!("the node's previous process, which had the address {addr}"));
         error.detail = must_stop::with_warning(&error.detail, process);
     }

@@ -9,7 +9,7 @@ use crate::api::app::App;
 use crate::api::extract::parameters::Params;
 use crate::api::peers::read_queue::NodeView;
 use crate::coordinator::splits;
-use crate::health::{must_stop, vectors};
+use crate::health::{must_stop, newest_copy, vectors};
 use crate::leader_view::LeaderView;
 use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
@@ -33,6 +33,10 @@ pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDet
 /// Returns a shard with all soft fields.
 pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> ShardDetails {
     let mut shard = shard(state, row, of_shard(row, leader_view));
+    if newest_copy::may_be_forced(state, row) {
+        shard.candidates = newest_copy::candidates(state, leader_view, row);
+        shard.unreported = newest_copy::unreported(state, leader_view, row);
+    }
     if let Some((shown, split)) = shard.split.as_mut().zip(state.split_of(row.id)) {
         shown.ready =
             Some(row.copies().filter(|node| splits::is_ready(leader_view, node, split)).cloned().collect());

@@ -16,7 +16,7 @@ use crate::api::extract::{JsonBody, Write};
 use crate::api::handlers::rows;
 use crate::api::peers::read_queue::RowView;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::health::must_stop;
+use crate::health::{must_stop, newest_copy};
 use crate::metadata::{Answer, Command, Metadata, view};
 
 /// The maximum number of keys in one `POST /v1/route`.
@@ -105,10 +105,14 @@ pub(crate) async fn force_primary(
     let id = shard_id(&id)?;
     if !write.body.accept_data_loss {
         let state = app.published();
-        return Err(ApiError::invalid(must_stop::with_warning(
-            "forcing a primary loses every write that only other copies have: confirm with \"accept_data_loss\": true",
-            state.shard(id).map(|row| must_stop::for_shard(&state, row)).unwrap_or_default(),
-        )));
+        let shard = state.shard(id).map(|row| rows::shard_now(&app, &state, row));
+        let mut detail = "forcing a primary loses every write that only other copies have: confirm with \
+                          \"accept_data_loss\": true".to_owned();
+        for sentence in shard.iter().flat_map(newest_copy::comparison) {
+            detail += &format!(". {}", sentence.trim_end_matches('.'));
+        }
+        let must_stop = shard.iter().flat_map(|shard| &shard.must_stop);
+        return Err(ApiError::invalid(must_stop::with_warning(&detail, must_stop)));
     }
     let command = Command::ForcePrimary { shard: id, node: write.body.node };
     let (revision, Answer::Shard { shard: row }) = app.propose_for(&write.caller, write.key, command).await?

@@ -38,6 +38,8 @@ pub(crate) struct LeaderReport {
     /// How many data nodes can receive copies.
     #[serde(rename = "takers")]
     pub(crate) eligible_targets: Option<usize>,
+    /// Names the newest copies of unavailable shards.
+    pub(crate) newest_copies: Option<String>,
 }
 
 /// The rows whose soft fields a follower requests.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::api::error::ApiError;
 use crate::api::extract::parameters::{node_id, shard_id};
+use crate::health::newest_copy::may_be_forced;
 use crate::metadata::Metadata;
 use crate::metadata::view::{NodeSoft, ShardSoft};
 
@@ -43,11 +44,12 @@ impl Row {
         path.strip_prefix("/v1/nodes/").and_then(|id| node_id(id).ok()).map(Self::Node)
     }
 
-    /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain or a split.
+    /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain or a split,
+    /// and the copies of an unavailable shard.
     pub(crate) fn is_covered_by_view(&self, state: &Metadata) -> bool {
         match self {
             Self::Node(id) => state.node(id).is_none_or(|row| row.intent != Intent::Draining),
-            Self::Shard(id) => state.split_of(*id).is_none(),
+            Self::Shard(id) => state.split_of(*id).is_none() && !state.shard(*id).is_some_and(|row| may_be_forced(state, row)),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_protocol::control::{Backoff, ControlError};
+use ruvector_cluster_protocol::control::{Answered, Backoff, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{AssignedSplits, FullAssignments};
 use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};
@@ -22,6 +22,8 @@ pub(super) struct Installer {
     incarnation: Incarnation,
     applied: Mutex<Applied>,
     revision: watch::Sender<Revision>,
+    /// The id of the last state that changed the assignments in this session. Each request names it.
+    state_id: watch::Sender<Option<String>>,
 }
 
 #[derive(Default)]
@@ -47,7 +49,7 @@ pub(super) enum Installed {
 
 impl Installer {
     pub(super) fn new(incarnation: Incarnation) -> Self {
-        Self { incarnation, applied: Mutex::default(), revision: watch::channel(Revision(0)).0 }
+        Self { incarnation, applied: Mutex::default(), revision: watch::channel(Revision(0)).0, state_id: watch::Sender::new(None) }
     }
 
     /// Returns the installed revision.
@@ -79,7 +81,7 @@ impl Session<'_> {
             let wait_ms = self.agent.config.poll_wait_ms;
             let at = *answering.borrow_and_update();
             let answered = tokio::select! {
-                answered = self.agent.control.full_assignments(node, since, wait_ms, at) => answered,
+                answered = self.fetch(since, wait_ms, at) => answered,
                 // The sender lives as long as the session, so this is never an error.
                 _ = answering.changed() => {
                     since = self.installer.revision();
@@ -117,7 +119,7 @@ impl Session<'_> {
         let mut since = self.installer.revision();
         let mut backoff = Backoff::new(10, 200);
         while self.installer.revision() < assigned {
-            match self.agent.control.full_assignments(&self.agent.config.node, since, 0, Some(by)).await {
+            match self.fetch(since, 0, Some(by)).await {
                 Ok(answered) => match self.install(answered.body).await? {
                     Installed::Unknown => return Ok(Some(SessionEnd::Unknown)),
                     Installed::Yes | Installed::Older | Installed::Failed => {
@@ -136,8 +138,13 @@ impl Session<'_> {
         Ok(None)
     }
 
+    async fn fetch(&self, since: Revision, wait_ms: u64, at: Option<usize>) -> Result<Answered<FullAssignments>, ControlError> {
+        let (node, state_id) = (&self.agent.config.node, self.installer.state_id.borrow().clone());
+        self.agent.control.assignments_after(node, since, state_id.as_deref(), wait_ms, at).await
+    }
+
     async fn install(&self, response: FullAssignments) -> Result<Installed, AgentError> {
-        let FullAssignments { assigned: answer, splits, .. } = response;
+        let FullAssignments { assigned: answer, splits, state_id, .. } = response;
         let mut applied = self.installer.applied.lock().await;
         if answer.incarnation > self.installer.incarnation {
             return Ok(Installed::Unknown);
@@ -153,6 +160,10 @@ impl Session<'_> {
             || !update.removed.is_empty()
             || applied.revision == Revision(0)
             || splits != applied.splits;
+        if is_news && let Some(state_id) = state_id {
+            self.installer.state_id.send_replace(Some(state_id.clone()));
+            self.agent.seen.note(state_id);
+        }
         if is_news {
             self.agent.memory.note_assignments(&self.agent.config.node, &update).await;
         }

@@ -37,8 +37,15 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError`].
     pub fn registration_with_splits(node: &NodeId, request: &RegisterRequest) -> Result<Call, ControlError> {
-        let request = FullRegistration { node: request.clone(), splits: true };
-        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), &request)?.urgent())
+        Self::full_registration(node, &FullRegistration { splits: true, ..request.clone().into() })
+    }
+
+    /// Like [`ControlClient::registration`], with all fields.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub fn full_registration(node: &NodeId, request: &FullRegistration) -> Result<Call, ControlError> {
+        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
     }
 
     /// Sends `POST /v1/nodes/{id}/heartbeat`. After `attempt_timeout_ms`, the next control node is tried too. A late response
@@ -67,7 +74,7 @@ impl ControlClient {
         wait_ms: u64,
         at: Option<usize>,
     ) -> Result<Answered<AssignmentsResponse>, ControlError> {
-        self.assignments_as(node, since, wait_ms, at).await
+        self.assignments_as(node, since, None, wait_ms, at).await
     }
 
     /// Like [`ControlClient::assignments`], including the cuts of the shards.
@@ -81,13 +88,29 @@ impl ControlClient {
         wait_ms: u64,
         at: Option<usize>,
     ) -> Result<Answered<FullAssignments>, ControlError> {
-        self.assignments_as(node, since, wait_ms, at).await
+        self.assignments_as(node, since, None, wait_ms, at).await
+    }
+
+    /// Like [`ControlClient::full_assignments`]. `state_id` comes from earlier assignments of this session.
+    ///
+    /// # Errors
+    /// [`ControlError`]. 409 `stale_incarnation` if the control nodes were rolled back to before that state.
+    pub async fn assignments_after(
+        &self,
+        node: &NodeId,
+        since: Revision,
+        state_id: Option<&str>,
+        wait_ms: u64,
+        at: Option<usize>,
+    ) -> Result<Answered<FullAssignments>, ControlError> {
+        self.assignments_as(node, since, state_id, wait_ms, at).await
     }
 
     async fn assignments_as<T: serde::de::DeserializeOwned>(
         &self,
         node: &NodeId,
         since: Revision,
+        state_id: Option<&str>,
         wait_ms: u64,
         at: Option<usize>,
     ) -> Result<Answered<T>, ControlError> {
@@ -103,6 +126,9 @@ impl ControlClient {
             .urgent();
         if since > Revision(0) {
             call = call.query("delta", true);
+        }
+        if let Some(state_id) = state_id {
+            call = call.query("state_id", state_id);
         }
         call.first = at;
         self.send(&call).await

@@ -5,8 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Migration, Shard};
-use crate::ids::NodeId;
-use crate::ids::ShardId;
+use crate::ids::{Epoch, NodeId, ShardId};
 
 /// A message that a data node must send before a shard or a migration can make progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +27,28 @@ impl AwaitedReport {
     }
 }
 
+/// A copy that an operator could force to become the primary. A higher `(epoch, position)` is newer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Candidate {
+    /// The data node that has the copy.
+    pub node: NodeId,
+    /// The epoch of the copy's last write.
+    pub epoch: Epoch,
+    /// The number of that write.
+    pub position: u64,
+    /// The number of vectors in the copy.
+    pub vectors: u64,
+}
+
+impl Candidate {
+    /// Describes the copy that `node` has reported.
+    pub fn new(node: NodeId, held: &super::HeldShard) -> Self {
+        Self { node, epoch: held.epoch, position: held.position, vectors: held.vectors }
+    }
+}
+
 /// A shard with all fields of `GET /v1/shards`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -43,6 +64,13 @@ pub struct ShardDetails {
     /// the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub must_stop: Vec<NodeId>,
+    /// Only for an unavailable shard: the complete copies on live nodes, newest first. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<Candidate>,
+    /// Only for an unavailable shard: the nodes whose out-of-sync copies may be newer than `candidates`,
+    /// because they are down or have not reported yet. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreported: Vec<NodeId>,
     /// The shard that this one was split off from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<ShardId>,
@@ -64,6 +92,8 @@ impl ShardDetails {
             shard,
             waiting_for,
             must_stop: Vec::new(),
+            candidates: Vec::new(),
+            unreported: Vec::new(),
             from: None,
             into: Vec::new(),
             split: None,

@@ -117,6 +117,29 @@ pub struct FullRegistration {
     /// Whether the node can split its copies. From its first split on, a cluster rejects nodes that can't.
     #[serde(default)]
     pub splits: bool,
+    /// What the node has received from the control nodes. If they lack any of it, they were rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<SeenState>,
+}
+
+impl From<RegisterRequest> for FullRegistration {
+    fn from(node: RegisterRequest) -> Self {
+        Self { node, splits: false, seen: None }
+    }
+}
+
+/// The latest state of the control nodes that a data node has acted on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(default)]
+pub struct SeenState {
+    /// The `state_id` of the last assignments that changed anything.
+    pub state_id: Option<String>,
+    /// The cluster that the node's copies belong to.
+    pub cluster_id: Option<String>,
+    /// The highest id of a shard that was split off by a cut of these copies.
+    pub last_split_off: Option<ShardId>,
 }
 
 /// The response of `GET /v1/nodes/{id}/assignments`, with all fields.
@@ -130,11 +153,15 @@ pub struct FullAssignments {
     /// An entry for each shard in `assignments` that has cuts or is being divided.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub splits: Vec<AssignedSplits>,
+    /// An opaque id of the state that these assignments come from. A node returns it when it polls or
+    /// registers, so that the control nodes can detect that they were rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_id: Option<String>,
 }
 
 impl From<AssignmentsResponse> for FullAssignments {
     fn from(assigned: AssignmentsResponse) -> Self {
-        Self { assigned, splits: Vec::new() }
+        Self { assigned, splits: Vec::new(), state_id: None }
     }
 }
 
@@ -170,6 +197,13 @@ pub struct SplitReport {
     /// The halves that the node is building.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halves: Option<HalvesReport>,
+}
+
+impl SplitReport {
+    /// Returns the highest id of a shard that was split off by one of `cuts`.
+    pub fn last_split_off(&self) -> Option<ShardId> {
+        self.cuts.iter().filter_map(|(_, cuts)| Some(cuts.last()?.into)).max()
+    }
 }
 
 /// A node's progress in dividing a copy.

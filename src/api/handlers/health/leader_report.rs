@@ -15,7 +15,7 @@ use crate::api::handlers::resume::recovery;
 use crate::api::handlers::security;
 use crate::api::peers::messages::LeaderReport;
 use crate::api::response::{self, HandlerResult};
-use crate::health::{data_nodes, drains, splits};
+use crate::health::{data_nodes, drains, newest_copy, splits};
 use crate::metadata::Metadata;
 
 /// `GET /v1/troubles`. A stale read on a follower returns an empty report.
@@ -40,6 +40,7 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport
     LeaderReport {
         findings,
         eligible_targets: Some(data_nodes::eligible_targets(state, &leader_view)),
+        newest_copies: newest_copy::summary(state, &leader_view, state.shards()),
         stopped: data_nodes::stopped(state, &leader_view),
         moving: drains::moving(state, &leader_view),
     }

@@ -1,13 +1,15 @@
 //! `POST /v1/nodes/{id}/heartbeat`: validates a data node's heartbeat, and has the coordinator renew the node's lease.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use http::request::Parts;
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse};
 use serde::Serialize;
 
+use super::ahead;
 use crate::api::app::App;
 use crate::api::caller::Caller;
 use crate::api::error::ApiError;
@@ -79,6 +81,10 @@ pub(crate) async fn heartbeat(
     if request.installed_revision > app.published().revision() {
         Box::pin(check_revision(&app, &node, &mut request)).await?;
     }
+    if app.nodes_ahead.stopping(&node).is_some() {
+        return Err(ahead::end_of_session());
+    }
+    let split_off = request.splits.as_ref().and_then(|splits| splits.last_split_off());
     let stops = trouble.stopped;
     if stops {
         // Record the stop first, so that the final heartbeat doesn't revive a node that is committed as down.
@@ -86,6 +92,7 @@ pub(crate) async fn heartbeat(
     }
     let mut response = app.coordinator.renew_lease(&node, &request).await?;
     app.coordinator.observe_trouble(&node, request.incarnation, trouble);
+    observe_split_off(&app, &node, split_off);
     app.coordinator.observe_inventory(&node, request.incarnation, lists_copies, disk_total_bytes);
     if let Some(incarnation) = stored_incarnation.filter(|stored| *stored == request.incarnation) {
         app.coordinator.observe_stored_incarnation(&node, incarnation);
@@ -114,6 +121,14 @@ pub(crate) async fn heartbeat(
     response::ok(revision, &renewal).map(|response| with_version(&app, response))
 }
 
+/// Reports a cut that the cluster lacks. Older data nodes name their cuts only in heartbeats. A quorum must
+/// have confirmed the published state since the heartbeat arrived.
+fn observe_split_off(app: &App, node: &NodeId, split_off: Option<ShardId>) {
+    if let Some(shard) = split_off.filter(|shard| app.published().has_lost_split(*shard)) {
+        app.nodes_ahead.observe(node, format!("split-off shard {shard}"), BTreeSet::new());
+    }
+}
+
 /// Rejects an `installed_revision` that the cluster has not reached. Otherwise the node would count as up to date forever, and
 /// get leases for shards of which it is no longer the primary.
 ///
@@ -128,7 +143,7 @@ async fn check_revision(app: &App, node: &NodeId, request: &mut FullHeartbeat) -
         request.installed_revision = installed.min(current);
         return Ok(());
     }
-    app.nodes_ahead.observe(node, installed);
+    app.nodes_ahead.observe(node, format!("revision {installed}"), BTreeSet::new());
     Err(ApiError::invalid(format!(
         "field `installed_revision`: {installed} is in the future, the cluster is at revision {current}; no lease was extended. \
          Send the `revision` of the assignments that you have installed. After you register, send 0 until you have read your \
