@@ -29,6 +29,7 @@ mod status;
 mod target;
 mod terminal;
 mod tokens;
+mod verify;
 mod waiting;
 
 use std::ffi::OsString;

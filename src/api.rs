@@ -33,6 +33,7 @@ pub(crate) use app::Setup;
 #[allow(deprecated, reason = "a released path")]
 pub use compat::news;
 pub use error::{ApiError, Code, no_place};
+pub(crate) use handlers::verifications::recorder::record_damage;
 pub use limits::{Limits, Place};
 pub use openapi::shapes::{Events, File, Metrics, Page};
 pub use peers::codec::{answer_forwarded, is_urgent};

@@ -13,6 +13,7 @@
 pub(crate) mod certificates;
 pub(crate) mod control_links;
 pub(crate) mod control_nodes;
+pub(crate) mod damage;
 pub(crate) mod data_nodes;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
@@ -23,6 +24,7 @@ mod rolled_back;
 pub(crate) mod safe_to_stop;
 pub(crate) mod splits;
 pub(crate) mod state;
+pub(crate) mod storage_reports;
 #[cfg(test)]
 mod tests;
 pub(crate) mod vectors;

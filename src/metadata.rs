@@ -16,6 +16,7 @@ mod command;
 mod cow;
 mod entry;
 mod events;
+pub(crate) mod integrity;
 mod location;
 mod logged;
 pub(crate) mod members;
@@ -49,6 +50,7 @@ pub use command::{
 pub use entry::{Entry, Extension, Operation};
 pub use events::EventRow;
 pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
+pub use integrity::IntegrityCommand;
 pub(crate) use location::ChangedPlace;
 pub use members::RecordMembers;
 pub use migration::MigrationRow;

@@ -186,6 +186,7 @@ pub async fn start_with(
         Limits::new(max_connections()),
         parts.request_prefix,
     );
+    tasks.push((node.spawn(api::record_damage(app.clone())), "damage reports"));
     let router = api::router_allowing(app.with(setup, security.clone()), extras.allowed_origins);
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);

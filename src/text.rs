@@ -62,6 +62,12 @@ pub(crate) fn some(all: impl IntoIterator<Item = impl Display>) -> String {
     }
 }
 
+/// Formats a count with its noun, like `1 shard` or `2 shards`.
+pub(crate) fn counted(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
 /// Quotes a word for a shell, if necessary.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain =

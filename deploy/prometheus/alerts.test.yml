@@ -338,3 +338,35 @@ tests:
               summary: "The control nodes of cluster bad have run different versions for a day"
               remedy: ruvector-cluster status
               runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#mixed-versions
+
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_unrepaired_rows{cluster="bad",instance="n1",state="lost"}
+        values: 2x9
+      - series: ruvector_cluster_unrepaired_rows{cluster="good",instance="n1",state="lost"}
+        values: 0x9
+      - series: ruvector_cluster_unrepaired_rows{cluster="good",instance="n1",state="damaged"}
+        values: 2x9
+      - series: ruvector_cluster_data_node_damaged_copies{cluster="bad",instance="n1",node="d1"}
+        values: 1x9
+      - series: ruvector_cluster_data_node_damaged_copies{cluster="bad",instance="n1",node="d2"}
+        values: 0x9
+    alert_rule_test:
+      - {alertname: RuvectorRowsLost, eval_time: 0m, exp_alerts: []}
+      - alertname: RuvectorRowsLost
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: bad}
+            exp_annotations:
+              summary: "Cluster bad has rows of which no copy is intact"
+              remedy: ruvector-cluster health
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#rows-lost
+      - {alertname: RuvectorDamageFound, eval_time: 0m, exp_alerts: []}
+      - alertname: RuvectorDamageFound
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, node: d1}
+            exp_annotations:
+              summary: "Data node d1 had damaged data in the last 24 hours"
+              remedy: ruvector-cluster events --kind damage,rows
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#damage-found

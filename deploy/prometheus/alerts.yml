@@ -26,7 +26,7 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
       - alert: RuvectorNeedsAttention
-        expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="healthy",code!="shards_splitting"}[1m])) == 1
+        expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="healthy",code!~"shards_splitting|damage_repaired"}[1m])) == 1
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -44,6 +44,25 @@ groups:
           summary: "No control node of cluster {{ $labels.cluster }} reports a leader"
           remedy: ruvector-cluster status
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#no-leader
+
+      - alert: RuvectorRowsLost
+        expr: max by (cluster) (max_over_time(ruvector_cluster_unrepaired_rows{state="lost"}[1m])) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has rows of which no copy is intact"
+          remedy: ruvector-cluster health
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#rows-lost
+
+      # Also fires for repaired damage, which may be the first sign of a failing disk.
+      - alert: RuvectorDamageFound
+        expr: max by (cluster, node) (max_over_time(ruvector_cluster_data_node_damaged_copies[1m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Data node {{ $labels.node }} had damaged data in the last 24 hours"
+          remedy: ruvector-cluster events --kind damage,rows
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#damage-found
 
       # Data nodes report this themselves, so it also fires for a node that only the control nodes can't reach.
       - alert: RuvectorServingWithoutLease

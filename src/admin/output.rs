@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::failure::{Failure, printable};
+pub(super) use crate::text::counted;
 use crate::text::duration;
 
 /// Longer lines are hard to read, however wide the terminal is.
@@ -171,12 +172,6 @@ pub(super) fn maybe(value: Option<impl Display>) -> String {
 
 pub(super) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     maybe(items.into_iter().map(|item| item.to_string()).reduce(|all, item| all + "," + &item))
-}
-
-/// Formats a count with its noun, like `1 shard` or `2 shards`.
-pub(super) fn counted(count: impl Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 pub(super) fn yes_or_no(value: bool) -> String {

@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
 use super::target::Target;
 use super::terminal::Consent;
-use super::{repeated, splits};
+use super::{repeated, splits, verify};
 use crate::health::{must_stop, newest_copy};
 use crate::text::bytes;
 
@@ -53,11 +53,13 @@ pub(super) enum Verb {
     },
     /// Split a shard in two while it serves; `settings set split_bytes=SIZE` does that automatically
     Split(splits::Split),
+    /// Read, compare and repair all copies now; with --wait, exits with 3 unless all are then intact
+    Verify(verify::Verify),
     /// Promote an out-of-sync copy of an unavailable shard; use only if all in-sync copies are permanently lost
     ForcePrimary {
         /// The shard
         id: u32,
-        /// The live data node with the newest copy, as `shards show` names it; without a copy, the shard starts empty
+        /// The node with the newest copy (see `shards show`); on one without a copy, the shard starts empty
         #[arg(long, value_name = "ID")]
         node: NodeId,
         /// Confirm that the writes that this node lacks will be lost
@@ -86,10 +88,11 @@ impl Verb {
             Self::Show { id } => {
                 let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
                 let below = shard.waiting_for.iter().map(waiting_line).chain(splits::line(&shard));
- let below = below.chain(newest_copy::comparison(&shard)).collect();
+                let below = below.chain(newest_copy::comparison(&shard)).collect();
                 target.output.print(&json, &View { below, ..view(&[shard]).upright() })
             }
             Self::Split(split) => split.run(target, &cluster).await,
+            Self::Verify(verify) => verify.run(target, &cluster).await,
             Self::Explain { id, node } => {
                 let (json, explanation) = cluster.get(&format!("/v1/shards/{id}/explain")).await?;
                 target.output.print_all(&json, &explained(&explanation, node.as_ref())?)
@@ -178,7 +181,10 @@ fn view(shards: &[ShardDetails]) -> View {
         columns: &["SHARD", "STATUS", "PRIMARY", "REPLICAS", "IN-SYNC", "VECTORS", "SIZE"],
         wide_columns: &["FILLING", "EPOCH", "PARENT", "SPLIT-OFF"],
         rows: shards.iter().map(row).collect(),
-        below: shards.iter().flat_map(|shard| splits::line(shard).into_iter().chain(newest_line(shard))).collect(),
+        below: shards
+            .iter()
+            .flat_map(|shard| splits::line(shard).into_iter().chain(newest_line(shard)))
+            .collect(),
         ..View::default()
     }
 }

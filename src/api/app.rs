@@ -24,6 +24,7 @@ use crate::api::handlers::map::cache::MapCache;
 use crate::api::handlers::nodes::NodesAhead;
 use crate::api::handlers::resume::arrivals::Arrivals;
 use crate::api::handlers::vector_count::VectorCountCache;
+use crate::api::handlers::verifications::recorder::DamageRecorder;
 use crate::api::limits::Limits;
 use crate::api::middleware::control_nodes::ControlNodes;
 use crate::api::middleware::foreign_nodes::ForeignNodes;
@@ -93,6 +94,7 @@ pub struct App {
     /// Data nodes that return after a restore.
     pub(crate) arrivals: Arrivals,
     pub(crate) nodes_ahead: NodesAhead,
+    pub(crate) damage: DamageRecorder,
     pub(crate) control_nodes: ControlNodes,
     /// Unset if security is disabled.
     pub(crate) security: OnceLock<Arc<Security>>,
@@ -138,6 +140,7 @@ impl App {
             foreign_nodes: ForeignNodes::default(),
             arrivals: Arrivals::default(),
             nodes_ahead: NodesAhead::default(),
+            damage: DamageRecorder::default(),
             control_nodes: ControlNodes::default(),
             security: OnceLock::new(),
             setup: OnceLock::new(),

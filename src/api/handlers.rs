@@ -31,4 +31,5 @@ pub(crate) mod splits;
 pub(crate) mod status;
 pub(crate) mod tokens;
 pub(crate) mod vector_count;
+pub(crate) mod verifications;
 pub(crate) mod watch;

@@ -96,6 +96,7 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         let schema = match collection {
             "/v1/shards" => generator.subschema_for::<ShardId>(),
             "/v1/migrations" => generator.subschema_for::<MigrationId>(),
+            "/v1/verifications" => generator.subschema_for::<Revision>(),
             _ => generator.subschema_for::<NodeId>(),
         };
         all.push(json!({ "name": "id", "in": "path", "required": true, "schema": schema }));

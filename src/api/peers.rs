@@ -133,6 +133,11 @@ impl<'a> Peers<'a> {
         self.get_from_leader(&format!("/v1/migrations/{id}")).await
     }
 
+    /// Like [`Peers::migration`], for `GET /v1/verifications/{id}`.
+    pub(crate) async fn verification(self, id: u64) -> Result<Option<Response<Bytes>>, ApiError> {
+        self.get_from_leader(&format!("/v1/verifications/{id}")).await
+    }
+
     /// `POST /v1/told` on the leader.
     async fn row_views(self, leader: u64, request: &RowViewsRequest) -> Result<RowViews, ApiError> {
         let body = serde_json::to_vec(request).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;

@@ -24,7 +24,7 @@ use ruvector_cluster_protocol::wire::{
     FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
     MigrateRequest, MigrationDetails, NodeHistory, PatchNodeRequest, PatchSettingsRequest, Plan,
     RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
-    ShardDetails, SplitRequest, TransferRequest, WatchResponse,
+    ShardDetails, SplitRequest, TransferRequest, Verification, VerificationRequest, WatchResponse,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -38,7 +38,7 @@ use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, map, members,
     migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, settings, shards,
-    splits, status, tokens, vector_count, watch,
+    splits, status, tokens, vector_count, verifications, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -91,6 +91,10 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, SplitRequest => With<202, ShardDetails>, splits::start;
     /// Cancels the split of a shard
     DELETE "/v1/shards/{id}/split",         Operator, Leader(Write),        NOTHING, () => With<202, ShardDetails>, splits::cancel;
+    /// Makes the data nodes read, compare and repair the copies of one shard or of all
+    POST   "/v1/verifications",             Operator, Leader(Write),        NOTHING, VerificationRequest => With<202, Verification>, verifications::start;
+    /// Returns the progress or the result of a verification
+    GET    "/v1/verifications/{id}",        Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => Verification, verifications::get;
 
     // Data nodes, for operators.
     /// Lists data nodes

@@ -4,20 +4,19 @@
 //! commits a cut once every copy is in sync and has built its halves, so that writes pause only briefly.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::hashing::MAX_CUTS;
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::{ActiveSplit, Metadata, ShardRow, SplitCommand, SplitStep};
+use crate::metadata::{ActiveSplit, EventRow, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
+use crate::text::{bytes, bytes_needed};
 
 /// A shard with fewer keys is not split automatically, since its halves would be uneven.
 pub(super) const MIN_KEYS: u64 = 1_000;
-/// The disk space that the halves need, as a multiple of the shard's keys and values. Nodes also check their files' size.
-const SPACE_FACTOR: u64 = 3;
 
 /// Whether the shard's nodes are building its halves. Balancing leaves such a shard alone.
 pub(crate) fn is_dividing(state: &Metadata, shard: ShardId) -> bool {
@@ -33,14 +32,28 @@ pub(crate) fn unable_nodes<'a>(state: &'a Metadata, view: &LeaderView) -> Vec<&'
     counted.map(|row| &row.id).filter(|node| view.liveness.splits_of(node).is_none()).collect()
 }
 
-/// Returns a node of the shard that lacks the disk space for the halves.
-pub(crate) fn node_without_space<'a>(view: &LeaderView, shard: &'a ShardRow) -> Option<&'a NodeId> {
-    shard.full_copies().find(|node| {
-        let free_bytes = view.nodes.get(*node).and_then(|last| last.disk_free_bytes);
-        view.held(node, shard.id)
-            .zip(free_bytes)
-            .is_some_and(|(held, free)| free < held.size_bytes.saturating_mul(SPACE_FACTOR))
+/// Returns a node of the shard that lacks the disk space for the halves, and a clause with the amounts.
+pub(crate) fn node_without_space<'a>(view: &LeaderView, shard: &'a ShardRow) -> Option<(&'a NodeId, String)> {
+    shard.full_copies().find_map(|node| {
+        let free = view.nodes.get(node)?.disk_free_bytes?;
+        let needed = split_space_bytes(view.held(node, shard.id)?.size_bytes);
+        (free < needed)
+            .then(|| (node, format!("it needs {} free, and has {}", bytes_needed(needed), bytes(free))))
     })
+}
+
+/// Returns the leader's cancellations of each shard's splits, since a split of it last ended otherwise.
+pub(crate) fn failed_splits(state: &Metadata) -> BTreeMap<ShardId, Vec<&EventRow>> {
+    let mut failed = BTreeMap::<_, Vec<_>>::new();
+    for event in state.events(Revision(0), usize::MAX).take_while(|_| state.requires_splits()) {
+        let Some(shard) = event.shard else { continue };
+        match event.kind.as_str() {
+            "split_cancelled" if event.actor == "coordinator" => failed.entry(shard).or_default().push(event),
+            "split_cancelled" | "split" => drop(failed.remove(&shard)),
+            _ => {}
+        }
+    }
+    failed
 }
 
 fn halves_of<'a>(view: &'a LeaderView, node: &NodeId, split: &ActiveSplit) -> Option<&'a HalvesReport> {
@@ -76,7 +89,8 @@ pub(crate) fn waits_for(
     };
     let own = || {
         if split.phase == SplitPhase::Queued {
-            return node_without_space(view, shard).map(|node| format!("free disk space on {node}"));
+            return node_without_space(view, shard)
+                .map(|(node, amounts)| format!("free disk space on {node} ({amounts})"));
         }
         let building = shard
             .copies()

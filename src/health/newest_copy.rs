@@ -15,7 +15,9 @@ const MAX_EXAMINED: usize = 256;
 
 /// Whether an operator may force a primary. In a suspended cluster, the resume chooses the newest copies.
 pub(crate) fn may_be_forced(state: &Metadata, row: &ShardRow) -> bool {
-    state.shard_counts().unavailable > 0 && !state.is_suspended() && state.shard_status(row) == ShardStatus::Unavailable
+    state.shard_counts().unavailable > 0
+        && !state.is_suspended()
+        && state.shard_status(row) == ShardStatus::Unavailable
 }
 
 pub(super) fn position(copy: &Candidate) -> Position {
@@ -33,12 +35,17 @@ pub(crate) fn candidates(state: &Metadata, view: &LeaderView, row: &ShardRow) ->
 
 /// Returns the nodes with an out-of-sync copy that can't be compared now.
 pub(crate) fn unreported(state: &Metadata, view: &LeaderView, row: &ShardRow) -> Vec<NodeId> {
-    let has_reported = |node: &NodeId| state.is_alive(node) && view.nodes.get(node).is_some_and(|last| last.complete);
+    let has_reported =
+        |node: &NodeId| state.is_alive(node) && view.nodes.get(node).is_some_and(|last| last.complete);
     row.copies().filter(|node| !row.in_sync.contains(node) && !has_reported(node)).cloned().collect()
 }
 
 /// Names the newest copies of the first unavailable shards among `shards`, as a noun phrase.
-pub(crate) fn summary<'a>(state: &Metadata, view: &LeaderView, shards: impl Iterator<Item = &'a ShardRow>) -> Option<String> {
+pub(crate) fn summary<'a>(
+    state: &Metadata,
+    view: &LeaderView,
+    shards: impl Iterator<Item = &'a ShardRow>,
+) -> Option<String> {
     let count = MAX_EXAMINED.min(state.shard_counts().unavailable as usize);
     let unavailable = shards.filter(|row| may_be_forced(state, row)).take(count);
     let newest = unavailable.filter_map(|row| {
@@ -54,7 +61,8 @@ pub(crate) fn summary<'a>(state: &Metadata, view: &LeaderView, shards: impl Iter
 
 /// Returns sentences that compare the shard's copies. There are none unless the shard is unavailable.
 pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
-    let describe = |copy: &Candidate| format!("{} (epoch {}, write {})", copy.node, copy.epoch, copy.position);
+    let describe =
+        |copy: &Candidate| format!("{} (epoch {}, write {})", copy.node, copy.epoch, copy.position);
     let mut sentences = Vec::new();
     if let [newest, others @ ..] = &shard.candidates[..] {
         sentences.push(format!("The newest copy on a live node is on {}.", describe(newest)));
@@ -63,7 +71,10 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
         }
     }
     if !shard.unreported.is_empty() {
-        sentences.push(format!("These nodes are down or have not reported yet, and may have a newer copy: {}.", some(&shard.unreported)));
+        sentences.push(format!(
+            "These nodes are down or have not reported yet, and may have a newer copy: {}.",
+            some(&shard.unreported)
+        ));
     }
     sentences
 }

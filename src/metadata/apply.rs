@@ -15,6 +15,7 @@
 mod checkpoints;
 mod commit;
 mod idempotency;
+mod integrity;
 mod members;
 mod migrations;
 mod nodes;
@@ -169,6 +170,7 @@ impl Tx<'_> {
             Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
             Extension::Settings(command) => self.change_settings(command),
             Extension::Split(command) => self.run_split(command),
+            Extension::Integrity(command) => self.change_integrity(&command.0).map(|()| Answer::Done),
         }
     }
 

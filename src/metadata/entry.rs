@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::RaiseCheckpoints;
 use super::command::{Command, Envelope, RequestKey};
+use super::integrity::IntegrityCommand;
 use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
 use super::runtime_settings::SettingsCommand;
@@ -34,6 +35,8 @@ pub enum Extension {
     Settings(SettingsCommand),
     /// Splits a shard.
     Split(SplitCommand),
+    /// Records damaged data, or starts or ends a verification.
+    Integrity(IntegrityCommand),
 }
 
 /// The operation that an entry requests.

@@ -109,6 +109,7 @@ impl Metadata {
         state.checkpoints.shards = self.checkpoints.shards.clone();
         state.policy = Arc::new(PolicyRow {
             revision: raise.revision(self.policy.revision),
+            integrity: None,
             members: self.members().map(|row| Arc::new(row.restored())),
             settings: self
                 .policy

@@ -12,6 +12,7 @@ use super::command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
 use super::entry::{Extension, Operation};
+use super::integrity::{IntegrityChange, IntegrityCommand, KNOWS_INTEGRITY};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_SETTINGS, SettingsCommand};
@@ -58,6 +59,11 @@ impl Extension {
                 | SplitCommand::Cancel { shard: _, into: _, reason: _ }
                 | SplitCommand::Restore(_),
             ) => KNOWS_SPLITS,
+            Self::Integrity(IntegrityCommand(
+                IntegrityChange::Verify { shard: _ }
+                | IntegrityChange::Finish { id: _, result: _ }
+                | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
+            )) => KNOWS_INTEGRITY,
         }
     }
 }

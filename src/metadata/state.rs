@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::checkpoints::Checkpoints;
 use super::cow::CowMap;
 use super::events::Events;
+use super::integrity::IntegrityRow;
 use super::logged;
 use super::members::MembersRow;
 use super::migration::MigrationRow;
@@ -109,6 +110,9 @@ pub(super) struct PolicyRow {
     /// From command version 5 on. It is no part of the policy, and shares its row because `RowKey` can't grow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) members: Option<Arc<MembersRow>>,
+    /// From command version 8 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) integrity: Option<Arc<IntegrityRow>>,
     /// From command version 6 on. Shares the row for the same reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) settings: Option<SettingsRow>,

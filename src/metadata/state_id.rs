@@ -37,9 +37,11 @@ impl Metadata {
         let mut numbers = fields.split('.').map_while(|field| field.parse::<u64>().ok());
         let (revision, event_revision) = (Revision(numbers.next()?), Revision(numbers.next()?));
         let event_ms = numbers.next()?;
-        let has_event = self.events.from(event_revision).next().is_some_and(|event| {
-            (event.row.revision, event.row.at_ms) == (event_revision, event_ms)
-        });
+        let has_event = self
+            .events
+            .from(event_revision)
+            .next()
+            .is_some_and(|event| (event.row.revision, event.row.at_ms) == (event_revision, event_ms));
         let was_newest = self.events(event_revision, 1).all(|next| next.revision > revision);
         let is_comparable = event_revision > self.events_compacted_below();
         let has_diverged = is_comparable && !(has_event && was_newest);
@@ -67,8 +69,15 @@ mod tests {
 
     #[test]
     fn rollback_is_detected_even_after_the_revision_has_caught_up() {
-        let settings = Settings { num_shards: 2, replication_factor: 1, failure_timeout_ms: 5_000, lease_ms: 4_000, heartbeat_interval_ms: 1_000 };
-        let changed = |state: &Metadata, time_ms| after(state, time_ms, Command::SetPaused { paused: !state.paused() });
+        let settings = Settings {
+            num_shards: 2,
+            replication_factor: 1,
+            failure_timeout_ms: 5_000,
+            lease_ms: 4_000,
+            heartbeat_interval_ms: 1_000,
+        };
+        let changed =
+            |state: &Metadata, time_ms| after(state, time_ms, Command::SetPaused { paused: !state.paused() });
         let old = after(&Metadata::new(), 1, Command::Found { cluster_id: "c".to_owned(), settings });
         let (seen, diverged) = (changed(&old, 2), changed(&changed(&old, 3), 4));
         let id = seen.state_id().unwrap();

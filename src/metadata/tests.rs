@@ -4,6 +4,7 @@ mod batched_reports;
 mod bounds;
 mod frozen;
 mod golden;
+mod integrity;
 mod properties;
 mod recovery;
 mod replication_factor;

@@ -48,6 +48,9 @@ fn log(EventRow { kind, node, shard, detail, .. }: &EventRow) {
             tracing::info!(node, "data node up: {}", detail())
         }
         "failover" => tracing::info!(shard, "failover: {}", detail()),
+        "damage_found" => tracing::warn!(node, shard, "damaged data found: {}", detail()),
+        "damage_repaired" => tracing::info!(node, shard, "damaged data repaired: {}", detail()),
+        "rows_lost" => tracing::error!(node, shard, "data lost: {}", detail()),
         _ => {}
     }
 }

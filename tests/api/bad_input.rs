@@ -32,6 +32,7 @@ const WITH_BODY: &[(&str, &str, bool)] = &[
     ("POST", "/v1/nodes/d1/maintenance", true),
     ("POST", "/v1/shards/0/force-primary", true),
     ("POST", "/v1/shards/0/split", true),
+    ("POST", "/v1/verifications", true),
     ("POST", "/v1/route", true),
     ("POST", "/v1/migrations", true),
     ("POST", "/v1/rebalance", true),

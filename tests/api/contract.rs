@@ -58,6 +58,7 @@ async fn every_field_of_the_contract_is_there() {
     let served = Served::start().await;
     data_nodes(&served).await;
     shards(&served).await;
+    verifications(&served).await;
     migrations(&served).await;
     rebalancing(&served).await;
     control_cluster(&served).await;
@@ -97,7 +98,7 @@ async fn data_nodes(served: &Served) {
     assert_eq!(result["ignored"], json!(["newer_field"]));
 
     let assigned = get(served, "/v1/nodes/d1/assignments?since=0&wait_ms=0").await;
-    has(&assigned, "", "generation revision node incarnation full assignments removed");
+    has(&assigned, "", "generation revision node incarnation full assignments removed state_id");
     has(&assigned, "assignments[]", "shard epoch founding role in_sync_version in_sync copies migration");
     has(&assigned, "assignments[].copies[]", "node addr incarnation role down");
 
@@ -304,4 +305,12 @@ async fn force_primary(served: &Served) {
     let forced = call(&served.api, "POST", &path, force(true), 200).await;
     has(&forced, "", SHARD);
     assert_eq!((&forced.body["primary"], &forced.body["in_sync"]), (&json!(free), &json!([free])));
+}
+
+async fn verifications(served: &Served) {
+    let fields = "id shard status created_at copies verified_copies waiting_for unverified_nodes found_rows \
+        repaired_rows found_files repaired_files damaged_rows lost_rows differing_rows damage";
+    let started = call(&served.api, "POST", "/v1/verifications", None, 202).await;
+    has(&started, "", fields);
+    has(&get(served, &format!("/v1/verifications/{}?wait_ms=30000", started.body["id"])).await, "", fields);
 }

@@ -1,5 +1,6 @@
 //! Data nodes that speak HTTP without the library, and make the mistakes of a first version.
 
+mod damage;
 mod splits;
 
 use serde_json::{Value, json};

@@ -144,6 +144,7 @@ async fn a_used_key_is_refused_on_every_write(served: &Served) {
         ("POST", "/v1/nodes/nobody/reports", lost),
         ("POST", "/v1/shards/0/split", json!({})),
         ("DELETE", "/v1/shards/0/split", json!({})),
+        ("POST", "/v1/verifications", json!({})),
         ("POST", "/v1/shards/0/force-primary", json!({"node": "d1", "accept_data_loss": true})),
         ("POST", "/v1/migrations", json!({"shard": 0, "to": "d1"})),
         ("DELETE", "/v1/migrations/1", json!({})),

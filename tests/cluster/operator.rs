@@ -4,6 +4,7 @@ mod commands;
 mod control_nodes;
 mod data_nodes;
 mod member_events;
+mod outdated;
 mod remedies;
 
 use std::process::Stdio;

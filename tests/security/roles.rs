@@ -31,6 +31,7 @@ const CONTROL_NODE: &str = "
     GET    /v1/shards                     reader writer operator admin control
     GET    /v1/shards/{id}                reader writer operator admin control
     GET    /v1/shards/{id}/explain        reader writer operator admin control
+    GET    /v1/verifications/{id}         reader writer operator admin control
     GET    /v1/nodes                      reader writer operator admin control
     GET    /v1/nodes/{id}                 reader writer operator admin control
     GET    /v1/migrations                 reader writer operator admin control
@@ -57,6 +58,7 @@ const CONTROL_NODE: &str = "
     DELETE /v1/nodes/{id}/maintenance     operator admin control
     POST   /v1/shards/{id}/split          operator admin control
     DELETE /v1/shards/{id}/split          operator admin control
+    POST   /v1/verifications              operator admin control
     POST   /v1/migrations                 operator admin control
     DELETE /v1/migrations/{id}            operator admin control
     POST   /v1/rebalance                  operator admin control

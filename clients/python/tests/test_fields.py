@@ -55,6 +55,16 @@ class Fields(Scripted):
         control = self.node(lambda _: Reply(200, {**report, "must_stop": ["d1"]}), tells_members=True)
         self.assertEqual(self.client(control.addr).resume_cluster(dry_run=True).must_stop, ("d1",))
 
+    def test_lost_ids_stay_text(self) -> None:
+        rows = dict(damaged_rows=0, lost_rows=1, differing_rows=0)
+        body = dict(
+            rows, id=9, status="damaged", created_at=NOON_TEXT, copies=1, verified_copies=1, waiting_for=[],
+            unverified_nodes=[], found_rows=1, repaired_rows=0, found_files=0, repaired_files=0,
+            damage=[dict(rows, node="d1", shard=0, detail="", lost_ids=["007"])],
+        )
+        self.assertEqual(self.told(body).verify_shards(0).damage[0].lost_ids, ("007",))
+        self.assertEqual(json.loads(self.control.asked[-1].body), {"shard": 0})
+
     def test_health_reasons(self) -> None:
         old = {"code": "c", "detail": "d"}
         health = self.told({**HEALTH, "reasons": [old, {**old, "remedy": "r", "status": "degraded", "nodes": ["d1"]}]}).health()

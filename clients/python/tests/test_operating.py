@@ -26,6 +26,11 @@ class Operating(unittest.TestCase):
         node = self.client.node("d1")
         self.assertLessEqual(node.disk_free_bytes, node.disk_total_bytes)
 
+    def test_a_shard_is_verified(self) -> None:
+        result = self.client.verification(self.client.verify_shards(1).id, wait_ms=25_000)
+        self.assertEqual((result.shard, result.status, result.damage), (1, "intact", ()))
+        self.assertGreater(result.verified_copies, 0)
+
     def test_events_are_filtered_and_ordered(self) -> None:
         def registered(**filters: object) -> list[object]:
             return list(self.client.events(kind=["registered", "removed"], page_size=2, **filters))

@@ -25,6 +25,7 @@ mod shard;
 mod space;
 mod split;
 mod trouble;
+mod verification;
 mod watch;
 
 pub use admin::*;
@@ -41,6 +42,7 @@ pub use shard::*;
 pub use space::*;
 pub use split::*;
 pub use trouble::*;
+pub use verification::*;
 pub use watch::*;
 
 /// A timestamp, serialized as RFC 3339 in UTC.

@@ -34,7 +34,8 @@ pub(crate) async fn assignments(
     let permit = app.limits.stream()?;
     let state = app.read(&params).await?;
     // A stale read may lack the state merely because this control node lags.
-    let seen = params.given("state_id").filter(|_| matches!(params.consistency(), Ok(Consistency::Linearizable)));
+    let seen =
+        params.given("state_id").filter(|_| matches!(params.consistency(), Ok(Consistency::Linearizable)));
     if seen.is_some_and(|state_id| state.lost_revision(state_id).is_some()) {
         return Err(ahead::end_of_session());
     }

@@ -7,11 +7,11 @@ use axum::extract::{Path, State};
 use crate::api::app::App;
 use crate::api::error::ApiError;
 use crate::api::extract::parameters::{Consistency, Params, shard_id};
+use crate::api::handlers::rows;
 use crate::api::handlers::shards::no_shard;
 use crate::api::response::{self, HandlerResult};
 use crate::coordinator;
 use crate::health::newest_copy;
-use crate::api::handlers::rows;
 
 /// `GET /v1/shards/{id}/explain`.
 ///

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use http::HeaderMap;
+use prometheus_client::metrics::counter::ConstCounter;
 use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
 use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
@@ -18,6 +19,7 @@ use crate::api::handlers::health::self_report;
 use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
+use crate::health::damage;
 use crate::leader_view::LeaderView;
 use crate::metadata::NodeRow;
 use crate::metrics::Levels;
@@ -43,6 +45,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     );
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
+        add_damage(&mut scrape, &app);
         let (_, health) = health::assess_locally(&app).await;
         scrape.gauge(
             "control_failures_tolerated",
@@ -109,6 +112,33 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     let failing =
         troubles.nodes().flat_map(|node| troubles.failing(node)).filter(|(_, failing)| failing.is_certain());
     app.metrics.observe_troubles(unreachable.count() as u64, failing.count() as u64);
+}
+
+fn add_damage(scrape: &mut Scrape, app: &App) {
+    let state = app.published();
+    let total = state.total_damage();
+    for (name, help, count) in [
+        ("damaged_rows_found", "Rows that data nodes have found damaged or missing", total.found_rows),
+        ("damaged_rows_repaired", "Rows that were restored from another copy", total.repaired_rows),
+        ("damaged_files_found", "Files that data nodes have found damaged or missing", total.found_files),
+        ("damaged_files_repaired", "Damaged files that were replaced", total.repaired_files),
+    ] {
+        scrape.add(name, help, ConstCounter::new(count));
+    }
+    let rows = app.damage.reports(&state).unresolved_rows(None);
+    let by_state = [("damaged", rows.damaged), ("lost", rows.lost), ("differing", rows.differing)];
+    let help = "Rows that wait for a good copy, that no copy has, or that differ between copies";
+    scrape.gauges("unrepaired_rows", help, ["state"], by_state.map(|(name, count)| ([name], count as f64)));
+    let recent: Vec<_> = damage::recent(&state, app.clock.wall_ms()).collect();
+    let of_node = |row: &NodeRow| recent.iter().filter(|copy| copy.node == row.id).count() as f64;
+    let by_node = state.nodes().map(|row| ([row.id.as_str()], of_node(row)));
+    let help = "A data node's copies that had damage in the last 24 hours, even if it was repaired";
+    scrape.gauges("data_node_damaged_copies", help, ["node"], by_node);
+    scrape.gauge(
+        "verifications_active",
+        "Verifications that are running",
+        state.running_verifications().count() as u64,
+    );
 }
 
 fn levels(app: &App) -> Levels {

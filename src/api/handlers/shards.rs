@@ -107,7 +107,8 @@ pub(crate) async fn force_primary(
         let state = app.published();
         let shard = state.shard(id).map(|row| rows::shard_now(&app, &state, row));
         let mut detail = "forcing a primary loses every write that only other copies have: confirm with \
-                          \"accept_data_loss\": true".to_owned();
+                          \"accept_data_loss\": true"
+            .to_owned();
         for sentence in shard.iter().flat_map(newest_copy::comparison) {
             detail += &format!(". {}", sentence.trim_end_matches('.'));
         }

@@ -54,9 +54,9 @@ fn check_nodes(state: &Metadata, view: &LeaderView, id: ShardId) -> Result<(), A
         return Err(Rejection { code: RejectionCode::Conflict, detail }.into());
     }
     match node_without_space(view, shard) {
-        Some(node) => Err(ApiError::invalid(format!(
-            "{node} lacks the disk space to split shard {id}: it needs 3 times the shard's size"
-        ))),
+        Some((node, amounts)) => {
+            Err(ApiError::invalid(format!("{node} lacks the disk space to split shard {id}: {amounts}")))
+        }
         None => Ok(()),
     }
 }

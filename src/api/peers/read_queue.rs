@@ -49,7 +49,10 @@ impl Row {
     pub(crate) fn is_covered_by_view(&self, state: &Metadata) -> bool {
         match self {
             Self::Node(id) => state.node(id).is_none_or(|row| row.intent != Intent::Draining),
-            Self::Shard(id) => state.split_of(*id).is_none() && !state.shard(*id).is_some_and(|row| may_be_forced(state, row)),
+            Self::Shard(id) => {
+                state.split_of(*id).is_none()
+                    && !state.shard(*id).is_some_and(|row| may_be_forced(state, row))
+            }
         }
     }
 }

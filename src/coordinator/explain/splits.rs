@@ -4,7 +4,9 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::wire::SplitPhase;
 
 use super::{Case, at};
-use crate::coordinator::splits::{MIN_KEYS, describe_wait, unable_nodes, waits_for, wanted_splits};
+use crate::coordinator::splits::{
+    MIN_KEYS, describe_wait, failed_splits, unable_nodes, waits_for, wanted_splits,
+};
 use crate::metadata::ActiveSplit;
 use crate::text::{bytes, bytes_needed, some};
 
@@ -23,6 +25,9 @@ impl Case<'_> {
             Some(split) => Some(self.split_in_progress(split)),
             None => self.automatic_split(),
         });
+        if let Some(last) = failed_splits(self.metadata).get(&id).and_then(|failed| failed.last()) {
+            sentences.push(format!("Its last split was cancelled: {}.", last.detail));
+        }
         sentences
     }
 

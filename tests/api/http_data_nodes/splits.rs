@@ -10,15 +10,15 @@ const SPLIT: &str = "/v1/shards/0/split";
 
 impl World {
     /// Reports a copy of shard 0 with 1 MiB, and the heartbeat's other `fields`.
-    async fn report_copy(&self, vectors: u64, mut fields: Value) {
+    pub(super) async fn report_copy(&self, vectors: u64, mut fields: Value) -> Value {
         fields["incarnation"] = 1.into();
         fields["installed_revision"] = self.get("/v1/nodes/a/assignments").await["revision"].take();
         fields["shards"] =
             json!([{"id": 0, "epoch": 1, "position": 0, "size_bytes": 1 << 20, "vectors": vectors}]);
-        self.heartbeat("a", fields, 200).await;
+        self.heartbeat("a", fields, 200).await
     }
 
-    async fn open(self) -> Self {
+    pub(super) async fn open(self) -> Self {
         self.propose(&["a"]).await;
         self.report_copy(1_000, json!({"splits": {}})).await;
         self
@@ -127,9 +127,9 @@ async fn explain_and_health_say_why_a_large_shard_does_not_split() {
     for (fields, explained, reported) in [
         (json!({}), "have not reported that they can split: a", "can't split: a"),
         (
-            json!({"splits": {}, "disk_free_bytes": 1 << 20}),
+            json!({"splits": {}, "disk_free_bytes": 18 << 20}),
             "free disk space on a",
-            "without the disk space: a",
+            "without the disk space: a (it needs 19.0 MiB free, and has 18.0 MiB)",
         ),
     ] {
         world.report_copy(1_000, fields).await;
@@ -165,4 +165,23 @@ async fn the_rust_client_requests_and_cancels_a_split() {
     world.report_copy(1_000, json!({"splits": {"halves": {"into": 2, "rows_left": 0}}})).await;
     world.until(SHARD, |shard| shard["split"].is_null()).await;
     assert_eq!(client.full_map(StaleReads::Allowed).await.unwrap().split_off[0].id, ShardId(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_reports_repeated_cancellations_until_a_split_succeeds() {
+    let world = World::start().await.open().await;
+    for (into, error, is_reported) in
+        [(1, Some("no space"), false), (2, Some("no space"), true), (3, None, false)]
+    {
+        let halves = json!({"into": into, "rows_left": 0, "error": error});
+        world.report_copy(1_000, json!({"splits": {"halves": halves}})).await;
+        call(&world.api, "POST", SPLIT, None, 202).await;
+        world.until(SHARD, |shard| shard["split"].is_null()).await;
+        assert_eq!(world.get("/v1/health").await.to_string().contains("splits_failing"), is_reported);
+        if is_reported {
+            let cause = "a cannot build the halves: no space";
+            assert_says(&world.reason("splits_failing").await["detail"], &format!("2 times, last: {cause}"));
+            world.assert_explains(cause).await;
+        }
+    }
 }

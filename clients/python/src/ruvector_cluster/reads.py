@@ -11,6 +11,7 @@ from .caller import Call, Caller, Success
 from .errors import BadAnswer, ConfigError
 from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migration, Node, Policy, Settings, Shard, ShardMap
 from .model.enums import EventOrder, ShardStatus
+from .model.verifications import Verification
 from .paths import Consistency, consistency_of, migration_path, node_path, number, shard_path, time_text
 
 #: The length of one long poll, in milliseconds. Control nodes allow 60 s, but shorter polls detect a failed node sooner.
@@ -97,6 +98,15 @@ class Reads:
             migration = self._get(path, query, consistency, slice_ms).read(Migration)
             if migration.is_ended or _slice_ms(until) == 0:
                 return migration
+
+    def verification(self, id: int, *, wait_ms: int = 0) -> Verification:
+        """Returns one verification. With `wait_ms`, first waits up to that long for it to end."""
+        path, until = f"/v1/verifications/{number('id', id)}", _after_ms(wait_ms)
+        while True:
+            slice_ms = _slice_ms(until)
+            verification = self._get(path, {"wait_ms": slice_ms or None}, None, slice_ms).read(Verification)
+            if verification.is_ended or _slice_ms(until) == 0:
+                return verification
 
     def health(
         self,

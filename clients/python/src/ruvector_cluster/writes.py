@@ -16,6 +16,7 @@ from typing import Any, Iterable, Literal, Mapping, Optional, Union
 
 from .caller import Call, Caller, Success, checked_key
 from .model import Leader, Member, Migration, Node, Plan, Policy, ResumeReport, Settings, Shard, Strategy, WithoutQuorum
+from .model.verifications import Verification
 from .paths import member_path, migration_path, node_path, number, shard_path
 from .reads import policy_of
 
@@ -183,13 +184,24 @@ class Writes:
         """Deletes a data node, and returns the revision of the change. Raises Conflict (`holds_shards`) while it has copies."""
         return self._revision("DELETE", node_path(node), idempotency_key, if_revision)
 
+    def verify_shards(
+        self, shard: Optional[int] = None, *, idempotency_key: Optional[str] = None
+    ) -> Verification:
+        """Makes the data nodes read, compare and repair the copies of one shard, or of all.
+
+        Returns at once. `verification` waits for the result. Raises Conflict if 16 verifications are running.
+        """
+        body = {"shard": None if shard is None else number("shard", shard)}
+        return self._write("POST", "/v1/verifications", body, idempotency_key).read(Verification)
+
     def force_primary(
         self, shard: int, node: str, *, accept_data_loss: bool, idempotency_key: Optional[str] = None
     ) -> Shard:
         """Makes a node the shard's primary and its only in-sync copy. Use it when no in-sync copy will come back.
 
         Writes that only other copies have are lost, so `accept_data_loss` must be True. First stop the nodes in
-        `Shard.must_stop`: one that is only cut off would keep serving the shard.
+        `Shard.must_stop`: one that is only cut off would keep serving the shard. The node overwrites all other
+        copies, so choose the first of `Shard.candidates`, which is the newest.
         """
         body = {"node": node, "accept_data_loss": accept_data_loss}
         return self._write("POST", f"{shard_path(shard)}/force-primary", body, idempotency_key).read(Shard)

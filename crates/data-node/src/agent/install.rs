@@ -49,7 +49,12 @@ pub(super) enum Installed {
 
 impl Installer {
     pub(super) fn new(incarnation: Incarnation) -> Self {
-        Self { incarnation, applied: Mutex::default(), revision: watch::channel(Revision(0)).0, state_id: watch::Sender::new(None) }
+        Self {
+            incarnation,
+            applied: Mutex::default(),
+            revision: watch::channel(Revision(0)).0,
+            state_id: watch::Sender::new(None),
+        }
     }
 
     /// Returns the installed revision.
@@ -138,7 +143,12 @@ impl Session<'_> {
         Ok(None)
     }
 
-    async fn fetch(&self, since: Revision, wait_ms: u64, at: Option<usize>) -> Result<Answered<FullAssignments>, ControlError> {
+    async fn fetch(
+        &self,
+        since: Revision,
+        wait_ms: u64,
+        at: Option<usize>,
+    ) -> Result<Answered<FullAssignments>, ControlError> {
         let (node, state_id) = (&self.agent.config.node, self.installer.state_id.borrow().clone());
         self.agent.control.assignments_after(node, since, state_id.as_deref(), wait_ms, at).await
     }

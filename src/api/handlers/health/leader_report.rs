@@ -15,7 +15,7 @@ use crate::api::handlers::resume::recovery;
 use crate::api::handlers::security;
 use crate::api::peers::messages::LeaderReport;
 use crate::api::response::{self, HandlerResult};
-use crate::health::{data_nodes, drains, newest_copy, splits};
+use crate::health::{damage, data_nodes, drains, newest_copy, splits};
 use crate::metadata::Metadata;
 
 /// `GET /v1/troubles`. A stale read on a follower returns an empty report.
@@ -33,7 +33,8 @@ pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport
         findings.extend(drains::stalled(state, &node, &drain.blocked));
     }
     findings.extend(drains::stalled_migrations(state, &leader_view, app.now()));
-    findings.extend(splits::findings(state, &leader_view));
+    findings.extend(splits::findings(state, &leader_view, app.now()));
+    findings.extend(damage::findings(state, &leader_view, &app.damage.reports(state), app.now().wall_ms));
     findings.extend(recovery::leader_findings(app, state, &leader_view));
     findings.extend(app.nodes_ahead.finding());
     findings.extend(security::data_node_findings(app, state));

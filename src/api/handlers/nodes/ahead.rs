@@ -84,7 +84,11 @@ impl NodesAhead {
         let advice = "Don't force primaries or empty any data node. Restart the control nodes with their \
                       up-to-date disks, if those exist. Otherwise save a backup now and restore it: \
                       `cluster resume` then chooses the newest copies";
-        Some(Finding::new(status, "nodes_ahead", detail).about(nodes.keys()).remedy(advice, "snapshot restore --help"))
+        Some(
+            Finding::new(status, "nodes_ahead", detail)
+                .about(nodes.keys())
+                .remedy(advice, "snapshot restore --help"),
+        )
     }
 }
 
@@ -98,7 +102,11 @@ fn evidence(state: &Metadata, seen: &SeenState) -> Option<String> {
 }
 
 /// Refuses the registration of a node that is ahead, or that shares a shard with such a node.
-pub(super) async fn check_registration(app: &App, node: &NodeId, seen: Option<&SeenState>) -> Result<(), ApiError> {
+pub(super) async fn check_registration(
+    app: &App,
+    node: &NodeId,
+    seen: Option<&SeenState>,
+) -> Result<(), ApiError> {
     // A new leader may not have applied everything yet, so only a linearizable read is proof.
     if let Some(seen) = seen.filter(|seen| evidence(&app.published(), seen).is_some()) {
         let state = Box::pin(app.read_linearizable()).await?;

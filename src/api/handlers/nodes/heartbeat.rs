@@ -17,6 +17,7 @@ use crate::api::extract::parameters::node_id;
 use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::handlers::certificates::with_version;
 use crate::api::response::{self, HandlerResult};
+use crate::health::storage_reports::StorageReport;
 
 /// The maximum number of suspected nodes in a response. The list only saves data nodes a timeout.
 const MAX_SUSPECTED: usize = 64;
@@ -84,6 +85,11 @@ pub(crate) async fn heartbeat(
     if app.nodes_ahead.stopping(&node).is_some() {
         return Err(ahead::end_of_session());
     }
+    let storage = StorageReport {
+        incarnation: request.incarnation,
+        integrity: request.integrity.take(),
+        blocked_compaction: trouble.blocked_compaction,
+    };
     let split_off = request.splits.as_ref().and_then(|splits| splits.last_split_off());
     let stops = trouble.stopped;
     if stops {
@@ -110,6 +116,7 @@ pub(crate) async fn heartbeat(
         let suspected = app.coordinator.look(|view| view.suspected(&state).take(MAX_SUSPECTED).collect());
         response.suspected = suspected.unwrap_or_default();
     }
+    response.verify = app.damage.observe(&state, &node, storage);
     response.without_quorum = state.without_quorum();
     response.pending_revision = state
         .node(&node)

@@ -127,6 +127,8 @@ class AsyncClient(Mirror):
     cancel_migration = awaited(Client.cancel_migration)
     split_shard = awaited(Client.split_shard)
     cancel_split = awaited(Client.cancel_split)
+    verify_shards = awaited(Client.verify_shards)
+    verification = awaited(Client.verification)
     rebalance = awaited(Client.rebalance)
     put_policy = awaited(Client.put_policy)
     set_settings = awaited(Client.set_settings)

@@ -25,15 +25,18 @@ from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingM
 from .nodes import BlockedCopy, Drain, Node
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
-from .shards import AwaitedReport, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap, Split, SplitOffShard
+from .shards import AwaitedReport, Candidate, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap, Split, SplitOffShard
+from .verifications import DamagedCopy, Verification
 
 __all__ = [
     "AwaitedReport",
     "Balance",
     "BlockedCopy",
+    "Candidate",
     "Cluster",
     "CopyExplained",
     "CopyRole",
+    "DamagedCopy",
     "Drain",
     "Event",
     "EventOrder",
@@ -83,5 +86,6 @@ __all__ = [
     "SplitOffShard",
     "SplitPhase",
     "Strategy",
+    "Verification",
     "WithoutQuorum",
 ]

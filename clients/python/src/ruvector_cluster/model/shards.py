@@ -19,6 +19,16 @@ class AwaitedReport:
     detail: str
 
 
+@dataclass(frozen=True)
+class Candidate:
+    """A copy that `force_primary` could choose. A higher `(epoch, position)` is newer."""
+
+    node: str
+    epoch: int
+    position: int
+    vectors: int
+
+
 @open_dataclass
 class Split:
     """A split in progress. `phase`: queued or dividing."""
@@ -67,6 +77,10 @@ class Shard:
     split: Optional[Split] = field(default=None, compare=False)
     #: Only from `split_shard`: the id of the new shard. After a retry, that split may have ended.
     requested: Optional[int] = field(default=None, compare=False)
+    #: Only for an unavailable shard: the complete copies on live nodes, newest first. Not replicated.
+    candidates: tuple[Candidate, ...] = field(default=(), compare=False)
+    #: Only for an unavailable shard: nodes that may have a newer copy, but have not reported it.
+    unreported: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def must_stop(self) -> tuple[str, ...]:

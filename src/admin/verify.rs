@@ -1,0 +1,86 @@
+//! `shards verify`: makes the data nodes scrub their copies now, and waits for the result.
+
+use http::Method;
+use ruvector_cluster_protocol::wire::{Verification, VerificationStatus};
+use serde_json::json;
+
+use super::connected::{Connected, typed};
+use super::failure::{Exit, Failure};
+use super::output::{View, word};
+use super::target::Target;
+use super::waiting::{self, Wait};
+use crate::health::damage::PROBLEMS;
+use crate::text::{counted, some};
+
+#[derive(clap::Args)]
+pub(super) struct Verify {
+    /// The shard; by default, all shards
+    id: Option<u32>,
+    /// Show this earlier verification, instead of starting one
+    #[arg(long, value_name = "VERIFICATION", conflicts_with = "id")]
+    show: Option<u64>,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+impl Verify {
+    pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
+        let get = async |id: u64| cluster.get::<Verification>(&format!("/v1/verifications/{id}")).await;
+        let mut json = match self.show {
+            Some(id) => get(id).await?.0,
+            None => cluster.write(Method::POST, "/v1/verifications", &json!({ "shard": self.id })).await?,
+        };
+        let id = typed::<Verification>(&json)?.id;
+        let follow = target.aimed(&format!("ruvector-cluster shards verify --show {id} --wait"));
+        if self.wait.wait {
+            let unfinished = format!("the verification continues; `{follow}` follows it");
+            json = waiting::until(self.wait.timeout, &unfinished, async |progress| {
+                let (json, now) = get(id).await?;
+                if !now.waiting_for.is_empty() {
+                    let step = format!("Verifying on {}", some(&now.waiting_for));
+                    progress.show(&step, &format!(": {} of {} done", now.verified_copies, now.copies));
+                }
+                Ok((now.status != VerificationStatus::Running).then_some(json))
+            })
+            .await?;
+        }
+        let verification: Verification = typed(&json)?;
+        target.output.print(&json, &View::done(id, &describe(&verification, &follow)))?;
+        match verification.status {
+            VerificationStatus::Damaged => Err(Failure::new(Exit::Unhealthy, "some rows are not repaired")),
+            VerificationStatus::Incomplete => {
+                Err(Failure::new(Exit::Unhealthy, "some copies are not verified"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn describe(verification: &Verification, follow: &str) -> String {
+    let Verification { id, shard, status, copies, verified_copies, unverified_nodes, .. } = verification;
+    let scope = shard.map_or("all shards".to_owned(), |shard| format!("shard {shard}"));
+    let amount = |rows: u64, files: u64| format!("{}, {}", counted(rows, "row"), counted(files, "file"));
+    let mut lines = vec![
+        format!("Verification {id} of {scope}: {}", word(status)),
+        format!("Copies verified: {verified_copies} of {copies}"),
+        format!("Damage found: {}", amount(verification.found_rows, verification.found_files)),
+        format!("Repaired: {}", amount(verification.repaired_rows, verification.repaired_files)),
+    ];
+    if !unverified_nodes.is_empty() {
+        lines.push(format!(
+            "Not verified on {}: a node is down, runs a build that can't verify, or could not read or \
+             compare a copy.",
+            some(unverified_nodes)
+        ));
+    }
+    for problem in &PROBLEMS {
+        let copies = verification.damage.iter().filter_map(|one| problem.describe(&one.node, &one.copy));
+        if let Some(copies) = copies.reduce(|all, copy| all + "\n  " + &copy) {
+            lines.push(format!("There are {}:\n  {copies}\n{}.", problem.what, problem.advice));
+        }
+    }
+    if *status == VerificationStatus::Running {
+        lines.push(format!("To wait for the result:\n  {follow}"));
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,138 @@
+//! Reports damaged, lost and repaired data, and deleted data that can't leave a disk.
+//!
+//! Damage affects the status only until it is repaired. A notice then remains, since the disk may be failing.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::CopyIntegrity;
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use super::Remedy;
+use super::storage_reports::StorageReports;
+use crate::leader_view::LeaderView;
+use crate::metadata::Metadata;
+use crate::metadata::integrity::{DamageCounts, DamageRow};
+use crate::text::{bytes, bytes_needed, counted, some};
+
+/// How long repaired damage is reported: a day, so that it outlasts a night.
+const RECENT_MS: u64 = 24 * 3_600_000;
+
+/// A way in which rows are not repaired.
+pub(crate) struct Problem {
+    code: &'static str,
+    pub(crate) what: &'static str,
+    pub(crate) advice: &'static str,
+    /// Whether a copy with such rows serves no searches.
+    blocks_searches: bool,
+    /// Returns the number of such rows in a copy, and their first ids.
+    rows: fn(&CopyIntegrity) -> (u64, &[String]),
+}
+
+pub(crate) const PROBLEMS: [Problem; 3] = [
+    Problem {
+        code: "rows_lost",
+        what: "rows that are lost, because no copy has them intact",
+        advice: "Reads of these ids fail, and searches skip them. Write them again, or delete them",
+        blocks_searches: false,
+        rows: |copy| (copy.lost_rows, copy.lost_ids.as_slice()),
+    },
+    Problem {
+        code: "rows_damaged",
+        what: "damaged rows that wait for a good copy",
+        advice: "These copies serve no searches meanwhile. Bring back the shards' other copies, and the rows \
+                 are repaired automatically. If those are permanently lost, write or delete these ids",
+        blocks_searches: true,
+        rows: |copy| (copy.damaged_rows, copy.damaged_ids.as_slice()),
+    },
+    Problem {
+        code: "rows_differ",
+        what: "rows that differ between in-sync copies, with no majority to decide",
+        advice: "Write these ids again",
+        blocks_searches: false,
+        rows: |copy| (copy.differing_rows, copy.differing_ids.as_slice()),
+    },
+];
+
+impl Problem {
+    /// Describes the rows of a copy that have this problem, if there are any.
+    pub(crate) fn describe(&self, node: &NodeId, copy: &CopyIntegrity) -> Option<String> {
+        let (count, first) = Some((self.rows)(copy)).filter(|(count, _)| *count > 0)?;
+        let kept = copy.kept.as_ref().map(|kept| format!("; damaged files are kept in {kept}"));
+        let (rows, ids, kept) = (counted(count, "row"), ids(count, first), kept.unwrap_or_default());
+        Some(format!("{rows} of shard {} on {node} (ids: {ids}{kept})", copy.shard))
+    }
+
+    fn finding(&self, state: &Metadata, reports: &StorageReports) -> Option<Finding> {
+        let copies: Vec<_> = reports.unresolved().filter(|(_, copy)| (self.rows)(copy).0 > 0).collect();
+        let remedy = format!("shards verify {} --wait", copies.first()?.1.shard);
+        let has_primary = copies.iter().any(|(node, copy)| {
+            state.shard(copy.shard).is_some_and(|row| row.primary.as_ref() == Some(*node))
+        });
+        let status = if self.blocks_searches && has_primary { Unavailable } else { Degraded };
+        let described = some(copies.iter().filter_map(|(node, copy)| self.describe(node, copy)));
+        let nodes: BTreeSet<&NodeId> = copies.iter().map(|(node, _)| *node).collect();
+        let finding = Finding::new(status, self.code, format!("{}: {described}", self.what));
+        Some(finding.about(nodes).remedy(&format!("{}. Then", self.advice), &remedy))
+    }
+}
+
+/// Quotes the `first` of `count` ids. An id may have any characters.
+pub(crate) fn ids(count: u64, first: &[String]) -> String {
+    let named = some(first.iter().map(|id| format!("{id:?}")));
+    match count.saturating_sub(first.len() as u64) {
+        0 => named,
+        _ if first.is_empty() => "unknown".to_owned(),
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// Returns all findings of this module. `now_ms` is log time.
+pub(crate) fn findings(
+    state: &Metadata,
+    view: &LeaderView,
+    reports: &StorageReports,
+    now_ms: u64,
+) -> Vec<Finding> {
+    let unresolved = PROBLEMS.iter().filter_map(|problem| problem.finding(state, reports));
+    unresolved.chain(repaired(state, now_ms)).chain(blocked_compactions(view, reports)).collect()
+}
+
+/// Iterates over the copies of registered nodes that had damage in the last day, newest first.
+pub(crate) fn recent(state: &Metadata, now_ms: u64) -> impl Iterator<Item = &DamageRow> {
+    let rows = state.recorded_damage().iter().rev().filter(|row| state.node(&row.node).is_some());
+    rows.filter(move |row| now_ms.saturating_sub(row.at_ms) < RECENT_MS)
+}
+
+fn repaired(state: &Metadata, now_ms: u64) -> Option<Finding> {
+    let copies = recent(state, now_ms).filter_map(|row| {
+        let DamageCounts { repaired_rows, repaired_files, .. } = row.counts;
+        let (rows, files) = (counted(repaired_rows, "row"), counted(repaired_files, "file"));
+        let text = format!("shard {} on {} ({rows}, {files})", row.shard, row.node);
+        (repaired_rows > 0 || repaired_files > 0).then_some((&row.node, text))
+    });
+    let (nodes, texts): (BTreeSet<&NodeId>, Vec<String>) = copies.unzip();
+    nodes.first()?;
+    let detail = format!("damaged data was repaired in the last 24 hours: {}", some(texts));
+    let advice = "Check the disks of these nodes, and drain a node if its damage recurs. To see the files";
+    Some(Finding::new(Healthy, "damage_repaired", detail).about(nodes).remedy(advice, "events --kind damage"))
+}
+
+fn blocked_compactions(view: &LeaderView, reports: &StorageReports) -> Option<Finding> {
+    let blocked = reports.0.iter().filter_map(|(node, report)| {
+        let compaction = report.blocked_compaction?;
+        let free = view.nodes.get(node).and_then(|last| last.disk_free_bytes);
+        let has = free.map(|free| format!(" (it has {})", bytes(free))).unwrap_or_default();
+        let needed = bytes_needed(compaction.needed_bytes);
+        Some((node, format!("{node} needs {needed} free to compact shard {}{has}", compaction.shard)))
+    });
+    let (nodes, texts): (Vec<&NodeId>, Vec<String>) = blocked.unzip();
+    nodes.first()?;
+    let detail = format!("deleted data stays on disk for lack of space: {}", some(texts));
+    let advice = "Free that much space, grow the disks, or move copies away. The compactions then start \
+                  automatically. To see the disks";
+    Some(
+        Finding::new(Healthy, "compaction_blocked", detail).about(nodes).remedy(advice, "nodes list -o wide"),
+    )
+}

@@ -1,0 +1,119 @@
+//! Holds what the data nodes' heartbeats say about their stored data: damage, scrubs and blocked
+//! compactions. Derives the progress of verifications from that. No placement decision uses these reports.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{BlockedCompaction, CopyIntegrity, IntegrityReport, VerifyRequest};
+
+use crate::metadata::Metadata;
+use crate::metadata::integrity::{UnresolvedRows, VerificationResult, VerificationRow};
+use crate::text::MAX_NAMED;
+
+/// The relevant part of one heartbeat.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct StorageReport {
+    pub(crate) incarnation: Incarnation,
+    /// `None` if the node can't verify its copies.
+    pub(crate) integrity: Option<IntegrityReport>,
+    pub(crate) blocked_compaction: Option<BlockedCompaction>,
+}
+
+impl StorageReport {
+    pub(crate) fn copies(&self) -> &[CopyIntegrity] {
+        self.integrity.as_ref().map_or(&[], |integrity| &integrity.copies)
+    }
+
+    /// Drops unknown shards, and whatever exceeds the protocol's limits.
+    pub(crate) fn bounded(mut self, state: &Metadata) -> Self {
+        let Some(integrity) = &mut self.integrity else { return self };
+        integrity.verifying.truncate(VerifyRequest::MAX_PER_RESPONSE);
+        integrity.copies.retain(|copy| state.shard(copy.shard).is_some());
+        integrity.copies.truncate(IntegrityReport::MAX_COPIES);
+        for copy in &mut integrity.copies {
+            let mut lists = [&mut copy.damaged_ids, &mut copy.lost_ids, &mut copy.differing_ids];
+            lists.iter_mut().for_each(|ids| ids.truncate(CopyIntegrity::MAX_IDS));
+            for text in lists.into_iter().flatten().chain([&mut copy.detail]).chain(&mut copy.kept) {
+                text.truncate(text.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
+            }
+        }
+        // Unlike the truncated values, a clone has no spare capacity.
+        Self { integrity: Some(integrity.clone()), ..self }
+    }
+}
+
+/// The last report of each live data node's current incarnation.
+#[derive(Debug)]
+pub(crate) struct StorageReports(pub(crate) BTreeMap<NodeId, Arc<StorageReport>>);
+
+impl StorageReports {
+    /// Iterates over the copies that have damaged, lost or differing rows.
+    pub(crate) fn unresolved(&self) -> impl Iterator<Item = (&NodeId, &CopyIntegrity)> {
+        let all =
+            self.0.iter().flat_map(|(node, report)| report.copies().iter().map(move |copy| (node, copy)));
+        all.filter(|(_, copy)| copy.is_unresolved())
+    }
+
+    /// Counts the unresolved rows of one shard, or of all.
+    pub(crate) fn unresolved_rows(&self, shard: Option<ShardId>) -> UnresolvedRows {
+        let mut by_shard = BTreeMap::<ShardId, UnresolvedRows>::new();
+        for (_, copy) in self.unresolved().filter(|(_, copy)| shard.is_none_or(|id| id == copy.shard)) {
+            let rows = by_shard.entry(copy.shard).or_default();
+            rows.damaged = rows.damaged.saturating_add(copy.damaged_rows);
+            // Several copies of a shard report the same lost and differing rows.
+            rows.lost = rows.lost.max(copy.lost_rows);
+            rows.differing = rows.differing.max(copy.differing_rows);
+        }
+        let sum =
+            |field: fn(&UnresolvedRows) -> u64| by_shard.values().map(field).fold(0, u64::saturating_add);
+        UnresolvedRows {
+            damaged: sum(|rows| rows.damaged),
+            lost: sum(|rows| rows.lost),
+            differing: sum(|rows| rows.differing),
+        }
+    }
+
+    /// Returns a running verification's result so far, and the first nodes that it waits for.
+    pub(crate) fn progress(
+        &self,
+        state: &Metadata,
+        row: &VerificationRow,
+    ) -> (VerificationResult, Vec<NodeId>) {
+        let mut result =
+            VerificationResult { unresolved: self.unresolved_rows(row.shard), ..Default::default() };
+        let mut waiting_for = Vec::new();
+        for node in state.nodes().map(|node| &node.id) {
+            let assigned = copies_to_verify(state, row, node);
+            if assigned == 0 {
+                continue;
+            }
+            let report = self.0.get(node);
+            // A live node without a report has only just registered, or this leader is new.
+            let is_able = state.is_alive(node) && report.is_none_or(|report| report.integrity.is_some());
+            let requests = report.and_then(|report| Some(&report.integrity.as_ref()?.verifying));
+            let progress = requests.into_iter().flatten().find(|progress| progress.id == row.id.0);
+            // An assigned copy that the node lacks counts as unverified.
+            let copies = progress.map_or(assigned, |progress| progress.copies.max(assigned));
+            let verified = progress.map_or(0, |progress| progress.done.saturating_sub(progress.incomplete));
+            result.copies = result.copies.saturating_add(copies);
+            result.verified_copies = result.verified_copies.saturating_add(verified.min(copies));
+            if is_able && progress.is_none_or(|progress| progress.done < progress.copies) {
+                waiting_for.push(node.clone());
+            } else if verified < copies {
+                result.unverified_nodes.push(node.clone());
+            }
+        }
+        waiting_for.truncate(MAX_NAMED);
+        result.unverified_nodes.truncate(MAX_NAMED);
+        (result, waiting_for)
+    }
+}
+
+/// Counts the copies that are assigned to `node`, and that the verification covers.
+pub(crate) fn copies_to_verify(state: &Metadata, row: &VerificationRow, node: &NodeId) -> u64 {
+    match row.shard {
+        Some(shard) => state.shard(shard).is_some_and(|shard| shard.role_of(node).is_some()).into(),
+        None => state.copies_of(node),
+    }
+}
