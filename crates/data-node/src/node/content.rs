@@ -31,7 +31,8 @@ use crate::replica::{Key, Value};
 
 use super::damage::{Damage, system_fault};
 use super::row::{Row, Stamp, StoreFault};
-pub(super) use damaged::{Stage, Version, checksum};
+use damaged::is_valid;
+pub(super) use damaged::{Stage, UNCHECKED, Version, checksum};
 pub(super) use listing::{Listed, Listing, Manifest, ManifestFile};
 pub(super) use record::{Base, Record};
 use untouched::Untouched;
@@ -83,7 +84,11 @@ impl Entry {
         let value = match &self.held {
             Held::Fresh(value) => value.clone(),
             Held::InDatabase => match get(key) {
-                Ok(Some(value)) if self.checksum == Some(checksum(key, self.position, &value)) => value,
+                Ok(Some(value))
+                    if self.checksum.is_some_and(|sum| is_valid(sum, key, self.position, &value)) =>
+                {
+                    value
+                }
                 Ok(Some(_)) => return Err(Damage::row(key, "its checksum is wrong").into()),
                 Ok(None) => return Err(Damage::row(key, "it is missing from the database").into()),
                 Err(error) if error.is::<Damage>() || system_fault(&error).is_some() => return Err(error),
@@ -118,6 +123,7 @@ pub(super) struct Content {
     pub(super) listing: Listing,
     /// As in [`Record::Sum`].
     sum: u64,
+    is_unchecked: bool,
     bytes: u64,
     vectors: u64,
 }
@@ -132,6 +138,9 @@ impl Content {
     pub(super) fn start(&mut self, base: Base) {
         self.state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
         self.cuts = base.cuts;
+        if base.unchecked {
+            self.stop_checking();
+        }
         self.peak_rows = base.peak_rows.max(self.vectors);
         for key in base.pending_deletes {
             self.remove(&key);
@@ -161,6 +170,7 @@ impl Content {
             stored_rows: self.stored_rows(),
             cuts: self.cuts.clone(),
             sum: Some(self.sum),
+            unchecked: self.is_unchecked,
             manifest: Some(self.listing.manifest()),
         }
     }
@@ -229,7 +239,8 @@ impl Content {
                 let bytes = (key.len() + value.len()) as u64;
                 let was_deleted = self.pending_deletes.remove(&key);
                 let in_rows = was_deleted || self.entries.get(&key).is_some_and(|entry| entry.in_rows);
-                let checksum = Some(checksum(&key, position, &value));
+                let checksum =
+                    Some(if self.is_unchecked { UNCHECKED } else { checksum(&key, position, &value) });
                 self.insert(
                     key.clone(),
                     Entry { position, held: Held::Fresh(value), in_rows, bytes, checksum },

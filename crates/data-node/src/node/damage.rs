@@ -38,11 +38,15 @@ impl Damage {
 const DAMAGE_WORDS: [&str; 5] =
     ["invalid data", "unexpected end of file", "failed to fill whole buffer", "corrupt", "malformed"];
 
-/// Returns the temporary fault behind a database's error, or `None` if a retry would not help.
-pub(super) fn system_fault(error: &StoreFault) -> Option<Failing> {
-    let text = error.to_string();
-    let lower = text.to_lowercase();
+/// Whether a database's error says that its data is damaged.
+pub(super) fn is_damage(error: &StoreFault) -> bool {
+    let text = error.to_string().to_lowercase();
     // An error number is more reliable than a word, which may be part of a path.
-    let sounds_damaged = !lower.contains("(os error") && DAMAGE_WORDS.iter().any(|word| lower.contains(word));
-    if error.is::<Damage>() || sounds_damaged { None } else { Failing::told_by(&text) }
+    error.is::<Damage>()
+        || (!text.contains("(os error") && DAMAGE_WORDS.iter().any(|word| text.contains(word)))
+}
+
+/// Returns the error of the system behind a database's error, if any.
+pub(super) fn system_fault(error: &StoreFault) -> Option<Failing> {
+    if is_damage(error) { None } else { Failing::told_by(&error.to_string()) }
 }

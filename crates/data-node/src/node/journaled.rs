@@ -57,7 +57,7 @@ use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
 
 use copy::{Copy, OpenError, remove_dir, unpoison};
-pub(super) use integrity::Versions;
+pub(super) use integrity::{SharedRepairs, Versions};
 pub(super) use journal::JOURNAL_SYNCS;
 use recovery::Faults;
 
@@ -196,6 +196,9 @@ impl<S: ShardStore> Kept<S> {
     fn clear(&self) -> Result<(), StoreError> {
         self.before_clear();
         let deleted = std::mem::replace(&mut *unpoison(self.slot.write()), Slot::Absent);
+        if let Slot::Open(copy) = &deleted {
+            copy.mark_deleted();
+        }
         // Closing a database may take long. Heartbeats read the slot, so it must be unlocked by then.
         drop(deleted);
         self.remove_trash()?;

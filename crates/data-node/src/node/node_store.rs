@@ -12,11 +12,10 @@ use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::control::Backoff;
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
-use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use super::dir::DataDir;
-use super::journaled::Kept;
+use super::journaled::{Kept, SharedRepairs};
 use super::limits::SearchThreads;
 use super::peers::{Consistency, ReadCall};
 use super::store::ShardStore;
@@ -38,15 +37,14 @@ pub(super) type NodeCopies<S> = Copies<Directory<S>>;
 pub(super) struct Directory<S: ShardStore> {
     dir: Arc<DataDir>,
     options: S::Options,
-    /// Notified when a request meets a damaged row.
-    pub(super) alarm: Arc<Notify>,
+    pub(super) repairs: Arc<SharedRepairs>,
     of: PhantomData<fn() -> S>,
 }
 
 impl<S: ShardStore> Directory<S> {
     /// Creates the store in `dir`.
     pub(super) fn new(dir: Arc<DataDir>, options: S::Options) -> Self {
-        Self { dir, options, alarm: Arc::default(), of: PhantomData }
+        Self { dir, options, repairs: Arc::default(), of: PhantomData }
     }
 }
 
@@ -63,8 +61,8 @@ impl<S: ShardStore> NodeStore for Directory<S> {
 
     async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
         let (path, options) = (self.dir.shard(shard.0), self.options.clone());
-        let alarm = self.alarm.clone();
-        let opened = spawn_blocking(move || Kept::open(path, options).with_alarm(alarm)).await;
+        let repairs = self.repairs.clone();
+        let opened = spawn_blocking(move || Kept::open(path, options).sharing(repairs)).await;
         Ok(Blocking::new(opened.map_err(|error| HostError(format!("cannot open shard {shard}: {error}")))?))
     }
 

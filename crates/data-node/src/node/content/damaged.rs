@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Content, Entry, Held, Key, Listed, Position, Stamp, Write};
 
+/// The checksum of a row whose value is not checked.
+pub(in crate::node) const UNCHECKED: u32 = 0;
+
 /// How far the search for a damaged row's value has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::node) enum Stage {
@@ -34,7 +37,7 @@ impl Version {
     pub(in crate::node) fn matches(&self, write: &Write) -> bool {
         let Some(value) = &write.value else { return false };
         (&write.key, write.position) == (&self.key, self.position)
-            && self.checksum.is_none_or(|expected| expected == checksum(&self.key, self.position, value))
+            && self.checksum.is_none_or(|expected| is_valid(expected, &self.key, self.position, value))
     }
 }
 
@@ -45,6 +48,10 @@ pub(in crate::node) fn checksum(key: &str, position: Position, value: &[u8]) -> 
         hasher.update(part);
     }
     hasher.finalize()
+}
+
+pub(super) fn is_valid(expected: u32, key: &str, position: Position, value: &[u8]) -> bool {
+    expected == UNCHECKED || expected == checksum(key, position, value)
 }
 
 impl Entry {
@@ -102,6 +109,27 @@ impl Content {
         if let Some(stage) = self.damaged.remove(key) {
             self.stage_counts[stage as usize] -= 1;
         }
+    }
+
+    /// Stops checking values, since the database returns them in another form than they were written in. Stamps are still checked.
+    pub(in crate::node) fn stop_checking(&mut self) {
+        if std::mem::replace(&mut self.is_unchecked, true) {
+            return;
+        }
+        tracing::warn!(
+            "a copy's database does not return the bytes that were written, so its values are not verified"
+        );
+        for (key, entry) in self.entries.iter_mut().filter(|(key, _)| !self.damaged.contains_key(*key)) {
+            if entry.checksum.is_some() {
+                entry.checksum = Some(UNCHECKED);
+                self.listing.note(key, Some(entry), None);
+            }
+        }
+    }
+
+    /// Whether one of `keys` is damaged. Without keys: whether any row waits for its repair.
+    pub(in crate::node) fn lacks(&self, keys: Option<&[Key]>) -> bool {
+        keys.map_or(self.awaited_rows() > 0, |keys| keys.iter().any(|key| self.damaged.contains_key(key)))
     }
 
     /// Replaces the checksum of a row in the database, unless the row has changed.

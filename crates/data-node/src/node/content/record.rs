@@ -58,4 +58,7 @@ pub(in crate::node) struct Base {
     pub(in crate::node) sum: Option<u64>,
     #[serde(default)]
     pub(in crate::node) manifest: Option<Manifest>,
+    /// The database changes the bytes of values, so they have no checksums.
+    #[serde(default)]
+    pub(in crate::node) unchecked: bool,
 }

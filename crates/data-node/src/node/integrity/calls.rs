@@ -95,7 +95,7 @@ impl<S: ShardStore> Integrity<S> {
         if placeholders.all(|write| from.is_some() && stage(&write.key) >= from) {
             return answer;
         }
-        self.copies.node_store().alarm.notify_one();
+        self.copies.node_store().repairs.alarm.notify_one();
         Answer::NotYet { epoch: *epoch }
     }
 

@@ -31,7 +31,7 @@ impl<S: ShardStore> Integrity<S> {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                () = self.copies.node_store().alarm.notified() => {}
+                () = self.copies.node_store().repairs.alarm.notified() => {}
                 Some((shard, asked)) = running.next() => {
                     busy.remove(&shard);
                     match asked {

@@ -30,7 +30,7 @@ use crate::replica::{Key, Value};
 
 use super::journal::{self, AppendError, Journal};
 use crate::node::content::{Base, Content, Held, Record};
-use crate::node::damage::{Damage, system_fault};
+use crate::node::damage::{Damage, is_damage, system_fault};
 use crate::node::limits::check_spare_descriptors;
 use crate::node::row::{Row, StoreFault};
 use crate::node::store::{ShardStore, View};
@@ -78,7 +78,7 @@ pub(super) struct Copy<S> {
     needs_reopen: AtomicBool,
     /// The copy is lost, because the database rejects writes or was found damaged.
     is_lost: AtomicBool,
-    /// A cut has replaced this copy, so the journal in its directory is no longer its own.
+    /// This copy was deleted or replaced by a cut, so the journal in its directory is no longer its own.
     is_replaced: AtomicBool,
     /// The database is damaged, so its intact rows have to move to a new one.
     needs_rewrite: AtomicBool,
@@ -149,6 +149,11 @@ impl<S: ShardStore> Copy<S> {
             futile_reopens: AtomicUsize::new(0),
             findings: Mutex::default(),
         }
+    }
+
+    /// Keeps a call that still holds this copy from writing a journal into the directory of its successor.
+    pub(super) fn mark_deleted(&self) {
+        self.is_replaced.store(true, Ordering::SeqCst);
     }
 
     pub(super) fn is_lost(&self) -> bool {

@@ -47,13 +47,22 @@ pub(super) fn release_copy(dir: &Path, free_bytes: u64) -> bool {
 
 /// Adds `keys` to the list of lost rows.
 pub(super) fn list_lost(dir: &Path, keys: &[Key]) -> io::Result<()> {
+    list(dir, "lost-ids", keys)
+}
+
+/// Lists the keys that the kept copy should have had.
+pub(super) fn list_expected(dir: &Path, keys: &[Key]) -> io::Result<()> {
+    list(dir, "copy/ids", keys)
+}
+
+fn list(dir: &Path, name: &str, keys: &[Key]) -> io::Result<()> {
     let mut lines = Vec::new();
     for key in keys {
         serde_json::to_writer(&mut lines, key)?;
         lines.push(b'\n');
     }
     fs::create_dir_all(dir_of(dir))?;
-    let mut file = fs::OpenOptions::new().create(true).append(true).open(dir_of(dir).join("lost-ids"))?;
+    let mut file = fs::OpenOptions::new().create(true).append(true).open(dir_of(dir).join(name))?;
     file.write_all(&lines)?;
     file.sync_all()
 }

@@ -175,7 +175,9 @@ impl<S: ShardStore> Division<S> {
             let chunk = self.whole.read_chunk(after.as_ref(), None, STEP_BYTES + growth)?;
             self.rows_walked += chunk.writes.len() as u64;
             self.walk = chunk.upto.map_or(Walk::Done, |upto| Walk::After(Some(upto)));
-            self.put(chunk.writes);
+            let read_again =
+                |row: Write| if row.is_placeholder() { self.whole.read_for_half(row.key) } else { Ok(row) };
+            self.put(chunk.writes.into_iter().map(read_again).collect::<Result<_, _>>()?);
         }
         self.halves().try_for_each(|half| half.flush_half())?;
         let to_walk = match self.walk {

@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use super::copy::{Copy, STEP_BYTES, findings_of_file, unpoison};
 use super::{Kept, Slot, evidence};
-use crate::node::content::{Content, Entry, Held, Record, Stage, Version};
-use crate::node::{Damage, ShardStore, StoreFault};
+use crate::node::content::{Content, Entry, Held, Record, Stage, UNCHECKED, Version};
+use crate::node::{Damage, ShardStore, StoreFault, View};
 use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError};
 use crate::replica::wire::Write;
@@ -23,8 +23,14 @@ use crate::replica::wire::Write;
 const MAX_BATCH_ROWS: usize = 1_024;
 const MAX_WANTED: usize = 256;
 
-/// A process replaces one damaged database at a time, since that needs extra disk space and memory.
-static REWRITE: Mutex<()> = Mutex::new(());
+/// What the stores of a node share for repairs.
+#[derive(Default)]
+pub(in crate::node) struct SharedRepairs {
+    /// Notified when a request meets damage.
+    pub(in crate::node) alarm: Notify,
+    /// A node replaces one damaged database at a time, since that needs extra disk space and memory.
+    rewriting: tokio::sync::Mutex<()>,
+}
 
 /// A store's state for repairs. It outlives the store's copies.
 #[derive(Default)]
@@ -32,8 +38,7 @@ pub(super) struct Repairs {
     totals: Mutex<CopyIntegrity>,
     /// Damaged keys that clients have asked for.
     wanted: Mutex<BTreeSet<Key>>,
-    /// Notified when a client's request meets damage.
-    pub(super) alarm: Arc<Notify>,
+    pub(super) shared: Arc<SharedRepairs>,
 }
 
 /// The rows of a key range, without their values.
@@ -50,9 +55,8 @@ pub(in crate::node) struct Versions {
 }
 
 impl<S: ShardStore> Kept<S> {
-    /// Has the store notify `alarm` when a client's request meets damage.
-    pub(in crate::node) fn with_alarm(mut self, alarm: Arc<Notify>) -> Self {
-        self.repairs.alarm = alarm;
+    pub(in crate::node) fn sharing(mut self, shared: Arc<SharedRepairs>) -> Self {
+        self.repairs.shared = shared;
         self
     }
 
@@ -74,12 +78,11 @@ impl<S: ShardStore> Kept<S> {
     /// Searches the copy, unless the result could lack a damaged row.
     pub(super) fn search_in(&self, copy: &Copy<S>, query: &S::Query) -> Result<S::Found, StoreError> {
         let keys = S::keys_of(query);
-        let found = copy.view(|view| {
-            if view.lacks(keys) {
-                return Err("the search needs a row that is not repaired".into());
-            }
-            S::search(view, query)
-        });
+        let refused = || Err(StoreFault::from("the search needs a row that is not repaired"));
+        // The view decides. The first check only saves building one for each retry.
+        let lacks = unpoison(copy.content.read()).lacks(keys);
+        let search = |view: &View<'_, S>| if view.lacks(keys) { refused() } else { S::search(view, query) };
+        let found = if lacks { Ok(refused()) } else { copy.view(search) };
         let failed = |error: StoreFault| {
             let error = match error.downcast_ref() {
                 // Reading the row marks it, unless it has been repaired or overwritten since.
@@ -138,8 +141,16 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Advances damaged rows that no in-sync copy has to `stage`.
-    pub(in crate::node) fn give_up(&self, rows: Vec<Version>, stage: Stage) {
+    pub(in crate::node) fn give_up(&self, mut rows: Vec<Version>, stage: Stage) {
         let Ok(copy) = self.copy() else { return };
+        // The failure may have been transient. After an error of the system, nothing is known.
+        rows.retain(|row| match copy.read(&row.key) {
+            Ok(intact) => {
+                self.restore(vec![intact]).ok();
+                false
+            }
+            Err(error) => matches!(error, StoreError::Damaged(_)),
+        });
         let mut content = unpoison(copy.content.write());
         let advance = |row: &Version| {
             content.stage(&row.key).is_some_and(|now| now < stage)
@@ -163,7 +174,7 @@ impl<S: ShardStore> Kept<S> {
         // A database that returns nothing may work again once it is reopened.
         copy.probe_database()?;
         // A failure is retried later. It is no fault of the copy as long as the old database takes writes.
-        let _rewriting = unpoison(REWRITE.lock());
+        let Ok(_rewriting) = self.repairs.shared.rewriting.try_lock() else { return Ok(()) };
         let begun_ms = SystemClock.boot_ms();
         let moved = if self.has_space_for(copy) { self.compact(copy) } else { Err(StoreError::Full) };
         if let Err(error) = moved {
@@ -226,7 +237,10 @@ impl<S: ShardStore> Kept<S> {
             let (entries, upto) = content.range(after, upto, 4 * STEP_BYTES);
             let version = |(key, entry): &(Key, Entry)| {
                 let is_stored = entry.held == Held::InDatabase && content.stage(key).is_none();
-                Version { checksum: entry.checksum.filter(|_| is_stored), ..entry.version(key) }
+                Version {
+                    checksum: entry.checksum.filter(|sum| is_stored && *sum != UNCHECKED),
+                    ..entry.version(key)
+                }
             };
             Versions {
                 at: content.state.tail.last(),

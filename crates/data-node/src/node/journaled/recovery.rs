@@ -133,7 +133,7 @@ impl<S: ShardStore> Kept<S> {
     pub(super) fn note_read<T>(&self, read: Result<T, StoreError>) -> Result<T, StoreError> {
         let read = match read {
             Err(error @ StoreError::Damaged(_)) => {
-                self.repairs.alarm.notify_one();
+                self.repairs.shared.alarm.notify_one();
                 self.copy()?.probe_database().and(Err(error))
             }
             read => read,

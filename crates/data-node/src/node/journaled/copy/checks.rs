@@ -79,10 +79,16 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Reads a row for a new database, unless it is damaged or has changed. No flush may be in progress.
+    ///
+    /// An error that does not say that the row is damaged may be transient, such as a timeout. The row is then repaired if possible,
+    /// but never left behind.
     pub(super) fn intact_value(&self, store: &S, key: &Key) -> Result<Option<Value>, StoreError> {
         let entry = unpoison(self.content.read()).entry(key).map(|(_, entry)| entry.clone());
         let Some(entry) = entry.filter(|entry| entry.held == Held::InDatabase) else { return Ok(None) };
-        let value = self.checked(key.clone(), &entry, entry.row(key, |key| store.get(key)))?.value;
+        let read = store.get(key);
+        let doubt = read.as_ref().err().filter(|error| !is_damage(error)).map(damaged);
+        let value = self.checked(key.clone(), &entry, entry.row(key, |_| read))?.value;
+        doubt.map_or(Ok(()), Err)?;
         let was_damaged = unpoison(self.content.read()).stage(key).is_some();
         if was_damaged && value.is_some() {
             // The earlier failure was transient.

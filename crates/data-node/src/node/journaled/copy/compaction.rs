@@ -143,6 +143,7 @@ impl<S: ShardStore> Copy<S> {
             }
             if rows.len() >= S::ROWS_PER_WRITE || bytes >= PART_BYTES || stored.peek().is_none() {
                 new.write(&rows, &[]).map_err(unopened)?;
+                self.read_back(&new, &rows);
                 (rows, bytes) = (Vec::new(), 0);
             }
             // A damaged database may take no more writes, so its replacement has to finish.

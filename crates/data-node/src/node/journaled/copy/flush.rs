@@ -2,7 +2,6 @@
 //! out which values caused the rejection, and keeps those values in memory and in the journal.
 
 use super::*;
-use crate::node::content::{Version, checksum};
 
 /// The maximum number of values that the database may reject. They stay in memory and in the journal.
 const MAX_REFUSED: usize = 10_000;
@@ -38,16 +37,23 @@ impl<S: ShardStore> Copy<S> {
                 }
                 Err(error) => return Err(error),
             };
-        let normalized = if S::VERIFIES_ROWS { Vec::new() } else { normalized(&*store, &taken) };
+        self.read_back(&store, &taken);
         let mut content = unpoison(self.content.write());
         content.end_flush(&taken, &pending_deletes);
-        normalized.iter().for_each(|row| content.set_checksum(row));
         self.rows_deleted.fetch_add(pending_deletes.len() as u64, Ordering::SeqCst);
         if content.refuse(&refused) > MAX_REFUSED {
             self.is_lost.store(true, Ordering::SeqCst);
             return Err(StoreError::Damaged(format!("the database rejected more than {MAX_REFUSED} values")));
         }
         Ok(true)
+    }
+
+    /// Finds out whether the database returns the rows just written in another form, for example because it reorders JSON.
+    pub(super) fn read_back(&self, store: &S, rows: &[Row]) {
+        let differs = |row: &Row| matches!(store.get(&row.key), Ok(Some(stored)) if stored != row.value);
+        if !S::VERIFIES_ROWS && rows.iter().any(differs) {
+            unpoison(self.content.write()).stop_checking();
+        }
     }
 
     /// Writes rows one by one after the database rejected them as a batch. Returns the accepted and the rejected rows.
@@ -90,17 +96,4 @@ impl<S: ShardStore> Copy<S> {
         tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database rejected some values; they stay in the journal, but are missing from the database's index");
         Ok((taken, refused))
     }
-}
-
-/// Returns those of the rows just written that the database returns in another form, for example because it reorders JSON.
-fn normalized(store: &impl ShardStore, rows: &[Row]) -> Vec<Version> {
-    let changed = |Row { key, position, value }: &Row| {
-        let stored = store.get(key).ok().flatten().filter(|stored| stored != value)?;
-        Some(Version {
-            key: key.clone(),
-            position: *position,
-            checksum: Some(checksum(key, *position, &stored)),
-        })
-    };
-    rows.iter().filter_map(changed).collect()
 }

@@ -10,10 +10,12 @@ use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::Position;
 
 use super::compaction::remove_database;
-use super::{Copy, FLUSH_AT, READERS_STEPS, READERS_WAIT, random_name, unopened, unpoison};
+use super::{
+    Copy, FLUSH_AT, READERS_STEPS, READERS_WAIT, damaged, is_damage, random_name, unopened, unpoison,
+};
 use crate::files::sync_parent;
 use crate::node::ShardStore;
-use crate::node::content::Content;
+use crate::node::content::{Content, Stage};
 use crate::node::journaled::journal::Journal;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
@@ -63,11 +65,21 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.content.write()).changed = None;
     }
 
-    /// Reads a changed key. A tombstone loses its stamp, so that the half does not take it for a placeholder.
+    /// Reads a changed or damaged key. A tombstone loses its stamp, so that the half does not take it for a placeholder.
     pub(in crate::node::journaled) fn read_for_half(&self, key: Key) -> Result<Write, StoreError> {
-        let mut write = self.write_of(&*self.database()?, &key)?;
+        let store = self.database()?;
+        let mut write = self.write_of(&store, &key)?;
+        let stage = unpoison(self.content.read()).stage(&key);
+        if write.value.is_none()
+            && stage == Some(Stage::Found)
+            && let Err(error) = store.get(&key)
+            && !is_damage(&error)
+        {
+            // The error may be transient, so the row is not left behind before a repair was tried.
+            return Err(damaged(error));
+        }
         // If the row was repaired just now, it is among the changed keys again.
-        if write.value.is_none() && unpoison(self.content.read()).stage(&key).is_none() {
+        if write.value.is_none() && stage.is_none() {
             write.position = Position::default();
         }
         Ok(write)

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ruvector_cluster_protocol::ids::Epoch;
+
 use super::manifest::Label;
 use super::*;
 use crate::node::content::{Listed, Listing, Manifest, Stage, checksum};
@@ -13,6 +15,9 @@ use crate::node::journaled::journal::JournalError;
 use crate::node::row::Stamp;
 
 pub(super) type Stamps = BTreeMap<Key, Stamp>;
+
+/// Below the stamp of any write.
+const UNKNOWN_STAMP: Position = Position { epoch: Epoch(0), n: 1 };
 
 /// Why a copy can't be opened.
 #[derive(Debug, thiserror::Error)]
@@ -146,12 +151,13 @@ pub(super) fn open_database<S: ShardStore>(
         let stamps = store.stamps()?.into_iter().map(|stamp| (stamp.key.clone(), stamp)).collect();
         Ok((store, stamps))
     };
-    let opened = catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err("the database panicked".into()));
+    let opened = catch_unwind(AssertUnwindSafe(open))
+        .unwrap_or_else(|_| Err(Damage::file("the database panicked").into()));
     opened.map_err(|error| OpenError::Database(path.to_owned(), error))
 }
 
 /// Returns the rows that `manifest` lists, or `None` if it is damaged. Their keys share the memory of those in `stamps`.
-fn load(dir: &Path, manifest: &Manifest, stamps: &Stamps) -> io::Result<Option<Content>> {
+pub(super) fn load(dir: &Path, manifest: &Manifest, stamps: &Stamps) -> io::Result<Option<Content>> {
     let stored = manifest.file.as_ref().map_or(Ok(Some(Vec::new())), |file| manifest::read(dir, file))?;
     let Some(mut bytes) = stored else { return Ok(None) };
     let latest = manifest.latest.as_deref().unwrap_or_default().to_vec();
@@ -171,16 +177,25 @@ pub(super) fn add_unlisted<S: ShardStore>(
     store: &S,
     stamps: &Stamps,
 ) -> Result<(), StoreFault> {
+    let mut is_unstable = false;
     for Stamp { key, position, bytes } in stamps.values() {
         if content.entry(key).is_some() {
             continue;
         }
-        let checksum = match store.get(key) {
+        let value = match store.get(key) {
             Err(error) if system_fault(&error).is_some() => return Err(error),
-            read => read.ok().flatten().map(|value| checksum(key, *position, &value)),
+            read => read.or_else(|_| store.get(key)).ok().flatten(),
         };
+        is_unstable |=
+            !S::VERIFIES_ROWS && value.is_some() && store.get(key).is_ok_and(|again| again != value);
+        let checksum = value.map(|value| checksum(key, *position, &value));
         let (bytes, stage) = (key.len() as u64 + bytes, checksum.is_none().then_some(Stage::Found));
-        content.put_listed(key.clone(), Listed { position: *position, bytes, checksum, stage });
+        // The stamp may be unreadable too. Without one, the row's placeholder would be a delete.
+        let position = if stage.is_some() { UNKNOWN_STAMP.max(*position) } else { *position };
+        content.put_listed(key.clone(), Listed { position, bytes, checksum, stage });
+    }
+    if is_unstable {
+        content.stop_checking();
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! with an in-sync copy. If there is none, an operator can make it the primary, with the rows that it has.
 
 use super::manifest::Label;
-use super::open::{add_unlisted, open_database};
+use super::open::{Stamps, add_unlisted, load, open_database};
 use super::*;
 use crate::node::journaled::evidence;
 
@@ -17,6 +17,7 @@ impl<S: ShardStore> Copy<S> {
             read => read?,
         };
         let records: Vec<Record> = journal::intact_records::<Vec<_>>(&bytes).into_iter().flatten().collect();
+        list_ids(dir, &records)?;
         let of_journal = match records.first() {
             // The later bases of released builds name no database.
             Some(Record::Base(base)) if !base.database.is_empty() => {
@@ -33,6 +34,8 @@ impl<S: ShardStore> Copy<S> {
         let (mut content, path) = (Content::default(), dir.join(&database));
         let opened = match path.try_exists()?.then(|| open_database::<S>(&path, options)) {
             Some(Err(error)) if error.temporary_fault().is_some() => return Err(error),
+            // The database may be intact, and open again with other options. So nothing replaces it.
+            Some(Err(OpenError::Database(_, error))) if !is_damage(&error) => return Err(cause),
             opened => opened.and_then(Result::ok),
         };
         if let Some((store, stamps)) = &opened {
@@ -59,6 +62,14 @@ impl<S: ShardStore> Copy<S> {
         copy.needs_rewrite.store(true, Ordering::SeqCst);
         Ok(copy)
     }
+}
+
+/// Keeps the ids that the copy should have, if its manifest is readable.
+fn list_ids(dir: &Path, records: &[Record]) -> io::Result<()> {
+    let Some(Record::Base(Base { manifest: Some(manifest), .. })) = records.first() else { return Ok(()) };
+    let Some(mut listed) = load(dir, manifest, &Stamps::new())? else { return Ok(()) };
+    records.iter().for_each(|record| apply_newer(&mut listed, record));
+    evidence::list_expected(dir, &listed.keys())
 }
 
 /// Applies the changes of `record` that are newer than the rows. The records before and after it may be missing.

@@ -233,3 +233,39 @@ fn unreadable_database_is_not_retried_for_ever() {
     assert_eq!(store.carry_out_all(&[StoreAction::ReadKeys(Vec::new())]), [StoreResult::Failed]);
     assert_eq!(store.failing(), None);
 }
+
+#[test]
+fn transient_read_error_costs_no_row() {
+    let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
+    drop(flushed(dir.path()));
+    let store = open_with(dir.path(), &gate);
+    *gate.corrupt.lock().unwrap() = Some("b");
+    store.compact(&store.copy().unwrap()).unwrap_err();
+    *gate.corrupt.lock().unwrap() = None;
+    store.give_up(store.next_damaged(&mut None, Stage::Found), Stage::Lost);
+    assert_eq!(store.try_search(&()).unwrap().all.len(), 4);
+}
+
+#[test]
+fn database_that_changes_the_form_of_values_loses_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = flushed(dir.path());
+    store.append(&[Write { value: Some("  x".into()), ..write(1, 5, "a", None) }]).unwrap();
+    store.close().unwrap();
+    compaction::compact(&open(dir.path()));
+    assert_eq!(open(dir.path()).get("a").unwrap(), Some("x".into()));
+}
+
+#[test]
+fn database_that_refuses_to_open_is_left_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    flushed(dir.path()).append(&[write(1, 5, "d", Some(5))]).unwrap();
+    let database = file(dir.path(), "database");
+    let intact = fs::read(&database).unwrap();
+    fs::write(&database, "[]").unwrap();
+    open(dir.path()).state().unwrap_err();
+    assert_eq!(fs::read_to_string(dir.path().join("7.damaged/copy/ids")).unwrap().lines().count(), 5);
+    fs::write(&database, intact).unwrap();
+    let (state, rows) = everything(&open(dir.path()));
+    assert!(state.full && rows.len() == 5);
+}

@@ -40,6 +40,11 @@ impl Gate {
 /// The value that this database rejects.
 pub(super) const REFUSED: &str = "refused";
 
+/// This database stores a value without the first of its leading spaces.
+fn normalized(value: &[u8]) -> Vec<u8> {
+    value.strip_prefix(b" ").unwrap_or(value).to_vec()
+}
+
 pub(super) struct Plain {
     path: PathBuf,
     gate: Gate,
@@ -110,7 +115,7 @@ impl ShardStore for Plain {
             return Err("such a value is not taken".into());
         }
         self.change(|held| {
-            held.extend(put.iter().map(|row| (row.key.to_string(), (row.position, row.value.to_vec()))));
+            held.extend(put.iter().map(|row| (row.key.to_string(), (row.position, normalized(&row.value)))));
             held.retain(|key, _| !remove.iter().any(|gone| **gone == **key));
         })
     }
