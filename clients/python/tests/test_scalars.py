@@ -49,6 +49,17 @@ class Scalars(OneNode):
         }
         self.assertEqual(json.dumps(self.stored), json.dumps([{"id": "a", "vector": [1.0, 1.0], "metadata": expected}, "b"]))
 
+    def test_missing_cells_become_null_in_metadata_but_not_in_filters(self) -> None:
+        frame = pd.DataFrame({"title": ["t", None], "score": np.array([0.5, np.nan], dtype=np.float32)})
+        cells = [*frame.to_dict("records"), {"all": frame["title"], "by": {"a": [np.nan]}}, np.nan, pd.NA]
+        self.call("put_many", [Point(str(n), [1], metadata) for n, metadata in enumerate(cells)])
+        records = [{"title": "t", "score": 0.5}, {"title": None, "score": None}]
+        nested = {"all": ["t", None], "by": {"a": [None]}}
+        self.assertEqual([point.get("metadata") for point in self.stored], [*records, nested, None, None])
+        vectors = self.client(self.seed).vectors
+        self.assertRaisesRegex(ConfigError, "no JSON form", vectors.count, {"title": np.nan})
+        self.assertRaisesRegex(ConfigError, "no JSON form", vectors.put, "a", [1], {"x": np.inf})
+
     def test_values_without_a_json_form_are_named(self) -> None:
         loop: list[Any] = []
         loop.append(loop)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from binascii import a2b_base64, b2a_base64
 from json.encoder import encode_basestring_ascii
-from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat, Union
+from typing import Any, Callable, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat, Union
 
 from .errors import ConfigError
 from .model import Point
 from .packing import packed, unpacked
 from .paths import encoded
-from .scalars import plain, to_json
+from .scalars import plain, plain_cell, to_json
 
 _MAX_ID_BYTES = 512
 
@@ -120,13 +120,16 @@ def _id_and_metadata(point: Union[Point, PackedPoint]) -> tuple[str, bytes]:
     if point.metadata is None:
         return id, b""
     if type(point.metadata) is not dict and not isinstance(point.metadata, Mapping):
+        # A missing cell in a column of dicts.
+        if plain_cell(point.metadata) is None:
+            return id, b""
         raise ConfigError(f"the metadata is a {type(point.metadata).__name__}: give a dict")
-    return id, b',"metadata":' + checked_json("metadata", dict(point.metadata))
+    return id, b',"metadata":' + checked_json("metadata", dict(point.metadata), plain_cell)
 
 
-def checked_json(name: str, value: Any) -> bytes:
+def checked_json(name: str, value: Any, convert: Callable[[Any], Any] = plain) -> bytes:
     """Encodes compact JSON. Raises ConfigError, which names the part of `name` that can't be encoded."""
     try:
-        return to_json(name, value)
+        return to_json(name, value, convert)
     except ValueError as error:
         raise ConfigError(str(error)) from error

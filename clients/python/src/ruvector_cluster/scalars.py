@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import numbers
-from typing import Any, Mapping
+from typing import Any, Callable, Mapping
 
 #: `dtype.kind` of booleans, integers, floats, text and objects. Not of dates and durations, which `tolist` may turn into integers.
 _PLAIN_KINDS = frozenset("biufUTO")
@@ -36,13 +36,21 @@ def as_printed(value: Any) -> Any:
     return float(str(value)) if is_scalar_float else value
 
 
-def to_json(name: str, value: object) -> bytes:
-    """Encodes compact JSON. Raises ValueError, which names the part of `name` that can't be encoded."""
+def plain_cell(value: Any) -> Any:
+    """Like `plain`, but also converts a `float` NaN to None, since pandas marks missing cells with it."""
+    return None if isinstance(value, float) and math.isnan(value) else plain(value)
+
+
+def to_json(name: str, value: object, convert: Callable[[Any], Any] = plain) -> bytes:
+    """Encodes compact JSON, using `convert` for the values that need it.
+
+    Raises ValueError, which names the part of `name` that can't be encoded.
+    """
     try:
         try:
             return _dumps(value)
         except (TypeError, ValueError):
-            return _dumps(_plain_tree(name, value))
+            return _dumps(_plain_tree(name, value, convert))
     except RecursionError:
         raise ValueError(f"{name} is nested too deeply, or contains itself") from None
 
@@ -51,12 +59,15 @@ def _dumps(value: object) -> bytes:
     return _ENCODER.encode(value).encode()
 
 
-def _plain_tree(path: str, given: object) -> object:
-    value = plain(given)
+def _plain_tree(path: str, given: object, convert: Callable[[Any], Any]) -> object:
+    value = convert(given)
     if isinstance(value, Mapping):
-        return {_plain_key(path, key): _plain_tree(f"{path}[{key!r:.60}]", item) for key, item in value.items()}
+        return {
+            _plain_key(path, key): _plain_tree(f"{path}[{key!r:.60}]", item, convert)
+            for key, item in value.items()
+        }
     if isinstance(value, (list, tuple)):
-        return [_plain_tree(f"{path}[{index}]", item) for index, item in enumerate(value)]
+        return [_plain_tree(f"{path}[{index}]", item, convert) for index, item in enumerate(value)]
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{path} is {value}, which has no JSON form: give a finite number or None")
     if value is not None and not isinstance(value, (str, int, float)):
