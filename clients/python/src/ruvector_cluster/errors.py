@@ -37,6 +37,10 @@ class ClusterError(Exception):
     def _describe(self) -> str:
         return super().__str__()
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, pickle passes `args` to the constructor, but most constructors here take no message.
+        return _restore, (type(self), self.args), self.__dict__
+
 
 class ConfigError(ClusterError, ValueError):
     """An argument is invalid, such as a malformed seed. The message names it and says what to pass instead.
@@ -158,11 +162,16 @@ class Unavailable(ClusterError):
     """No control node responded within the deadline. A write definitely did not take effect."""
 
     def __init__(self, waited_s: float, attempts: Mapping[str, str]) -> None:
-        super().__init__(f"no control node answered within {waited_s:.1f} s; last attempts: {_format_attempts(attempts)}")
         #: How long the client tried, in seconds.
         self.waited_s = waited_s
         #: The error of the last attempt at each control node, by URL.
         self.attempts = dict(attempts)
+        # `repr` and `args` have to show a subclass's message too.
+        super().__init__(self._describe())
+
+    def _describe(self) -> str:
+        attempts = _format_attempts(self.attempts)
+        return f"no control node answered within {self.waited_s:.1f} s; last attempts: {attempts}"
 
 
 class Untrusted(Unavailable):
@@ -242,6 +251,10 @@ class OtherCluster(BadAnswer):
 
 class UnknownHash(ClusterError):
     """The map uses a hash function that this version lacks, so no key can be routed. Upgrade the client."""
+
+
+def _restore(kind: type[ClusterError], args: tuple[object, ...]) -> ClusterError:
+    return kind.__new__(kind, *args)
 
 
 def _format_attempts(attempts: Mapping[str, str]) -> str:
