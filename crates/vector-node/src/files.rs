@@ -6,6 +6,7 @@
 mod batch;
 mod client;
 mod export;
+mod gzip;
 mod import;
 mod input;
 mod json_lines;

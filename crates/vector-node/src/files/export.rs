@@ -2,7 +2,7 @@
 //!
 //! Vectors and metadata are copied as the text that the node sent. They are never parsed, so no digit or key order changes.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use http::StatusCode;
@@ -10,17 +10,23 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::client::{Client, Connection, RequestError};
-use super::input::Format;
 use super::output::Output;
-use super::progress::Progress;
+use super::progress::{Progress, print_line};
 use super::{UsageError, until_signal};
 
 /// With 384 dimensions, a page of this many points is about half of the node's limit of 16 MiB.
 const PAGE_POINTS: usize = 2_000;
+/// The extensions of data formats, archives and compressors that an export is not. Unknown ones are allowed,
+/// since backups have names such as `points.monday` or `points.tmp`.
+const OTHER_FORMATS: &str = "npy npz fvecs ivecs bvecs fbin ibin u8bin i8bin bin vec faiss safetensors pt pth \
+    mat h5 hdf hdf5 nc zarr parquet parq pq arrow arrows ipc feather lance orc avro pkl pickle joblib rds \
+    msgpack cbor bson pb tfrecord tfrecords csv tsv psv xls xlsx ods xml html yaml yml toml pdf sql db sqlite \
+    sqlite3 duckdb zip 7z rar tar tgz tbz tbz2 txz tzst gz gzip bgz z zz zlib deflate zst zstd xz lzma lz lz4 \
+    lzo bz bz2 bzip2 br sz snappy gpg pgp age enc";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The file to write, or - for stdout. A file whose name ends in .gz is gzipped.
+    /// The file to write, such as points.jsonl, or - for stdout. A file whose name ends in .gz is gzipped.
     file: PathBuf,
     /// Export only the points whose metadata match this filter, such as '{"tenant": "a"}'.
     #[arg(long, value_name = "JSON", value_parser = parse_filter)]
@@ -62,12 +68,26 @@ struct Line<'a> {
     metadata: Option<&'a RawValue>,
 }
 
+/// Refuses a file name that promises another format. Returns a note if its extension leaves a doubt.
+fn check_extension(path: &Path) -> Result<Option<String>, UsageError> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let path = path.display();
+    match name.strip_suffix(".gz").unwrap_or(&name).rsplit_once('.') {
+        None | Some((_, "jsonl" | "ndjson")) => Ok(None),
+        Some((_, extension)) if OTHER_FORMATS.split(' ').any(|other| other == extension) => {
+            Err(UsageError(format!(
+                "cannot export to {path}: an export is JSON Lines, so use a name that ends in .jsonl or \
+                 .jsonl.gz, or pipe `vector-node export -` to a converter"
+            )))
+        }
+        Some(_) => Ok(Some(format!("note: {path} is written as JSON Lines, with one point per line"))),
+    }
+}
+
 pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let name = if options.file.as_os_str() == "-" { "stdout".into() } else { options.file.to_string_lossy() };
-    if Format::of_name(&options.file).is_some() {
-        bail!(UsageError(format!(
-            "cannot export to {name}: an export is JSON Lines, so use a name that ends in .jsonl"
-        )));
+    if let Some(note) = check_extension(&options.file)? {
+        print_line(&note);
     }
     let client = Client::new(&options.connection)?;
     let failed = || format!("cannot export to {name}");
@@ -150,6 +170,21 @@ mod tests {
         ];
         assert_eq!(std::fs::read_to_string(path).unwrap(), lines.join("\n") + "\n");
         assert_eq!(progress.total(), "exported 2 points");
+    }
+
+    #[test]
+    fn name_of_another_format_is_refused() {
+        let check = |name: &str| check_extension(Path::new(name));
+        for name in ["a.parquet", "a.CSV", "a.csv.gz", "a.npy", "a.npz", "a.jsonl.zst", "a.tar.gz", "a.gzip"]
+        {
+            assert!(check(name).unwrap_err().0.contains("ends in .jsonl"), "{name}");
+        }
+        for name in ["-", "/dev/stdout", "a.csv/backup", "a.gz", "a.csv.jsonl", "a.ndjson.GZ"] {
+            assert_eq!(check(name).unwrap(), None, "{name}");
+        }
+        for name in ["a.json", "a.jsonl.tmp", "a.2024-05-01.gz"] {
+            assert!(check(name).unwrap().unwrap().contains("JSON Lines"), "{name}");
+        }
     }
 
     #[test]

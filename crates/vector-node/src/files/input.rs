@@ -6,17 +6,15 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use flate2::bufread::MultiGzDecoder;
 
 use super::json_lines::JsonLines;
 use super::point::Points;
 use super::rows::{Layout, RowIds, Rows};
-use super::{UsageError, npy};
+use super::{UsageError, gzip, npy};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// Enough for the longest signature.
 const SIGNATURE_BYTES: u64 = 8;
-const GZIP_SIGNATURE: &[u8] = b"\x1f\x8b\x08";
 const CONVERT: &str = "convert it to JSON Lines, .npy or .fvecs";
 const DECOMPRESS: &str = "decompress it, and pipe it to `vector-node import -`";
 /// The signature, the name and the remedy for each common format that is not supported.
@@ -44,7 +42,7 @@ pub(super) enum Format {
 
 impl Format {
     /// Returns the binary format that the extension names. Ignores a final `.gz`.
-    pub(super) fn of_name(path: &Path) -> Option<Self> {
+    fn of_name(path: &Path) -> Option<Self> {
         let name = path.to_string_lossy().to_ascii_lowercase();
         match name.trim_end_matches(".gz").rsplit_once('.')?.1 {
             "npy" => Some(Self::Npy),
@@ -92,7 +90,7 @@ impl Offset {
     }
 }
 
-/// Opens `path`, or stdin for `-`. Reads only the header.
+/// Opens `path`, or stdin for `-`. Reads only the header, unless it has to verify gzip data.
 pub(super) fn open(path: &Path, format: Option<Format>, ids: RowIds) -> anyhow::Result<(Points, Offset)> {
     let file = match path.to_str() {
         Some("-") => io::stdin().as_fd().try_clone_to_owned().map(File::from),
@@ -100,14 +98,22 @@ pub(super) fn open(path: &Path, format: Option<Format>, ids: RowIds) -> anyhow::
     };
     let file = file.context("cannot open the file")?;
     let offset = Offset(file.try_clone()?);
-    let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
+    let is_regular = file.metadata()?.is_file();
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+    let reader: Reader =
+        if is_regular && file.fill_buf().context("cannot read the file")?.starts_with(gzip::SIGNATURE) {
+            let decoder = gzip::read_file(file).context("nothing was imported")?;
+            Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder))
+        } else {
+            Box::new(file)
+        };
     Ok((read_points(reader, format.or_else(|| Format::of_name(path)), ids)?, offset))
 }
 
 fn read_points(reader: Reader, named: Option<Format>, ids: RowIds) -> anyhow::Result<Points> {
     let (mut start, mut reader) = peek(reader)?;
-    if start.starts_with(GZIP_SIGNATURE) {
-        let decoder = Gunzip(MultiGzDecoder::new(reader));
+    if start.starts_with(gzip::SIGNATURE) {
+        let decoder = gzip::Piped::new(reader);
         (start, reader) = peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder)))?;
     }
     Ok(match Format::detect(&start, named)? {
@@ -131,37 +137,13 @@ fn peek(mut reader: Reader) -> anyhow::Result<(Vec<u8>, Reader)> {
     Ok((start.clone(), Box::new(Cursor::new(start).chain(reader))))
 }
 
-/// A gzip decoder whose errors name the cause.
-struct Gunzip(MultiGzDecoder<Reader>);
-
-impl Read for Gunzip {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(|error| match error.raw_os_error() {
-            Some(_) => error,
-            None => io::Error::other(format!(
-                "the gzip data is truncated or damaged ({error}): copy the file again"
-            )),
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
-    use flate2::Compression;
-    use flate2::write::GzEncoder;
-
     use super::*;
+    use crate::files::gzip::tests::gzip;
 
     const LINE: &[u8] = b"{\"id\":0,\"vector\":[2]}\n";
     const FVECS_ROW: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0x40];
-
-    fn gzip(bytes: &[u8]) -> Vec<u8> {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(bytes).unwrap();
-        encoder.finish().unwrap()
-    }
 
     fn read(name: &str, file: &[u8]) -> anyhow::Result<Vec<Vec<f32>>> {
         let reader = Box::new(Cursor::new(file.to_vec()));
@@ -196,6 +178,19 @@ mod tests {
             let error = format!("{:#}", read(name, file).unwrap_err());
             assert!(error.contains(cause), "{cause}: {error}");
         }
+    }
+
+    #[test]
+    fn gzip_file_is_verified_before_its_first_point() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let count = |bytes: &[u8]| {
+            std::fs::write(file.path(), bytes).unwrap();
+            open(file.path(), None, RowIds::default()).map(|(points, _)| points.flatten().count())
+        };
+        let mut bytes = gzip(LINE).repeat(2);
+        assert_eq!(count(&bytes).unwrap(), 2);
+        *bytes.last_mut().unwrap() ^= 1;
+        assert_eq!(count(&bytes).unwrap_err().to_string(), "nothing was imported");
     }
 
     #[test]
