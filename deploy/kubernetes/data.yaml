@@ -30,6 +30,11 @@ spec:
   replicas: 3
   # A pod may need the others to become ready, so an ordered start could wait forever.
   podManagementPolicy: Parallel
+  # With Parallel, a RollingUpdate stops a pod even while another is down. So roll.sh replaces the pods.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null  # removes the default from an existing StatefulSet
+  # roll.sh waits this long between pods, because CoreDNS caches a pod's old address for 30 s.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: vector-node}
@@ -110,6 +115,7 @@ spec:
           secret:
             secretName: ruvector-cluster-join
             defaultMode: 288  # 0440
+  # Kubernetes rejects changes here. See docs/operating/deploy.md#grow-the-volumes.
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -111,11 +111,11 @@ class Pods(Case):
         self.schedule(self.pods)
         data = endpoint(f"{self.pods[-1].host}:7100", "data", self.access)
         wait_for("a write", lambda: data.text("/v1/vectors", "POST", {"points": [{"id": "a", "vector": [1] * 384}]}))
-        moved = [self.pods[-1], self.pods[0]]
-        for pod in moved:
-            pod.stop()
-        self.schedule(moved)
-        wait_for("the vector", lambda: data.text("/v1/vectors/a"))
+        for moved in [[self.pods[-1], self.pods[0]], self.pods[::-1]]:
+            for pod in moved:
+                pod.stop()
+            self.schedule(moved)
+            wait_for("the vector", lambda: data.text("/v1/vectors/a"))
 
 
 if __name__ == "__main__":

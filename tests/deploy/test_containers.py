@@ -76,6 +76,7 @@ class Kubernetes(Case):
             self.assertEqual((service["selector"], service["clusterIP"]), (labels, "None"))
             self.assertTrue(service["publishNotReadyAddresses"])
             self.assertEqual(spec["podManagementPolicy"], "Parallel")
+            self.assertEqual((spec["updateStrategy"]["type"], spec["minReadySeconds"]), ("OnDelete", 30))
             self.assertFalse(spec["template"]["spec"]["enableServiceLinks"])
         self.assertEqual(services["ruvector-cluster-api"]["selector"], services["ruvector-cluster"]["selector"])
 
