@@ -3,20 +3,23 @@
 //!
 //! usearch's methods take `&self`, but not all of them may run concurrently. Here, every change takes `&mut self`.
 //!
-//! A removed vector stays in the graph as a waypoint that searches never return, until a new vector takes over its graph node.
-//! The links that led to the old vector then lead somewhere else, which lowers the recall. So searches keep more candidates in
-//! such a graph.
+//! A graph only grows. A removed vector stays as a *tombstone*, which searches pass through but never
+//! return. usearch could give its node to a new vector, but doesn't repair the links that led through that
+//! node, so other vectors would become unreachable. Instead, the table replaces a graph with many tombstones.
 //!
-//! A vector next to a removed one, such as its own earlier version, may link to little else, and become unreachable once that
-//! node is reused. So it takes over that node itself. usearch reuses the node that it removed first, so it learns of a removal
-//! only when the node is reused.
+//! Links are chosen by Euclidean distance, whatever the metric. usearch's alternative, 1 minus the dot
+//! product, rounds the distances between similar vectors to ties, and links only to the longest vectors.
+//! - For cosine, all vectors have unit length, so the Euclidean distance gives the same order.
+//! - For the dot product, each vector gets its length as one more component (see [`LENGTH_WEIGHT`]). A search
+//!   follows the links by the dot product, with a query that has 0 there.
 //!
 //! If a graph held many equal vectors, they would link only to each other, and a search that reached them could not leave. So a
 //! graph accepts only a few duplicates of a vector. Further duplicates stay outside the graph, where searches scan them.
 
 mod file;
 
-use std::collections::hash_map::{Entry, HashMap};
+use std::borrow::Cow;
+use std::collections::HashMap;
 use std::num::NonZeroUsize;
 
 use roaring::RoaringBitmap;
@@ -31,10 +34,11 @@ pub(super) use file::Saved;
 const CONNECTIVITY: usize = 16;
 /// The number of candidates for a new vector's links, called efConstruction in the paper.
 const EXPANSION_ADD: usize = 128;
-/// The number of candidates in the search for a removed vector next to a new one.
-const EXPANSION_REUSE: usize = 32;
+/// The factor of the extra component for the dot product. Without that component, the nearest neighbours of a
+/// long vector are short ones, so few links lead to the long vectors, which are the best hits.
+const LENGTH_WEIGHT: f32 = 3.0;
 /// The largest squared length for which no distance overflows an `f32`. usearch can't order infinite distances.
-const MAX_SQUARED_LENGTH: f32 = f32::MAX / 8.0;
+const MAX_SQUARED_LENGTH: f32 = f32::MAX / (8.0 + LENGTH_WEIGHT * LENGTH_WEIGHT);
 /// The smallest squared length for the dot product. usearch subtracts a product from 1, which rounds smaller ones away.
 const MIN_SQUARED_LENGTH_FOR_DOT: f32 = 1e-5;
 /// The maximum number of equal vectors, so that most of their links lead elsewhere.
@@ -45,35 +49,43 @@ pub(super) type Label = u32;
 /// An HNSW index, and the owners of its vectors.
 pub(super) struct Graph {
     index: Index,
-    /// By label. `None` for a label in `free`.
+    dimensions: usize,
+    /// By label. `None` for a tombstone.
     owners: Vec<Option<Slot>>,
-    free: RoaringBitmap,
-    /// How many vectors took over the node of a removed one.
-    reused: usize,
-    /// The number of owned vectors with each [`checksum`].
+    /// All of `owners`.
+    slots: RoaringBitmap,
+    /// The number of vectors with each [`checksum`], including tombstones.
     equal: HashMap<u32, u8>,
+    /// An older version chose the links, in a way that can hide vectors.
+    is_legacy: bool,
 }
 
 /// Whether a vector can be added to a graph, or be the query of a search in it.
 pub(super) fn accepts(metric: Metric, vector: &[f32]) -> bool {
-    let least = if metric == Metric::Dot { MIN_SQUARED_LENGTH_FOR_DOT } else { 0.0 };
+    let least = match metric {
+        Metric::Euclidean => 0.0,
+        // The zero vector is the only one that can't be scaled to unit length.
+        Metric::Cosine => f32::MIN_POSITIVE,
+        Metric::Dot => MIN_SQUARED_LENGTH_FOR_DOT,
+    };
     (least..=MAX_SQUARED_LENGTH).contains(&metric::squared_length(vector))
 }
 
 fn checksum(vector: &[f32]) -> u32 {
-    let components: Vec<[u8; 4]> = vector.iter().map(|component| component.to_le_bytes()).collect();
+    // Adding 0 turns -0 into 0.
+    let components: Vec<[u8; 4]> = vector.iter().map(|component| (component + 0.0).to_le_bytes()).collect();
     crc32fast::hash(components.as_flattened())
 }
 
 impl Graph {
     pub(super) fn new(dimensions: usize, metric: Metric) -> Result<Self, StoreFault> {
+        let (components, kind) = match metric {
+            Metric::Euclidean | Metric::Cosine => (dimensions, MetricKind::L2sq),
+            Metric::Dot => (dimensions + 1, MetricKind::IP),
+        };
         let index = Index::new(&IndexOptions {
-            dimensions,
-            metric: match metric {
-                Metric::Euclidean => MetricKind::L2sq,
-                // The vectors of the cosine metric have unit length.
-                Metric::Cosine | Metric::Dot => MetricKind::IP,
-            },
+            dimensions: components,
+            metric: kind,
             quantization: ScalarKind::F32,
             connectivity: CONNECTIVITY,
             expansion_add: EXPANSION_ADD,
@@ -81,17 +93,36 @@ impl Graph {
             expansion_search: 1,
             multi: false,
         })?;
-        Ok(Self { index, owners: Vec::new(), free: RoaringBitmap::new(), reused: 0, equal: HashMap::new() })
+        let (owners, slots, equal) = Default::default();
+        Ok(Self { index, dimensions, owners, slots, equal, is_legacy: false })
     }
 
     /// Returns the number of vectors.
     pub(super) fn len(&self) -> usize {
-        self.owners.len() - self.free.len() as usize
+        self.slots.len() as usize
     }
 
-    /// Returns the number of vectors, including the removed ones that searches still pass through.
+    /// Returns the number of vectors and tombstones.
     pub(super) fn nodes(&self) -> usize {
         self.owners.len()
+    }
+
+    /// Returns the owners of the vectors.
+    pub(super) fn slots(&self) -> &RoaringBitmap {
+        &self.slots
+    }
+
+    pub(super) fn is_legacy(&self) -> bool {
+        self.is_legacy
+    }
+
+    /// Tombstones cost memory and search time. At a quarter, a rebuild indexes three vectors for each one.
+    pub(super) fn needs_rebuild(&self) -> bool {
+        self.is_legacy || self.nodes() - self.len() > self.nodes() / 4
+    }
+
+    pub(super) fn is_mostly_tombstones(&self) -> bool {
+        self.nodes() - self.len() > self.len()
     }
 
     /// Makes room for `nodes` vectors, and for one search on each core.
@@ -105,56 +136,52 @@ impl Graph {
         self.equal.get(&checksum(vector)).is_some_and(|count| usize::from(*count) >= MAX_EQUAL)
     }
 
-    fn set_owner(&mut self, label: Label, owner: Slot, vector: &[f32]) {
-        self.owners[label as usize] = Some(owner);
+    fn count_equal(&mut self, vector: &[f32]) {
         let count = self.equal.entry(checksum(vector)).or_default();
         *count = count.saturating_add(1);
     }
 
+    fn set_owner(&mut self, label: Label, owner: Slot, vector: &[f32]) {
+        self.owners[label as usize] = Some(owner);
+        self.slots.insert(owner);
+        self.count_equal(vector);
+    }
+
+    /// Appends the extra component, if this graph has one: `weight` times the vector's length.
+    fn extended<'v>(&self, vector: &'v [f32], weight: f32) -> Cow<'v, [f32]> {
+        if self.index.dimensions() == self.dimensions {
+            return vector.into();
+        }
+        [vector, &[weight * metric::squared_length(vector).sqrt()]].concat().into()
+    }
+
     pub(super) fn add(&mut self, owner: Slot, vector: &[f32]) -> Result<Label, StoreFault> {
-        let label = if let Some(any) = self.free.max() {
-            let nearest = self
-                .index
-                .search(vector, EXPANSION_REUSE)?
-                .keys
-                .first()
-                .and_then(|key| Label::try_from(*key).ok());
-            let label = nearest.filter(|label| self.free.contains(*label)).unwrap_or(any);
-            self.index.remove(label.into())?;
-            self.reused += 1;
-            label
-        } else {
-            if self.nodes() >= self.index.capacity() {
-                self.reserve(self.nodes() + self.nodes() / 4 + 1_024)?;
-            }
-            let label = self.nodes().try_into()?;
-            self.free.insert(label);
-            self.owners.push(None);
-            label
-        };
-        self.index.add(label.into(), vector)?;
-        self.free.remove(label);
+        if self.nodes() >= self.index.capacity() {
+            self.reserve(self.nodes() + self.nodes() / 4 + 1_024)?;
+        }
+        let label = Label::try_from(self.nodes())?;
+        // A failed call may leave a node behind, so its label is not used again.
+        self.owners.push(None);
+        let search_kind = self.index.metric_kind();
+        self.index.change_metric_kind(MetricKind::L2sq)?;
+        let added = self.index.add(label.into(), &self.extended(vector, LENGTH_WEIGHT));
+        self.index.change_metric_kind(search_kind)?;
+        added?;
         self.set_owner(label, owner, vector);
         Ok(label)
     }
 
     pub(super) fn remove(&mut self, label: Label) {
-        let mut vector = vec![0.0; self.index.dimensions()];
-        if self.owners[label as usize].take().is_some()
-            && self.read(label, &mut vector)
-            && let Entry::Occupied(mut count) = self.equal.entry(checksum(&vector))
-        {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
+        if let Some(owner) = self.owners[label as usize].take() {
+            self.slots.remove(owner);
         }
-        self.free.insert(label);
     }
 
-    /// Copies a vector into `buffer`. Returns false if the graph has none with this label.
-    pub(super) fn read(&self, label: Label, buffer: &mut [f32]) -> bool {
-        matches!(self.index.get(label.into(), buffer), Ok(1))
+    /// Copies a vector into `buffer`. Returns `None` if the graph has none with this label.
+    pub(super) fn read<'b>(&self, label: Label, buffer: &'b mut Vec<f32>) -> Option<&'b [f32]> {
+        buffer.resize(self.index.dimensions(), 0.0);
+        let found = self.index.get(label.into(), buffer).ok()?;
+        (found == 1).then_some(&buffer[..self.dimensions])
     }
 
     /// Returns the owners and distances of approximately the `count` or more nearest vectors that `allows` accepts, nearest first.
@@ -164,17 +191,17 @@ impl Graph {
         count: usize,
         allows: impl Fn(Slot) -> bool,
     ) -> Result<Vec<(Slot, f32)>, StoreFault> {
-        let count = count + count * self.reused.min(self.nodes()) / self.nodes().max(1);
+        let query = self.extended(query, 0.0);
         let matches =
-            self.index.filtered_search(query, count, |label| self.owner(label).is_some_and(&allows))?;
+            self.index.filtered_search(&query, count, |label| self.owner(label).is_some_and(&allows))?;
         let hits = matches.keys.into_iter().zip(matches.distances);
         Ok(hits.filter_map(|(label, distance)| Some((self.owner(label)?, distance))).collect())
     }
 
     /// Returns the owners of about `count` nearest vectors by usearch's arithmetic, nearest first. Ties are in no particular order.
     pub(super) fn scan(&self, query: &[f32], count: usize) -> Result<Vec<Slot>, StoreFault> {
-        let matches =
-            self.index.exact_search(query, (count * self.nodes() / self.len().max(1)).min(self.nodes()))?;
+        let with_tombstones = (count * self.nodes() / self.len().max(1)).min(self.nodes());
+        let matches = self.index.exact_search(&self.extended(query, 0.0), with_tombstones)?;
         Ok(matches.keys.into_iter().filter_map(|label| self.owner(label)).collect())
     }
 
@@ -210,6 +237,6 @@ mod tests {
         let missed = (0..)
             .zip(&vectors)
             .filter(|(slot, vector)| graph.search(*vector, 64, |_| true).unwrap()[0].0 != *slot);
-        assert_eq!((missed.count(), graph.nodes()), (0, 3_000));
+        assert_eq!((missed.count(), graph.len()), (0, 3_000));
     }
 }

@@ -5,6 +5,9 @@
 //! ([`Indexer::admit_forwarded`]). It never throttles replication, because a throttled replica could respond so late that its
 //! primary would have it removed from the in-sync set. The copy would then have to be filled again, which would add even more
 //! vectors to the backlog.
+//!
+//! The same threads rebuild graphs. Searches don't scan the vectors that wait for that, so those don't cause
+//! throttling.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -49,12 +52,37 @@ pub(crate) struct Indexer {
 pub(super) struct Counts {
     pub(super) backlog: AtomicU64,
     pub(super) indexed: AtomicU64,
+    /// The vectors that have to move to a rebuilt graph.
+    pub(super) to_reindex: AtomicU64,
+    /// The sum of all [`RebuildPermit`]s.
+    rebuilding: AtomicU64,
     /// All vectors that were ever added to a graph, except in the halves of a split.
     pub(super) added: AtomicU64,
     paused_until_ms: AtomicU64,
 }
 
+/// Allows a shard to hold its vectors in memory twice, while it rebuilds its graph.
+pub(super) struct RebuildPermit {
+    counts: Arc<Counts>,
+    vectors: u64,
+}
+
+impl Drop for RebuildPermit {
+    fn drop(&mut self) {
+        self.counts.rebuilding.fetch_sub(self.vectors, Ordering::Relaxed);
+    }
+}
+
 impl Counts {
+    /// Returns `None` while over an eighth of the node's vectors are in shards that rebuild. Writes spread
+    /// evenly, so all shards would otherwise rebuild at once.
+    pub(super) fn permit_rebuild(self: &Arc<Self>, vectors: u64) -> Option<RebuildPermit> {
+        let limit = (self.indexed.load(Ordering::Relaxed) + self.to_reindex.load(Ordering::Relaxed)) / 8;
+        let others = self.rebuilding.fetch_add(vectors, Ordering::Relaxed);
+        let permit = RebuildPermit { counts: self.clone(), vectors };
+        (others <= limit).then_some(permit)
+    }
+
     pub(super) fn pause(&self) {
         self.paused_until_ms.store(SystemClock.boot_ms() + PAUSE_MS, Ordering::Relaxed);
     }
@@ -81,8 +109,12 @@ impl Indexer {
         self.queue.lock().push_back(Arc::downgrade(shard));
     }
 
-    /// Returns the number of vectors that wait for an index.
+    /// Returns the number of vectors that wait for an index, or for a rebuilt one.
     pub(crate) fn backlog(&self) -> u64 {
+        self.unindexed() + self.counts.to_reindex.load(Ordering::Relaxed)
+    }
+
+    fn unindexed(&self) -> u64 {
         self.counts.backlog.load(Ordering::Relaxed)
     }
 
@@ -95,13 +127,13 @@ impl Indexer {
     /// takes too long. With a large backlog, a write waits until the node has indexed as many vectors as the previous one added.
     /// So writes continue while a node rebuilds its indexes, but they don't outpace it.
     pub(crate) async fn admit(&self, vectors: u64) -> bool {
-        if self.backlog() <= MAX_BACKLOG {
+        if self.unindexed() <= MAX_BACKLOG {
             return true;
         }
         let added = || self.counts.added.load(Ordering::Relaxed);
         let turn = async {
             let mut due = self.due.lock().await;
-            while self.backlog() > MAX_BACKLOG && added() < *due {
+            while self.unindexed() > MAX_BACKLOG && added() < *due {
                 tokio::time::sleep(ADMIT_POLL).await;
             }
             *due = (*due).clamp(added().saturating_sub(MAX_CREDIT), added()) + vectors;
@@ -114,7 +146,7 @@ impl Indexer {
     pub(super) fn admit_forwarded(&self, vectors: u64) -> bool {
         let mut due = self.forwarded_due.lock();
         let added = self.counts.added.load(Ordering::Relaxed);
-        let ahead = if self.backlog() > MAX_BACKLOG { due.saturating_sub(added) } else { 0 };
+        let ahead = if self.unindexed() > MAX_BACKLOG { due.saturating_sub(added) } else { 0 };
         if ahead < MAX_BACKLOG {
             *due = added + ahead + vectors;
         }
@@ -159,6 +191,20 @@ mod tests {
         assert!(counts.is_paused(before_ms) && !counts.is_paused(SystemClock.boot_ms() + PAUSE_MS));
         counts.backlog.store(MAX_BACKLOG + 1, Ordering::Relaxed);
         assert!(!counts.is_paused(before_ms));
+    }
+
+    #[test]
+    fn few_shards_rebuild_at_once_and_throttle_no_writes() {
+        let indexer = Indexer::default();
+        indexer.counts.to_reindex.store(64 * MAX_BACKLOG, Ordering::Relaxed);
+        let permits: Vec<_> = (0..64).filter_map(|_| indexer.counts.permit_rebuild(MAX_BACKLOG)).collect();
+        assert_eq!(permits.len(), 9);
+        assert!((0..3).all(|_| indexer.admit_forwarded(MAX_BACKLOG)));
+        drop(permits);
+        assert!(
+            indexer.counts.permit_rebuild(64 * MAX_BACKLOG).is_some(),
+            "a shard of any size gets its turn"
+        );
     }
 
     #[test]

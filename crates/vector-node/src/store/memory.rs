@@ -13,7 +13,7 @@ use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 
-use super::indexer::Counts;
+use super::indexer::{Counts, RebuildPermit};
 use super::table::Table;
 
 /// The indexer adds at least this many vectors while it holds the lock. A search may have to wait for them: 1 to 4 ms.
@@ -44,6 +44,8 @@ pub(super) struct Indexing {
     /// This shard's share of `counts`.
     backlog: AtomicU64,
     indexed: AtomicU64,
+    to_reindex: AtomicU64,
+    rebuild: Mutex<Option<RebuildPermit>>,
     /// Locked during a save.
     saves: Mutex<Saves>,
     failures: Recurring,
@@ -79,14 +81,16 @@ impl Saves {
 impl Indexing {
     pub(super) fn new(file: PathBuf, threshold: usize, counts: Arc<Counts>) -> Self {
         let saves = Mutex::new(Saves { attempted_ms: SystemClock.boot_ms(), ..Saves::default() });
-        let (backlog, indexed, failures) = Default::default();
-        Self { file, threshold, counts, backlog, indexed, saves, failures }
+        let (backlog, indexed, to_reindex, rebuild, failures) = Default::default();
+        Self { file, threshold, counts, backlog, indexed, to_reindex, rebuild, saves, failures }
     }
 
-    fn publish(&self, backlog: usize, indexed: usize) {
-        for (own, sum, now) in
-            [(&self.backlog, &self.counts.backlog, backlog), (&self.indexed, &self.counts.indexed, indexed)]
-        {
+    fn publish(&self, backlog: usize, indexed: usize, to_reindex: usize) {
+        for (own, sum, now) in [
+            (&self.backlog, &self.counts.backlog, backlog),
+            (&self.indexed, &self.counts.indexed, indexed),
+            (&self.to_reindex, &self.counts.to_reindex, to_reindex),
+        ] {
             let before = own.swap(now as u64, Ordering::Relaxed);
             sum.fetch_add((now as u64).wrapping_sub(before), Ordering::Relaxed);
         }
@@ -95,7 +99,7 @@ impl Indexing {
 
 impl Drop for Indexing {
     fn drop(&mut self) {
-        self.publish(0, 0);
+        self.publish(0, 0, 0);
     }
 }
 
@@ -114,7 +118,8 @@ impl Memory {
         let mut table = self.table.write();
         let result = change(&mut table);
         if let Some(indexing) = &self.indexing {
-            indexing.publish(table.backlog(indexing.threshold), table.indexed());
+            indexing.publish(table.backlog(indexing.threshold), table.indexed(), table.to_reindex());
+            indexing.rebuild.lock().take_if(|_| !table.is_rebuilding());
         }
         RwLockWriteGuard::unlock_fair(table);
         result
@@ -142,9 +147,21 @@ impl Memory {
         self.indexing.as_ref().map_or(0, |indexing| indexing.backlog.load(Ordering::Relaxed))
     }
 
+    /// Starts a rebuild if one is due, and the node has a permit left. Only one thread maintains a shard.
+    fn start_due_rebuild(&self, indexing: &Indexing) -> Result<(), StoreFault> {
+        let Some(vectors) = self.read().due_rebuild() else { return Ok(()) };
+        let Some(permit) = indexing.counts.permit_rebuild(vectors as u64) else { return Ok(()) };
+        tracing::debug!(file = %indexing.file.display(), vectors, "rebuilding the index");
+        self.change(|table| {
+            *indexing.rebuild.lock() = Some(permit);
+            table.start_rebuild()
+        })
+    }
+
     fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
+        self.start_due_rebuild(indexing)?;
         let (mut added, credit) = (0, u64::from(!self.is_half.load(Ordering::Relaxed)));
-        while added < VECTORS_PER_TURN && indexing.backlog.load(Ordering::Relaxed) > 0 {
+        while added < VECTORS_PER_TURN && self.read().can_index(indexing.threshold) {
             let (asked_ms, at_least) = (SystemClock.boot_ms(), added + VECTORS_PER_LOCK);
             if indexing.counts.is_paused(asked_ms) {
                 break;
@@ -174,7 +191,7 @@ impl Memory {
         // Behind a plain read lock, a waiting write would block all later searches.
         let table = self.table.upgradable_read();
         let changes = table.graph_changes();
-        let Some(graph) = table.graph().filter(|_| !saves.is_closed) else { return };
+        let Some(graph) = table.graph_to_save().filter(|_| !saves.is_closed) else { return };
         if !is_due(&mut saves, changes, graph.len() as u64) {
             return;
         }

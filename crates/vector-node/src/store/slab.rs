@@ -42,8 +42,12 @@ impl Slab {
         index
     }
 
+    pub(super) fn last_owner(&self) -> Option<Slot> {
+        self.owners.last().copied()
+    }
+
     /// Removes the last vector, and returns it.
-    pub(super) fn pop(&mut self) -> Option<(Slot, Vec<f32>)> {
+    fn pop(&mut self) -> Option<(Slot, Vec<f32>)> {
         let (owner, block) = (self.owners.pop()?, self.blocks.last_mut()?);
         let vector = block.split_off(block.len() - self.dimensions);
         self.blocks.pop_if(|block| block.is_empty());

@@ -6,13 +6,13 @@
 //! vector into the HNSW graph. A search covers both the slab and the graph, so it finds a point whether or not the indexer has
 //! reached it.
 
+mod indexing;
 mod nearest;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use roaring::RoaringBitmap;
-use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_data_node::replica::Key;
 
 use super::Slot;
@@ -28,6 +28,7 @@ pub(super) use nearest::Top;
 enum Place {
     Unindexed(usize),
     Outlier(usize),
+    /// In the retired graph if that lists the slot, and otherwise in the current one.
     Graph(Label),
 }
 
@@ -45,6 +46,8 @@ pub(super) struct Table {
     /// The vectors that a graph can't take: very long or short ones, and repetitions.
     outliers: Slab,
     graph: Option<Graph>,
+    /// During a rebuild, the previous graph. See [`indexing`].
+    retired: Option<Graph>,
     postings: Postings,
     /// The number of vectors that were added to the graph or removed from it, counted from the state of the loaded file.
     graph_changes: u64,
@@ -62,6 +65,7 @@ impl Table {
             unindexed: Slab::new(dimensions),
             outliers: Slab::new(dimensions),
             graph: None,
+            retired: None,
             postings: Postings::default(),
             graph_changes: 0,
         }
@@ -116,11 +120,18 @@ impl Table {
         self.free.push(slot);
         self.used.remove(slot);
         self.postings.remove(slot, terms);
+        self.vacate(slot, place);
+    }
+
+    /// Removes the vector of `slot` from `place`.
+    fn vacate(&mut self, slot: Slot, place: Place) {
         let moved = match place {
             Place::Unindexed(index) => self.unindexed.swap_remove(index),
             Place::Outlier(index) => self.outliers.swap_remove(index),
             Place::Graph(label) => {
-                self.graph.iter_mut().for_each(|graph| graph.remove(label));
+                let retired = self.retired.as_mut().filter(|retired| retired.slots().contains(slot));
+                retired.or(self.graph.as_mut()).into_iter().for_each(|graph| graph.remove(label));
+                self.retired.take_if(|retired| retired.slots().is_empty());
                 self.graph_changes += 1;
                 None
             }
@@ -132,46 +143,6 @@ impl Table {
         if let Some((_, place)) = &mut self.points[slot as usize] {
             *place = new;
         }
-    }
-
-    /// Returns how many vectors wait for the graph. A shard gets a graph once it has `threshold` vectors.
-    pub(super) fn backlog(&self, threshold: usize) -> usize {
-        let waiting = self.unindexed.len();
-        if self.graph.is_some() || waiting >= threshold { waiting } else { 0 }
-    }
-
-    /// Returns how many vectors the indexer is done with, including the outliers.
-    pub(super) fn indexed(&self) -> usize {
-        self.graph.as_ref().map_or(0, |graph| graph.len() + self.outliers.len())
-    }
-
-    /// Moves one vector into the graph, or to the outliers. Returns false if none is waiting.
-    pub(super) fn index_one(&mut self) -> Result<bool, StoreFault> {
-        let graph = match &mut self.graph {
-            Some(graph) => graph,
-            none => none.insert(Graph::new(self.dimensions, self.metric)?),
-        };
-        let Some((slot, vector)) = self.unindexed.pop() else { return Ok(false) };
-        if graph.has_enough_of(&vector) {
-            let index = self.outliers.push(slot, &vector);
-            self.set_place(slot, Place::Outlier(index));
-            return Ok(true);
-        }
-        // If this fails, the vector returns to the index that it had.
-        let label = graph.add(slot, &vector).inspect_err(|_| {
-            self.unindexed.push(slot, &vector);
-        })?;
-        self.set_place(slot, Place::Graph(label));
-        self.graph_changes += 1;
-        Ok(true)
-    }
-
-    pub(super) fn graph(&self) -> Option<&Graph> {
-        self.graph.as_ref()
-    }
-
-    pub(super) fn graph_changes(&self) -> u64 {
-        self.graph_changes
     }
 
     /// Returns the table's own reference to an id.
@@ -190,8 +161,8 @@ impl Table {
             Place::Unindexed(index) => Some(self.unindexed.get(index)),
             Place::Outlier(index) => Some(self.outliers.get(index)),
             Place::Graph(label) => {
-                buffer.resize(self.dimensions, 0.0);
-                self.graph.as_ref()?.read(label, buffer).then_some(buffer)
+                let retired = self.retired.as_ref().filter(|retired| retired.slots().contains(slot));
+                retired.or(self.graph.as_ref())?.read(label, buffer)
             }
         }
     }

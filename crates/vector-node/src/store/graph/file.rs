@@ -15,11 +15,14 @@ use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_protocol::metrics::DiskSpace;
 use serde::{Deserialize, Serialize};
+use usearch::MetricKind;
 
 use super::{Graph, Label, Slot};
 use crate::metric::Metric;
 
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
+/// Written up to version 0.1.10, which reused nodes, and chose links by the dot product for cosine and dot.
+const LEGACY_FORMAT: u32 = 1;
 /// The size of the trailer's length and of the checksum.
 const FOOTER_BYTES: u64 = 12;
 /// A save must leave this much disk space for writes.
@@ -29,6 +32,7 @@ const READ_BYTES: usize = 256 << 10;
 #[derive(Serialize, Deserialize)]
 struct Trailer {
     format: u32,
+    /// How many vectors took over the node of a removed one. Always 0 in the current format.
     reused: usize,
     /// The id of each label's point.
     ids: Vec<Option<Key>>,
@@ -62,8 +66,7 @@ impl Graph {
         }
         let ids = self.owners.iter().map(|owner| owner.map(&id_of)).collect();
         let (temporary, path) = (path.with_added_extension("new"), path.to_owned());
-        let unsealed =
-            Unsealed { temporary, path, trailer: Trailer { format: FORMAT, reused: self.reused, ids } };
+        let unsealed = Unsealed { temporary, path, trailer: Trailer { format: FORMAT, reused: 0, ids } };
         self.index.save(text_of(&unsealed.temporary)?)?;
         // usearch doesn't report an error in writing the end of the file.
         if std::fs::metadata(&unsealed.temporary)?.len() != bytes {
@@ -104,41 +107,43 @@ impl Saved {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
-        let Trailer { format: FORMAT, reused, ids } = read_trailer(&file)? else {
+        let Trailer { format: format @ (FORMAT | LEGACY_FORMAT), reused, ids } = read_trailer(&file)? else {
             return Err("the file has an unknown format".into());
         };
         let mut graph = Graph::new(dimensions, metric)?;
         let kind = graph.index.metric_kind();
+        let has_dot_links = format == LEGACY_FORMAT && metric != Metric::Euclidean;
+        let expected =
+            if has_dot_links { (dimensions, MetricKind::IP) } else { (graph.index.dimensions(), kind) };
         graph.index.load(text_of(path)?)?;
-        if (graph.index.dimensions(), graph.index.metric_kind()) != (dimensions, kind) {
+        if (graph.index.dimensions(), graph.index.metric_kind()) != expected {
             return Err("the file is for other dimensions or another metric".into());
         }
         graph.reserve(ids.len())?;
-        (graph.owners, graph.reused) = (vec![None; ids.len()], reused);
+        (graph.owners, graph.is_legacy) = (vec![None; ids.len()], has_dot_links || reused > 0);
         let labels = ids.into_iter().zip(0..).filter_map(|(id, label)| Some((id?, label))).collect();
-        Ok(Some(Self { graph, labels, buffer: vec![0.0; dimensions] }))
+        Ok(Some(Self { graph, labels, buffer: Vec::new() }))
     }
 
     /// Returns the label of the point, if the graph has it with exactly this vector. `owner` then owns that label.
     pub(in crate::store) fn claim(&mut self, id: &str, vector: &[f32], owner: Slot) -> Option<Label> {
         let label = *self.labels.get(id)?;
-        let is_same = self.graph.read(label, &mut self.buffer) && self.buffer == vector;
+        let is_same = self.graph.read(label, &mut self.buffer) == Some(vector);
         is_same.then(|| self.graph.set_owner(label, owner, vector))?;
         Some(label)
     }
 
-    /// Removes the vectors that no point has claimed. Returns the graph, and their number.
+    /// Turns the vectors that no point has claimed into tombstones. Returns the graph, and their number.
     pub(in crate::store) fn finish(self) -> (Graph, usize) {
-        let mut graph = self.graph;
-        let unclaimed: Vec<Label> = graph
-            .owners
-            .iter()
-            .zip(0..)
-            .filter(|(owner, _)| owner.is_none())
-            .map(|(_, label)| label)
-            .collect();
-        unclaimed.into_iter().for_each(|label| graph.remove(label));
-        let removed = self.labels.len().saturating_sub(graph.len());
+        let Self { mut graph, labels, mut buffer } = self;
+        for label in (0..=Label::MAX).take(graph.nodes()) {
+            if graph.owners[label as usize].is_none()
+                && let Some(vector) = graph.read(label, &mut buffer)
+            {
+                graph.count_equal(vector);
+            }
+        }
+        let removed = labels.len().saturating_sub(graph.len());
         (graph, removed)
     }
 }

@@ -73,7 +73,6 @@ impl Table {
                 top.offer(score, self.id(slot));
             }
         };
-        let from_graph = self.search_graph(search, query, slots);
         let mut buffer = Vec::new();
         let mut look_up = |slot: Slot| {
             self.vector(slot, &mut buffer)
@@ -81,9 +80,11 @@ impl Table {
                 .for_each(|vector| offer(slot, self.metric.score(query, vector)))
         };
         let is_in_graph = |slot: &Slot| matches!(self.points[*slot as usize], Some((_, Place::Graph(_))));
-        match from_graph {
-            Some(nearest) => nearest.into_iter().for_each(&mut look_up),
-            None => slots.iter().filter(is_in_graph).for_each(&mut look_up),
+        for graph in self.graph.iter().chain(&self.retired) {
+            match self.search_graph(graph, search, query, slots) {
+                Some(nearest) => nearest.into_iter().for_each(&mut look_up),
+                None => (slots & graph.slots()).into_iter().for_each(&mut look_up),
+            }
         }
         // Reading all of a slab in order is faster than looking up more than a quarter as many points.
         if slots.len() < scanned / 4 {
@@ -95,14 +96,19 @@ impl Table {
     }
 
     /// Returns candidates for the nearest of those `slots` that are in the graph. Returns `None` if all are candidates.
-    fn search_graph(&self, search: &Search, query: &[f32], slots: &RoaringBitmap) -> Option<Vec<Slot>> {
-        let Some(graph) = &self.graph else { return Some(Vec::new()) };
+    fn search_graph(
+        &self,
+        graph: &Graph,
+        search: &Search,
+        query: &[f32],
+        slots: &RoaringBitmap,
+    ) -> Option<Vec<Slot>> {
         if !graph::accepts(self.metric, query) {
             return None;
         }
         let candidates = search.ef.unwrap_or(DEFAULT_EF).max(search.k);
         // If a fraction of the points matches, a search needs that much longer to collect its candidates.
-        let matching = u128::from(slots.len()) * graph.len() as u128 / u128::from(self.used.len().max(1));
+        let matching = u128::from(slots.intersection_len(graph.slots()));
         let unfiltered_cost = candidates as u128 * u128::from(COMPARISONS_PER_CANDIDATE);
         if search.exact || matching * matching <= unfiltered_cost * graph.nodes() as u128 {
             return self.scan_graph(graph, search.k, query, slots);
@@ -122,9 +128,9 @@ impl Table {
     /// Returns candidates that include the `k` nearest of those `slots` that are in the graph. usearch scans its vectors twice as
     /// fast as it hands them out, but without a filter and without an order of ties. Returns `None` if that rules it out.
     fn scan_graph(&self, graph: &Graph, k: usize, query: &[f32], slots: &RoaringBitmap) -> Option<Vec<Slot>> {
-        let (matching, all) = (usize::try_from(slots.len()).ok()?, usize::try_from(self.used.len()).ok()?);
-        // usearch would also scan and rank the removed vectors.
-        if matching <= all / 2 || graph.len() <= graph.nodes() / 2 {
+        let (matching, all) = (usize::try_from(slots.intersection_len(graph.slots())).ok()?, graph.len());
+        // usearch would also scan and rank the tombstones.
+        if matching <= all / 2 || graph.is_mostly_tombstones() {
             return None;
         }
         let mut nearest = graph.scan(query, (k + EXTRA_CANDIDATES) * (2 * all / matching - 1)).ok()?;
