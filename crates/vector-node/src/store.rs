@@ -240,8 +240,8 @@ impl ShardStore for Points {
         self.rows.cancel_reclaim();
     }
 
-    fn keys_of(Query(request): &Query) -> Option<&[Key]> {
-        if let Request::Get { ids, .. } = request { Some(ids) } else { None }
+    fn keys_of(Query(request): &Query) -> Option<Vec<Key>> {
+        if let Request::Get { ids, .. } = request { Some(ids.iter().cloned().collect()) } else { None }
     }
 
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {

@@ -96,7 +96,7 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
 
     /// Returns the keys that `query` reads, if it reads no others. Such a query fails only if one of those rows is damaged or
     /// lost. Any other query fails while any row of the copy waits for its repair.
-    fn keys_of(_query: &Self::Query) -> Option<&[Key]> {
+    fn keys_of(_query: &Self::Query) -> Option<Vec<Key>> {
         None
     }
 

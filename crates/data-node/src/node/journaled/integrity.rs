@@ -78,6 +78,7 @@ impl<S: ShardStore> Kept<S> {
     /// Searches the copy, unless the result could lack a damaged row.
     pub(super) fn search_in(&self, copy: &Copy<S>, query: &S::Query) -> Result<S::Found, StoreError> {
         let keys = S::keys_of(query);
+        let keys = keys.as_deref();
         let refused = || Err(StoreFault::from("the search needs a row that is not repaired"));
         // The view decides. The first check only saves building one for each retry.
         let lacks = unpoison(copy.content.read()).lacks(keys);
