@@ -1,13 +1,13 @@
 //! Adapts [`StateMachine`] to openraft. The adapter applies committed entries, and builds and installs snapshots.
 //!
-//! The state is in memory, and the log is the source of truth. To shorten restarts, the state is also stored on disk as key-value
+//! The state is in memory, and the log is the source of truth. As a second copy, the state is also stored on disk as key-value
 //! pairs, called *rows*, which lag behind the log.
 //!
 //! Invariants:
 //! - After a batch of entries is applied, the state becomes visible to readers before any command in that batch gets its
 //!   response.
 //! - The timestamps passed to the state machine (*log time*) never decrease.
-//! - Applying never waits for the disk.
+//! - Applying never waits for the disk, except while a damaged snapshot is replaced.
 //! - On a multi-threaded runtime, neither a slow command nor restoring the state from a snapshot blocks Raft's heartbeats.
 //! - A snapshot is built from a clone of the rows, so building it doesn't block applying.
 //! - A new snapshot is built only after the log has grown by at least the previous snapshot's size in bytes. Otherwise a large
@@ -218,7 +218,13 @@ impl RaftStateMachine<TypeConfig> for MachineStore {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<MachineSnapshot>, io::Error> {
-        self.snapshots.latest().map(describe).transpose()
+        match self.snapshots.latest() {
+            // Entries wait for this build. But no follower can use the damaged file, and the next snapshot may be days away.
+            Some(latest) if latest.is_damaged() => {
+                self.get_snapshot_builder().await.build_snapshot().await.map(Some)
+            }
+            latest => latest.map(describe).transpose(),
+        }
     }
 }
 

@@ -320,12 +320,16 @@ impl Link {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
         let head = codec::encode(RpcKind::Snapshot.name(), &vote)?;
-        let chunks = chunks(snapshot.snapshot, 0);
+        let chunks = chunks(snapshot.snapshot.clone(), 0);
         let messages = futures::stream::once(std::future::ready(head)).chain(chunks).boxed();
         let (url, envelope) = (self.url(), self.links.envelope(Some(self.target)));
         let opening = self.links.transport.duplex(&url, RpcKind::Snapshot, envelope, messages, OPEN_TIMEOUT);
         let mut responses: Messages = opening.await?;
         let response = responses.next().await;
+        // The follower rejects a damaged file. Once that is marked, the next attempt gets a new snapshot.
+        if !matches!(response, Some(Ok(_))) && snapshot.snapshot.verify().await.is_err() {
+            tracing::warn!(file = snapshot.snapshot.path(), "the snapshot is corrupt; building a new one");
+        }
         let response = response
             .ok_or_else(|| NetworkError::from_string("the follower did not respond to the snapshot"))?;
         Ok(codec::decode(RpcKind::Snapshot.name(), &response?)?)

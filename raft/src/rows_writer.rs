@@ -1,5 +1,5 @@
-//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background. With the rows on disk, a restart
-//! replays less of the log.
+//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background. With the rows on disk, a node can
+//! restart even if its snapshot is damaged.
 //!
 //! After applying entries, the node queues three things: the changed keys, the last applied log index, and the state at that
 //! index. The node doesn't wait for the write. One background task takes all queued keys, and waits until the log is synced up to
@@ -11,9 +11,8 @@
 //! - Installing a snapshot discards any batch that was collected earlier and is not yet written.
 //! - Each key is queued at most once, so the number of rows bounds the queue.
 //!
-//! Caveat: if the disk is full, the node keeps running, but the task writes no further changes. The next start then has to replay
-//! more of the log. Any other write failure stops the node, although the rows are only a cache: a disk that can't write the rows
-//! will soon fail to write the log too.
+//! Caveat: if the disk is full or the rows' files are damaged, the node keeps running, but the task writes no further changes.
+//! The snapshot and the log still hold the state, and the next start recovers from them.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,6 +34,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_FACTOR: u32 = 40;
 /// The maximum pause between batches.
 const MAX_PAUSE: Duration = Duration::from_secs(4);
+const UNUSABLE: &str =
+    "cannot update the stored state; running without it until the next start; check the disk";
 
 /// Why rows were not stored.
 #[derive(Debug, thiserror::Error)]
@@ -63,14 +64,14 @@ struct Pending {
     pushed: u64,
     /// Incremented whenever all rows are replaced. A batch with an older value is not written.
     replacement: u64,
-    /// Set once a batch was lost to a full disk. Later batches would be inconsistent with the rows on disk.
+    /// Set once a batch was lost. Later batches would be inconsistent with the rows on disk.
     is_disabled: bool,
 }
 
 enum Stored {
     Yes,
-    /// The disk is full, and the batch is lost.
-    Full,
+    /// The disk is full, or the files are damaged.
+    Lost,
 }
 
 /// A handle to the background writer. Clones share the writer.
@@ -135,8 +136,8 @@ impl RowsWriter {
             pending.replacement += 1;
         }
         match rows.invalidate().await {
-            // If the disk is full, the old rows stay valid. A restart ignores them, since they are older than the snapshot.
-            Ok(()) | Err(RowsError::Full { .. }) => {}
+            // If this fails, the old rows stay valid. A restart ignores them, since they are older than the snapshot.
+            Ok(()) | Err(RowsError::Full { .. } | RowsError::Failed { .. }) => {}
             Err(error) => return Err(StoreError::from(error).into()),
         }
         let content = install()?;
@@ -151,6 +152,10 @@ impl RowsWriter {
                     dir,
                     "the disk is full; running without the stored state until the next start"
                 );
+                self.disable();
+            }
+            Err(RowsError::Failed { dir, source }) => {
+                tracing::warn!(dir, error = %source, "{UNUSABLE}");
                 self.disable();
             }
             Err(error) => return Err(StoreError::from(error).into()),
@@ -169,7 +174,7 @@ impl RowsWriter {
                     drop(tokio::time::timeout(pause, self.shared.flush.notified()).await);
                 }
                 // sled accepts no writes after an error. What it holds is a consistent state, and the log has the rest.
-                Ok(Stored::Full) => self.discard().await,
+                Ok(Stored::Lost) => self.discard().await,
                 Err(error) => return error,
             }
         }
@@ -216,7 +221,7 @@ impl RowsWriter {
         {
             let pending = self.shared.lock();
             if pending.is_disabled {
-                return Ok(Stored::Full);
+                return Ok(Stored::Lost);
             }
             if pending.replacement != replacement {
                 return Ok(Stored::Yes);
@@ -248,7 +253,11 @@ impl RowsWriter {
                     dir,
                     "the disk is full; the stored state will not be updated until the next start"
                 );
-                Ok(Stored::Full)
+                Ok(Stored::Lost)
+            }
+            Err(RowsError::Failed { dir, source }) => {
+                tracing::warn!(dir, error = %source, "{UNUSABLE}");
+                Ok(Stored::Lost)
             }
             Err(error) => Err(error.into()),
         }

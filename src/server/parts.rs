@@ -59,7 +59,7 @@ impl Parts {
     pub fn with_security(config: &Config, security: Option<&Security>) -> Result<Self, ServerError> {
         Ok(Self {
             disk: Arc::new(RealDisk::new(config.data_dir.clone())),
-            rows: Arc::new(SledRows::new(config.data_dir.join("rows"))),
+            rows: Arc::new(SledRows::fallback(config.data_dir.join("rows"))),
             transport: Arc::new(transport(security)?),
             clock: Arc::new(SystemClock),
             gossip: config.gossip.then(Reach::default),

@@ -58,6 +58,11 @@ pub trait Disk: Send + Sync + 'static {
     /// `NotFound` for a missing file with [`OpenMode::Existing`], or any other I/O error.
     async fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
 
+    /// Opens an optional file for blocking access. Returns `None` if that fails, or if this is not the local file system.
+    async fn open_local(&self, _name: &str, _mode: OpenMode) -> Option<std::fs::File> {
+        None
+    }
+
     /// Renames a file, replacing any file that has the new name.
     ///
     /// # Errors
@@ -110,6 +115,19 @@ pub trait DiskFile: Send + Sync + 'static {
         self.sync_data().await.map_err(WriteSyncError::Sync)
     }
 
+    /// Runs `write_synced` and, if that succeeds, `then`. A disk that implements [`Disk::open_local`] must let `then` block.
+    ///
+    /// # Errors
+    /// As [`DiskFile::write_synced`].
+    async fn write_synced_then(
+        &self,
+        offset: u64,
+        bytes: Bytes,
+        then: Box<dyn FnOnce() + Send>,
+    ) -> Result<(), WriteSyncError> {
+        self.write_synced(offset, bytes).await.map(|()| then())
+    }
+
     /// Returns the file length in bytes.
     ///
     /// # Errors
@@ -154,6 +172,14 @@ impl From<WriteSyncError> for io::Error {
 pub(crate) async fn read_all(file: &dyn DiskFile) -> io::Result<Bytes> {
     let len = usize::try_from(file.size_bytes().await?).map_err(io::Error::other)?;
     file.read_at(0, len).await
+}
+
+/// Treats the removal of a missing file as a success.
+pub(crate) fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether the error means that the disk is full or the quota is exceeded.

@@ -14,9 +14,10 @@ pub struct Damage {
     pub remedy: &'static str,
 }
 
-/// The remedy for a control node that has lost its files. Its peers still hold every acknowledged write.
-pub const REMEDY_REJOIN: &str = "restore the directory from a copy, or remove this node from its cluster, \
-     empty the directory, and let it join again";
+/// The remedy for a control node that has lost its files. Its peers still hold every acknowledged write. An older copy of the
+/// directory is no remedy, because the node would forget votes and acknowledged entries.
+pub const REMEDY_REJOIN: &str = "remove this node from its cluster, empty the directory, and let it join again \
+     (if no majority of control nodes is left, restore a backup instead)";
 
 impl Damage {
     pub(crate) fn new(file: impl Into<String>, offset: u64, why: impl Into<String>) -> Self {

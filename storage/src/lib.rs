@@ -3,7 +3,7 @@
 //!
 //! **The state lives in memory, the log is the source of truth, and the rows on disk lag behind the log.** A log record ([`wal`])
 //! is acknowledged only after the `fdatasync` that covers it. The rows ([`rows`]) are a cache: the same state can be rebuilt from
-//! the latest snapshot ([`snapshot`]) and the log. The rows shorten a restart, but durability never depends on the rows alone.
+//! the latest snapshot ([`snapshot`]) and the log. The rows can replace a damaged snapshot, or shorten a restart.
 //! Messages for operators call the rows the "stored state".
 //!
 //! This crate deals in indices, keys, bytes and files. It knows nothing about shards or the rules of Raft. No other crate uses
@@ -15,7 +15,8 @@
 //!
 //! A power failure can corrupt sled's files, and the node can't distinguish a power failure from a clean reboot of the machine.
 //! So after every reboot, the node rebuilds the rows. The node detects a reboot by comparing the operating system's boot id with
-//! the id in the file `rows.boot`.
+//! the id in the file `rows.boot`. A bad disk can corrupt the files at any time, so the control node rebuilds the rows at every
+//! start ([`SledRows::fallback`]).
 //!
 //! Invariants:
 //! - Nothing is reported as durable before it is on disk.

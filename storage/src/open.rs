@@ -137,7 +137,7 @@ impl Storage {
             check_log_exists(disk.as_ref(), &names)?;
         }
         let promise = Slots::open(disk.as_ref(), "promise").await?;
-        let snapshots = SnapshotStore::open(Arc::clone(&disk)).await?;
+        let (snapshots, damaged) = SnapshotStore::open_intact(Arc::clone(&disk)).await?;
         let snapshot = snapshots.latest().map(|s| s.index);
         let suspect = rows.doubt().await;
         let mut loaded = match suspect {
@@ -170,11 +170,13 @@ impl Storage {
         if let Some(purged) = purged
             && snapshot.max(loaded.applied()) < Some(purged)
         {
-            return Err(match loaded.is_full {
-                true => OpenError::NoRoom { dir, purged },
-                false => OpenError::NoBase { dir, purged },
+            return Err(match damaged.into_iter().next() {
+                _ if loaded.is_full => OpenError::NoRoom { dir, purged },
+                Some((_, damage)) => OpenError::Snapshot(damage.into()),
+                None => OpenError::NoBase { dir, purged },
             });
         }
+        snapshots.remove_damaged(damaged).await?;
         let image = loaded.image;
         Ok(Self { wal, vote, promise, identity, snapshots, rows, image, disk })
     }

@@ -10,15 +10,16 @@
 //! `index` is the last log index that the snapshot covers, and `meta` is opaque metadata from the Raft layer.
 //!
 //! The two latest snapshots are retained. A corrupt snapshot is never used or sent. If the newer snapshot is corrupt, the older
-//! snapshot is used instead. If the state can't be recovered from the older snapshot, opening the data directory fails. A
-//! snapshot is sent to another control node as the raw file.
+//! snapshot is used instead. If the state can't be recovered from the older snapshot or from the rows, opening the data
+//! directory fails. A snapshot is sent to another control node as the raw file.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, ignore_not_found};
 use crate::error::Damage;
 
 mod format;
@@ -27,7 +28,7 @@ mod stream;
 mod tests;
 mod write;
 
-use format::Scan;
+use format::{Header, Scan};
 pub use stream::{SnapshotBytes, SnapshotDecoder, SnapshotEncoder};
 pub use write::{SnapshotReceiver, SnapshotWriter};
 
@@ -89,6 +90,7 @@ pub struct SnapshotFile {
     path: String,
     content_at: u64,
     file: Arc<dyn DiskFile>,
+    is_damaged: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for SnapshotFile {
@@ -112,6 +114,20 @@ impl SnapshotFile {
     /// Returns a reader positioned at the start of the content.
     pub fn reader(&self) -> SnapshotReader {
         SnapshotReader { snapshot: self.clone(), at: self.content_at }
+    }
+
+    /// Reads the whole file again, and verifies every checksum.
+    ///
+    /// # Errors
+    /// If the file has changed or can't be read. [`SnapshotFile::is_damaged`] is then true for all clones.
+    pub async fn verify(&self) -> Result<(), SnapshotError> {
+        let scanned = scan(self.file.as_ref(), &self.path).await;
+        scanned.map(drop).inspect_err(|_| self.is_damaged.store(true, Ordering::Relaxed))
+    }
+
+    /// Returns whether [`SnapshotFile::verify`] has failed.
+    pub fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
     }
 
     /// Returns the file's path, for messages.
@@ -189,6 +205,18 @@ impl SnapshotStore {
     /// # Errors
     /// [`SnapshotError::Damaged`] if snapshots exist but none is intact; [`SnapshotError::Newer`]; [`SnapshotError::Io`].
     pub async fn open(disk: Arc<dyn Disk>) -> Result<Self, SnapshotError> {
+        let (store, mut damaged) = Self::open_intact(disk).await?;
+        if store.latest().is_none() && !damaged.is_empty() {
+            return Err(damaged.remove(0).1.into());
+        }
+        store.remove_damaged(damaged).await?;
+        Ok(store)
+    }
+
+    /// Like [`SnapshotStore::open`], but leaves corrupt files in place. Returns their names and damage, newest first.
+    pub(crate) async fn open_intact(
+        disk: Arc<dyn Disk>,
+    ) -> Result<(Self, Vec<(String, Damage)>), SnapshotError> {
         let dir = disk.describe("");
         // A killed process may have left an unsynced rename. Make it durable before the log depends on it.
         disk.sync_dir().await.map_err(SnapshotError::io("sync", &dir))?;
@@ -212,15 +240,22 @@ impl SnapshotStore {
                 Err(error) => return Err(error),
             }
         }
-        for (name, damage) in damaged {
-            if retained.is_empty() {
-                return Err(damage.into());
-            }
-            tracing::warn!(%damage, "removing a corrupt snapshot and using an intact one");
-            disk.remove(&name).await.map_err(SnapshotError::io("remove", &name))?;
-        }
         let state = Mutex::new(State { retained, next_number });
-        Ok(Self { inner: Arc::new(Inner { disk, state }) })
+        Ok((Self { inner: Arc::new(Inner { disk, state }) }, damaged))
+    }
+
+    /// Removes corrupt files, once the state is known to be recoverable without them.
+    pub(crate) async fn remove_damaged(&self, damaged: Vec<(String, Damage)>) -> Result<(), SnapshotError> {
+        for (name, Damage { file, offset, why, .. }) in damaged {
+            tracing::warn!(
+                file,
+                offset,
+                why,
+                "removing a corrupt snapshot, and recovering the state without it"
+            );
+            self.inner.disk.remove(&name).await.map_err(SnapshotError::io("remove", &name))?;
+        }
+        Ok(())
     }
 
     /// Returns the latest snapshot.
@@ -273,7 +308,7 @@ impl SnapshotStore {
             state.retained.split_off(from)
         };
         for old in evicted {
-            disk.remove(&old.name).await.map_err(SnapshotError::io("remove", &old.path))?;
+            ignore_not_found(disk.remove(&old.name).await).map_err(SnapshotError::io("remove", &old.path))?;
         }
         Ok(snapshot)
     }
@@ -283,21 +318,39 @@ impl SnapshotStore {
 async fn check(disk: &dyn Disk, name: &str, index: u64) -> Result<SnapshotFile, SnapshotError> {
     let path = disk.describe(name);
     let file = disk.open(name, OpenMode::Existing).await.map_err(SnapshotError::io("open", &path))?;
-    let mut scan = Scan::new(&path);
-    let mut at = 0;
-    loop {
-        let bytes = file.read_at(at, READ_BYTES).await.map_err(SnapshotError::io("read", &path))?;
-        if bytes.is_empty() {
-            break;
-        }
-        at += bytes.len() as u64;
-        scan.take(&bytes)?;
-    }
-    let header = scan.finish()?;
+    let (header, len) = scan(file.as_ref(), &path).await?;
     if header.index != index {
         let why = format!("its header has index {}, but its file name has index {index}", header.index);
         return Err(Damage::new(path, 8, why).into());
     }
     let name = name.to_owned();
-    Ok(SnapshotFile { index, meta: header.meta, len: at, name, path, content_at: header.content_at, file })
+    Ok(SnapshotFile {
+        index,
+        meta: header.meta,
+        len,
+        name,
+        path,
+        content_at: header.content_at,
+        file,
+        is_damaged: Arc::default(),
+    })
+}
+
+/// Verifies an open file. Returns its header and its length.
+async fn scan(file: &dyn DiskFile, path: &str) -> Result<(Header, u64), SnapshotError> {
+    let mut scan = Scan::new(path);
+    let mut at = 0;
+    loop {
+        let bytes = file.read_at(at, READ_BYTES).await.map_err(SnapshotError::io("read", path))?;
+        if bytes.is_empty() {
+            return Ok((scan.finish()?, at));
+        }
+        at += bytes.len() as u64;
+        scan.take(&bytes).map_err(|error| match error {
+            SnapshotError::Newer { .. } if format::is_current_but_for_its_tag(&bytes) => {
+                Damage::new(path, 7, "checksum mismatch in the header").into()
+            }
+            error => error,
+        })?;
+    }
 }

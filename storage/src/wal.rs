@@ -13,9 +13,10 @@
 //!   next segment is preallocated, so a full disk is detected before appends have to wait.
 //! - Opening the log truncates a torn last write, and fails if the log is corrupt anywhere else.
 //! - Opening also fails if the log is too short. That is the case if the log ends before an entry that is known to be committed
-//!   or applied, or if the log has fewer frames than at its last clean close.
+//!   or applied, or if the log has fewer frames than at its last clean close or when its process was killed
+//!   (`wal/progress.rs`).
 //!
-//! Caveat: after a kill or a power failure, two kinds of damage can go undetected. A corrupt last frame looks like a torn write.
+//! Caveat: after a power failure, two kinds of damage can go undetected. A corrupt last frame looks like a torn write.
 //! A log that was truncated at a frame boundary looks complete. Opening the log detects such damage only if an affected entry is
 //! known to be committed or applied.
 //!
@@ -40,6 +41,7 @@ mod crash_tests;
 mod end_mark;
 mod frame;
 mod index;
+mod progress;
 mod read;
 mod recover;
 #[cfg(test)]
@@ -229,7 +231,8 @@ impl Wal {
     /// [`WalError::Damaged`], [`WalError::Newer`], or [`WalError::Failed`] when files can't be read or created.
     pub async fn open(disk: Arc<dyn Disk>, options: WalOptions) -> Result<Self, WalError> {
         let (end_mark, marked) = end_mark::EndMark::open(disk.as_ref()).await?;
-        let recovered = recover::recover(&disk, &options, marked).await?;
+        let synced = progress::Progress::read(disk.as_ref(), options.salt).await;
+        let recovered = recover::recover(&disk, &options, marked, synced).await?;
         let writer = writer::Writer::start(disk, &options, &recovered, end_mark).await?;
         let mut state = State {
             index: recovered.index,

@@ -73,6 +73,9 @@ async fn a_control_node_that_finds_no_room_to_open_its_rows_serves_without_them(
     // sled writes this file anew where it is empty; there is never room in this one.
     let (conf, kept) = (cluster.data_dir(0).join("rows/conf"), cluster.folder().join("kept"));
     std::fs::rename(&conf, &kept).unwrap();
+    // If any of sled's files remained, the node would remove the link along with them.
+    std::fs::remove_dir_all(conf.parent().unwrap()).unwrap();
+    std::fs::create_dir(conf.parent().unwrap()).unwrap();
     std::os::unix::fs::symlink("/dev/full", &conf).unwrap();
     cluster.spawn(0);
     cluster.wait_for_leader().await;

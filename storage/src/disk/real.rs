@@ -63,6 +63,17 @@ fn create_private(root: &Path) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
+fn open_file(path: &Path, mode: OpenMode) -> io::Result<File> {
+    let mut options = fs::OpenOptions::new();
+    options.read(true).write(true).mode(0o600);
+    match mode {
+        OpenMode::Existing => &mut options,
+        OpenMode::Create => options.create(true).truncate(false),
+        OpenMode::Fresh => options.create(true).truncate(true),
+    };
+    options.open(path)
+}
+
 #[async_trait]
 impl Disk for RealDisk {
     async fn lock(&self) -> io::Result<()> {
@@ -97,18 +108,12 @@ impl Disk for RealDisk {
 
     async fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.root.join(name);
-        blocking(move || {
-            let mut options = fs::OpenOptions::new();
-            options.read(true).write(true).mode(0o600);
-            match mode {
-                OpenMode::Existing => &mut options,
-                OpenMode::Create => options.create(true).truncate(false),
-                OpenMode::Fresh => options.create(true).truncate(true),
-            };
-            let file: Arc<dyn DiskFile> = Arc::new(RealFile(Arc::new(options.open(&path)?)));
-            Ok(file)
-        })
-        .await
+        Ok(Arc::new(RealFile(Arc::new(blocking(move || open_file(&path, mode)).await?))))
+    }
+
+    async fn open_local(&self, name: &str, mode: OpenMode) -> Option<File> {
+        let path = self.root.join(name);
+        blocking(move || open_file(&path, mode)).await.ok()
     }
 
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -169,10 +174,19 @@ impl DiskFile for RealFile {
     }
 
     async fn write_synced(&self, offset: u64, bytes: Bytes) -> Result<(), WriteSyncError> {
+        self.write_synced_then(offset, bytes, Box::new(|| {})).await
+    }
+
+    async fn write_synced_then(
+        &self,
+        offset: u64,
+        bytes: Bytes,
+        then: Box<dyn FnOnce() + Send>,
+    ) -> Result<(), WriteSyncError> {
         let file = Arc::clone(&self.0);
         let work = move || {
             file.write_all_at(&bytes, offset).map_err(WriteSyncError::Write)?;
-            file.sync_data().map_err(WriteSyncError::Sync)
+            file.sync_data().map(|()| then()).map_err(WriteSyncError::Sync)
         };
         match tokio::task::spawn_blocking(work).await {
             Ok(result) => result,

@@ -317,3 +317,39 @@ async fn full_disk_is_reported_if_only_rows_have_the_state() {
     rows.set_full(false);
     assert!(open_sim(&disk.kill(), &rows).await.unwrap().image.is_some());
 }
+
+#[tokio::test]
+async fn damaged_snapshot_is_refused_only_if_nothing_else_has_the_state() {
+    for (applied, purged, opens) in [(Some(6), Some(5), true), (None, None, true), (None, Some(5), false)] {
+        let (disk, rows) = directory(applied, Some(5), purged).await;
+        let name = disk.list().await.unwrap().into_iter().find(|name| name.ends_with(".snap")).unwrap();
+        disk.damage(&name, 9, b"?");
+        let opened = open_sim(&disk, &rows).await;
+        assert_eq!(disk.content(&name).is_none(), opens);
+        if opens {
+            assert_eq!(opened.unwrap().image.map(|image| image.applied), applied);
+        } else {
+            assert!(refusal(opened).contains(&format!("{name} is damaged")));
+        }
+    }
+}
+
+#[tokio::test]
+async fn fallback_rows_are_opened_only_without_a_snapshot() {
+    for has_snapshot in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = open_real(dir.path()).await.unwrap();
+        append_durable(&storage, 0, "zero").await;
+        storage.rows.write(RowsBatch::default()).await.unwrap();
+        if has_snapshot {
+            storage.snapshots.writer(0, Bytes::new()).await.unwrap().finish().await.unwrap();
+        }
+        storage.wal.purge(0, Bytes::new()).await.unwrap();
+        storage.wal.close().await.unwrap();
+        drop(storage);
+        let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
+        let rows = Arc::new(SledRows::fallback(dir.path().join("rows")));
+        let storage = Storage::open(disk, rows, OpenOptions::new("n1")).await.unwrap();
+        assert_eq!(storage.image.is_none(), has_snapshot);
+    }
+}

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 
+use crate::disk::ignore_not_found;
+
 /// The attempts and the interval for checking whether sled has closed its files: 5 s in total.
 const CLOSED_TRIES: u32 = 1_000;
 const CLOSED_PAUSE: Duration = Duration::from_millis(5);
@@ -27,13 +29,15 @@ pub(super) struct Folder {
     pub(super) path: PathBuf,
     /// `None` if the system has no boot id. Every start is then treated as if it followed a power failure.
     pub(super) boot: Option<String>,
+    /// Whether existing files are always suspect.
+    pub(super) is_fallback: bool,
 }
 
 impl Folder {
     pub(super) fn new(path: PathBuf) -> Self {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id");
         let boot = boot.ok().map(|id| id.trim().to_owned()).filter(|id| !id.is_empty());
-        Self { path, boot }
+        Self { path, boot, is_fallback: false }
     }
 
     fn boot_mark(&self) -> PathBuf {
@@ -59,7 +63,11 @@ impl Folder {
                 "the machine rebooted since the stored state was written, possibly after a power failure",
             );
         }
-        None
+        (self.is_fallback && self.has_files()).then_some("its files can't be verified before they are opened")
+    }
+
+    fn has_files(&self) -> bool {
+        fs::read_dir(&self.path).map_or(true, |entries| entries.flatten().any(|entry| entry.path().is_file()))
     }
 
     /// Records the start of an open. Returns false if too many earlier opens never finished.
@@ -127,12 +135,5 @@ impl Folder {
             }
         }
         Ok(())
-    }
-}
-
-fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
-    match removed {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }

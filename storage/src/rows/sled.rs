@@ -94,6 +94,12 @@ impl SledRows {
         Self::on(Folder::new(dir))
     }
 
+    /// Like [`SledRows::new`], but [`Rows::doubt`] reports all existing files, so they are loaded only if no snapshot has the
+    /// state. Use this if a panic aborts the process: sled panics on some damaged files, and can't verify them first.
+    pub fn fallback(dir: PathBuf) -> Self {
+        Self::on(Folder { is_fallback: true, ..Folder::new(dir) })
+    }
+
     pub(super) fn on(folder: Folder) -> Self {
         Self { folder, opened: Arc::default() }
     }
@@ -451,7 +457,9 @@ impl Tree {
         // Write the valid mark last, in its own batch.
         self.change(dir, part, self.meta.clone())?;
         let meta = Meta { rows: self.meta.rows, sum: self.meta.sum, ..meta };
-        self.change(dir, Vec::new(), meta)
+        self.change(dir, Vec::new(), meta)?;
+        // Until sled writes its buffer, a kill would leave the snapshot as the only copy of this state.
+        self.tree.flush().map(drop).map_err(|e| failed_sled(dir, e))
     }
 }
 

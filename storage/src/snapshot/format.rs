@@ -45,6 +45,17 @@ pub(super) fn encode_end(blocks: u64, bytes: u64, out: &mut BytesMut) {
     out.put_slice(&totals);
 }
 
+/// Returns whether the header at the start of `bytes` has the checksum of the current format. If its tag names another format,
+/// the tag is damaged.
+pub(super) fn is_current_but_for_its_tag(bytes: &[u8]) -> bool {
+    let mut scan = Scan::new("");
+    scan.pending.extend_from_slice(bytes);
+    if let Some(tag) = scan.pending.get_mut(MAGIC.len()) {
+        *tag = FORMAT;
+    }
+    scan.take_header().is_ok_and(|taken| taken > 0)
+}
+
 /// The header of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {

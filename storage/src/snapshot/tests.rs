@@ -111,7 +111,6 @@ async fn damage_anywhere_in_the_only_snapshot_is_refused_with_file_and_offset() 
                 assert!(damage.file.ends_with(&snapshot.name));
                 assert!(damage.offset <= whole.len() as u64, "{damage}");
             }
-            Some(SnapshotError::Newer { .. }) if at == 7 => {}
             other => panic!("byte {at}: {other:?}"),
         }
         disk.damage(&snapshot.name, at, &[whole[at]]);
@@ -186,4 +185,14 @@ async fn local_snapshot_waits_for_free_space() {
     disk.set_capacity(None);
     assert_intact(&writing.await.unwrap()).await;
     assert_intact(&open(&disk.crash(1)).await.unwrap().latest().unwrap()).await;
+}
+
+#[tokio::test]
+async fn deleted_snapshot_does_not_fail_later_ones() {
+    let disk = SimDisk::new();
+    let store = open(&disk).await.unwrap();
+    disk.remove(&write(&store, 1).await.name).await.unwrap();
+    write(&store, 2).await;
+    write(&store, 3).await;
+    assert_eq!(files(disk.list().await.unwrap()), [2, 3]);
 }

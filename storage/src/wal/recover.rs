@@ -51,11 +51,12 @@ pub(super) fn failed(what: String) -> impl FnOnce(io::Error) -> WalError {
     move |source| WalError::Failed { what, source: Arc::new(source) }
 }
 
-/// Recovers the log. `marked` is its frame count at the last clean close.
+/// Recovers the log. `marked` is its frame count at the last clean close, and `synced` the last count of a killed process.
 pub(super) async fn recover(
     disk: &Arc<dyn Disk>,
     options: &WalOptions,
     marked: Option<u64>,
+    synced: Option<u64>,
 ) -> Result<Recovered, WalError> {
     let listing = failed(format!("cannot list {}", disk.describe("")));
     let mut numbers: Vec<u64> =
@@ -64,7 +65,11 @@ pub(super) async fn recover(
     let mut replay = Replay {
         disk,
         salt: options.salt,
-        required: RequiredEnd { entry: options.floor, frames: marked.unwrap_or(0) },
+        required: RequiredEnd {
+            entry: options.floor,
+            frames: marked.unwrap_or(0),
+            synced: synced.unwrap_or(0),
+        },
         recovered: Recovered {
             index: Index::default(),
             segments: BTreeMap::new(),
@@ -154,6 +159,8 @@ struct RequiredEnd {
     entry: Option<u64>,
     /// The frame count at the last clean close.
     frames: u64,
+    /// The frame count that a killed process had synced.
+    synced: u64,
 }
 
 impl RequiredEnd {
@@ -174,6 +181,10 @@ impl RequiredEnd {
                 "the log is missing {} that it had at its last clean shutdown",
                 count_frames(lost)
             ));
+        }
+        if recovered.sequence < self.synced {
+            let lost = count_frames(self.synced - recovered.sequence);
+            return refuse(format!("the log is missing {lost} that it had synced"));
         }
         Ok(())
     }

@@ -11,9 +11,10 @@ use super::active::Active;
 use super::end_mark::EndMark;
 use super::frame::{self, Record, SEGMENT_HEADER_BYTES};
 use super::index::{Extent, Location};
+use super::progress::Progress;
 use super::recover::{Recovered, failed, segment_name};
 use super::{AppendDone, Op, Segment, Shared, Space, State, WalError, WalOptions};
-use crate::disk::{Disk, OpenMode, WriteSyncError, is_full};
+use crate::disk::{Disk, OpenMode, WriteSyncError, ignore_not_found, is_full};
 
 /// A frame takes no further appends once its entries reach this size, which bounds the duration of a sync.
 const FRAME_LIMIT_BYTES: u64 = 8 << 20;
@@ -34,6 +35,7 @@ pub(super) struct Writer {
     /// The preallocated next segment.
     spare: Option<(u64, Segment)>,
     end_mark: EndMark,
+    progress: Progress,
 }
 
 /// One frame's worth of work.
@@ -73,6 +75,7 @@ impl Writer {
                 }
             };
         let mut writer = Self {
+            progress: Progress::open(disk.as_ref(), options.salt).await,
             disk,
             salt: options.salt,
             segment_bytes: options.segment_bytes,
@@ -134,7 +137,11 @@ impl Writer {
                     self.prepare_spare(shared).await?;
                     continue;
                 }
-                Work::Closed => return self.end_mark.save(self.sequence).await,
+                Work::Closed => {
+                    self.end_mark.save(self.sequence).await?;
+                    self.progress.remove(self.disk.as_ref()).await;
+                    return Ok(());
+                }
             };
             match self.write(shared, &batch.records).await {
                 Ok(frame) => self.finish(shared, batch, &frame).await?,
@@ -210,7 +217,7 @@ impl Writer {
         }
         let (start, len) = (self.active.offset, bytes.len() as u64);
         let padded = self.active.zeros.pad(bytes, start, self.segment_bytes);
-        self.write_waiting_for_space(shared, start, padded).await?;
+        self.write_waiting_for_space(shared, start, padded, self.sequence + 1).await?;
         self.sequence += 1;
         self.active.offset += len;
         for record in records {
@@ -224,11 +231,13 @@ impl Writer {
         Ok(offsets.into_iter().map(|o| start + u64::from(o)).collect())
     }
 
+    /// `frames` is the log's frame count after this write.
     async fn write_waiting_for_space(
         &self,
         shared: &Shared,
         offset: u64,
         bytes: Bytes,
+        frames: u64,
     ) -> Result<(), WalError> {
         let segment = &self.active.segment;
         loop {
@@ -236,7 +245,7 @@ impl Writer {
             let written = if mutants::is_on(mutants::Mutant::AckBeforeFsync) {
                 segment.file.write_at(offset, bytes.clone()).await.map_err(WriteSyncError::Write)
             } else {
-                segment.file.write_synced(offset, bytes.clone()).await
+                segment.file.write_synced_then(offset, bytes.clone(), self.progress.update(frames)).await
             };
             if let Some(observer) = shared.sync_observer.get() {
                 observer(begun.elapsed());
@@ -265,7 +274,7 @@ impl Writer {
         let Some((number, segment)) = self.spare.take() else { return Ok(()) };
         self.active = Active::new(number, segment.clone(), 0);
         let begin = self.encode_segment_start();
-        self.write_waiting_for_space(shared, 0, begin.clone()).await?;
+        self.write_waiting_for_space(shared, 0, begin.clone(), self.sequence).await?;
         self.active.offset = begin.len() as u64;
         shared.lock().segments.insert(number, segment);
         Ok(())
@@ -310,9 +319,7 @@ impl Writer {
         batch.succeed();
         shared.queue_drained.notify_waiters();
         for segment in &unneeded {
-            self.disk
-                .remove(segment)
-                .await
+            ignore_not_found(self.disk.remove(segment).await)
                 .map_err(failed(format!("cannot remove {}", self.disk.describe(segment))))?;
         }
         self.prepare_spare(shared).await

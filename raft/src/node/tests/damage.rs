@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use ruvector_cluster_storage::rows::RowsIter;
+use ruvector_cluster_storage::{Rows, RowsBatch, RowsError, RowsImage, Storage};
 use tokio::time::Instant;
 
 use super::*;
@@ -331,4 +333,58 @@ async fn random_damage_is_refused_or_repaired_and_never_changes_the_state() {
     if cases >= CASES {
         assert!(refused >= MIN_REFUSED && rejoined >= MIN_REJOINED, "{refused} refused, {rejoined} rejoined");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_replaces_damaged_snapshot_that_a_follower_needs() {
+    let mut cluster = Cluster::in_memory(3);
+    cluster.adjust =
+        |_, config| config.compaction = Compaction { snapshot_every_entries: 30, keep_entries: 1 };
+    cluster.start_all(&[0, 1, 2]).await;
+    cluster.put("k", "first").await;
+    cluster.converge("k", "first").await;
+    cluster.stop(VICTIM).await;
+    for n in 0..40 {
+        cluster.put("k", &n.to_string()).await;
+    }
+    for (at, node) in cluster.running() {
+        eventually("the log is purged", async || node.core.wal.purged().is_some()).await;
+        let snapshot = node.core.snapshots.latest().unwrap();
+        cluster.members[&at].disk.damage(snapshot.path().trim_start_matches("sim/"), 30, b"??");
+    }
+    cluster.start(VICTIM).await;
+    cluster.converge("k", "39").await;
+}
+
+/// Rows whose files were damaged after they were opened.
+struct BrokenRows;
+
+#[async_trait::async_trait]
+impl Rows for BrokenRows {
+    async fn load(&self) -> Result<Option<RowsImage>, RowsError> {
+        Ok(None)
+    }
+    async fn write(&self, _: RowsBatch) -> Result<(), RowsError> {
+        self.invalidate().await
+    }
+    async fn invalidate(&self) -> Result<(), RowsError> {
+        Err(RowsError::Failed { dir: "rows".to_owned(), source: "corrupt".into() })
+    }
+    async fn replace_all(&self, _: RowsIter, _: u64, _: bytes::Bytes) -> Result<(), RowsError> {
+        self.invalidate().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_keeps_running_with_damaged_rows() {
+    let mut cluster = Cluster::in_memory(1);
+    let storage = Storage { rows: std::sync::Arc::new(BrokenRows), ..cluster.open(0).await.unwrap() };
+    cluster.start_on(0, storage).await.unwrap();
+    cluster.put("k", "1").await;
+    tokio::select! {
+        () = cluster.node(0).core.rows_writer.flush() => {}
+        error = cluster.node(0).fatal() => panic!("{error}"),
+    }
+    cluster.put("k", "2").await;
+    cluster.converge("k", "2").await;
 }

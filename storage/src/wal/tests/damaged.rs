@@ -182,3 +182,40 @@ async fn unused_segment_without_predecessor_is_not_an_empty_log() {
         assert!(segments.iter().all(|name| *name == active || left.contains(name)), "{left:?}");
     }
 }
+
+#[tokio::test]
+async fn killed_log_without_its_last_synced_frame_is_rejected() {
+    let open_in = async |dir: &tempfile::TempDir| {
+        Wal::open(Arc::new(crate::RealDisk::new(dir.path().to_owned())), small()).await
+    };
+    let running = tempfile::tempdir().unwrap();
+    let wal = open_in(&running).await.unwrap();
+    append_durable(&wal, 0..3).await;
+    let (segment, progress) = ("wal-0000000000000001.log", "log-progress");
+    for damaged in [segment, progress] {
+        // A copy of an open log's files is what a kill leaves.
+        let killed = tempfile::tempdir().unwrap();
+        for name in [segment, progress] {
+            let mut bytes = std::fs::read(running.path().join(name)).unwrap();
+            let at = if name == segment { frame::written_bytes(&bytes) - 1 } else { 1 };
+            bytes[at] ^= u8::from(name == damaged);
+            std::fs::write(killed.path().join(name), bytes).unwrap();
+        }
+        let opened = open_in(&killed).await;
+        if damaged == segment {
+            assert_eq!(damage(opened).why, "the log is missing 1 frame that it had synced");
+        } else {
+            assert_eq!(entries(&opened.unwrap()).await, [0, 1, 2]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn deleted_segment_does_not_fail_its_purge() {
+    let disk = written(0..200).await;
+    let wal = open(&disk).await.unwrap();
+    disk.remove(&recover::segment_name(1)).await.unwrap();
+    wal.purge(198, Bytes::new()).await.unwrap();
+    wal.close().await.unwrap();
+    assert_eq!(entries(&open(&disk.kill()).await.unwrap()).await, [199]);
+}
