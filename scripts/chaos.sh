@@ -4,6 +4,7 @@
 #   scripts/chaos.sh --minutes M             injects faults for M minutes (or --seconds S), then prints a summary
 #   scripts/chaos.sh --only KIND,..          injects only these kinds of fault; scripts/chaos.sh -- --help lists them
 #   scripts/chaos.sh --reopen N [--nodes 1]  kills one node and reopens its data directory N times under writes
+#   scripts/chaos.sh --sweep N               damages N files of control and data nodes, one after another, and checks the repairs
 #   scripts/chaos.sh --release ..            uses release builds; for runs longer than a few minutes, whose state grows large
 #   scripts/chaos.sh --built DIR ..          uses the binaries in DIR instead of building
 #   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too; adds
@@ -28,6 +29,7 @@ while [ $# -gt 0 ]; do
         --release) profile=(--release) folder=release; shift ;;
         --beside) revision=$2; shift 2 ;;
         --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
+        --sweep | --sweep=*) packages+=(-p vector-node); others+=("$1"); shift ;;
         --mutant) features=(--features ruvector-cluster/mutants) folder=mutants/debug; export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
         --) break ;;
         *) others+=("$1"); shift ;;

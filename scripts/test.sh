@@ -97,6 +97,9 @@ tool_steps() {
     check "chaos with TLS" scripts/chaos.sh --built "$built" --seed "$((seed + 2))" --vector-nodes --secure --seconds 15
     check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
         --without-quorum serve --only outage,outage-kill-data --seconds 1
+    check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
+        --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
+    check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12
 }
 
 # These use the CPU time that the other lanes leave. The first needs no Cargo, whose lock would hold up the cluster tests.

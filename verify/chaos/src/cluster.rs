@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures::future::try_join_all;
+use reqwest::Method;
 use rustix::process::Signal;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
@@ -27,8 +29,10 @@ pub(crate) const SHARDS: u32 = 8;
 /// Data node timeouts. They are shorter than the defaults, so that the longest pauses outlast a lease.
 const FLAGS: &[&str] = &["--failure-timeout", "2500ms", "--heartbeat-interval", "300ms"];
 /// How long the cluster may take to recover after all faults are healed, even on a busy machine.
-const RECOVERY: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const RECOVERY: Duration = Duration::from_secs(60);
+/// How long the simulated operator retries a membership change.
+pub(crate) const OPERATOR: Duration = Duration::from_secs(40);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What a control node logs when it has opened its files.
 const OPENED: &str = " listening node=";
 /// The control node whose files are on the small disk, if there is one.
@@ -83,6 +87,7 @@ impl Cluster {
             })
             .collect();
         let end = |node: &Node| End {
+            name: node.info.name.clone(),
             peer_port: node.ports.port + 1_000,
             proxy_port: node.proxy.port,
             pid: AtomicU32::new(0),
@@ -157,7 +162,8 @@ impl Cluster {
         *self.addrs.lock().unwrap_or_else(PoisonError::into_inner) = addrs;
     }
 
-    fn args(&self, node: usize) -> Vec<String> {
+    /// Returns the command `server` with its flags.
+    pub(crate) fn args(&self, node: usize) -> Vec<String> {
         let seeds: Vec<String> = (0..self.task.control_nodes).map(|n| self.addr(n)).collect();
         let mut args: Vec<String> = vec!["server".to_owned()];
         args.extend(flags::control_node(
@@ -318,6 +324,38 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Checks that all members have the same revision and state hash.
+    pub(crate) async fn compare_states(&self) -> Result<(), String> {
+        let ask = Ask::get("/v1/cluster?consistency=stale&state_hash=true");
+        let state = async |node| {
+            let reply = self.api.ask(&self.addr(node), &ask).await.map_err(|e| format!("{e:?}"))?;
+            Ok::<_, String>((reply.body["revision"].clone(), reply.body["state_hash"].clone()))
+        };
+        // Concurrent requests can meet at one revision even while clients write.
+        let states = try_join_all(self.members().into_iter().map(state)).await?;
+        if states.iter().all(|state| *state == states[0]) { Ok(()) } else { Err(format!("{states:?}")) }
+    }
+
+    /// Removes a control node from the Raft membership.
+    pub(crate) async fn remove_member(&self, node: usize) -> Result<(), String> {
+        let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/v1/members/{}", self.name(node))) };
+        // `not_found` also counts: an earlier attempt may have succeeded without a response.
+        let gone = |reply: &Reply| reply.status == 200 || reply.code() == "not_found";
+        self.retry_until(&ask, OPERATOR, gone).await.map(drop)
+    }
+
+    pub(crate) fn process(&mut self, node: usize) -> &mut NodeProcess {
+        &mut self.nodes[node].process
+    }
+
+    pub(crate) fn data_nodes(&self) -> Result<&VectorNodes> {
+        self.vectors.as_ref().context("this fault requires --vector-nodes")
+    }
+
+    pub(crate) fn data_nodes_mut(&mut self) -> Result<&mut VectorNodes> {
+        self.vectors.as_mut().context("this fault requires --vector-nodes")
     }
 
     /// Deletes the files of a stopped control node.

@@ -1,5 +1,6 @@
 //! Fault injection. Each fault starts here, and [`Cluster::heal`] undoes it.
 
+mod lasting;
 mod members;
 mod outage;
 mod splits;
@@ -17,7 +18,7 @@ use crate::cluster::{Cluster, ON_SMALL_DISK, SHARDS, retry_until};
 use crate::links::Link;
 use ruvector_cluster_witness::{Ask, Chance, TakesDown};
 
-pub(crate) use outage::OutageCounts;
+pub(crate) use outage::{OutageCounts, healthy_map};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -80,6 +81,16 @@ pub(crate) enum Kind {
     OutageKillData,
     /// Like `outage`, but also pause and resume a data node during it.
     OutagePauseData,
+    /// Break the link between two data nodes for over 10 s, and check all of them meanwhile. Requires --vector-nodes.
+    LinkBroken,
+    /// Like `link-broken`, but only in one direction.
+    LinkOneWay,
+    /// Like `link-broken`, but the link only stalls, as if it lost 30% of its packets.
+    LinkLossy,
+    /// Like `link-broken`, but the link drops only large packets.
+    LinkMtu,
+    /// Like `link-broken`, but cut one data node off from all its peers.
+    CutOffData,
 }
 
 /// A connected majority must serve within this time, whichever nodes a former leader still reaches.
@@ -108,6 +119,14 @@ impl Kind {
         )
     }
 
+    /// Whether this breaks links between data nodes. [`Faults::run_lasting`] runs those, without a second fault.
+    pub(crate) fn is_lasting(self) -> bool {
+        matches!(
+            self,
+            Self::LinkBroken | Self::LinkOneWay | Self::LinkLossy | Self::LinkMtu | Self::CutOffData
+        )
+    }
+
     /// Whether the fault requests a split.
     pub(crate) fn is_split(self) -> bool {
         matches!(self, Self::Split | Self::SplitCancel | Self::SplitKillData | Self::OutageSplit)
@@ -115,7 +134,10 @@ impl Kind {
 
     /// Whether the fault requires data nodes that run as processes.
     pub(crate) fn needs_vector_nodes(self) -> bool {
-        matches!(self, Self::KillData | Self::PauseData) || self.is_outage() || self.is_split()
+        matches!(self, Self::KillData | Self::PauseData)
+            || self.is_outage()
+            || self.is_split()
+            || self.is_lasting()
     }
 }
 
@@ -128,6 +150,8 @@ pub(crate) struct Faults {
     /// How many of those were killed before they had opened their files.
     pub(crate) killed_opening: u64,
     pub(crate) outages: OutageCounts,
+    /// The number of the probes' requests that had to succeed during a lasting fault, and did.
+    pub(crate) served_with_broken_links: usize,
     /// The number of completed splits, if the run splits shards.
     pub(crate) cuts: Option<usize>,
     /// The shards that may be migrated, including those that a requested split will create.
@@ -144,6 +168,7 @@ impl Faults {
             reopened: 0,
             killed_opening: 0,
             outages,
+            served_with_broken_links: 0,
             cuts: None,
             shards: (0..SHARDS).map(ShardId).collect(),
             numbered: 0,
@@ -183,6 +208,9 @@ impl Faults {
             | Kind::OutageSplit
             | Kind::OutageKillData
             | Kind::OutagePauseData => self.stop_control_nodes(cluster),
+            Kind::LinkBroken | Kind::LinkOneWay | Kind::LinkLossy | Kind::LinkMtu | Kind::CutOffData => {
+                anyhow::bail!("{} cannot be combined with another fault", kind.name())
+            }
         };
         if took_effect {
             *self.counts.entry(kind).or_default() += 1;

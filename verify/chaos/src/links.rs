@@ -1,6 +1,6 @@
-//! A proxy in front of each control node's peer listener. Each directed link between two control nodes can fail independently.
+//! A proxy in front of each node's peer listener. Each directed link between two nodes of one plane can fail independently.
 //!
-//! Control nodes advertise the proxy's address (`--peer-advertise`). The proxy identifies the sender of a connection by looking
+//! Nodes advertise the proxy's address instead of their own. The proxy identifies the sender of a connection by looking
 //! up the socket's owner in /proc, so the nodes need not know about the proxy. On a connection from `a` to `b`, data from `a`
 //! uses the link `a -> b`, and replies use `b -> a`. A gossip datagram comes from its sender's peer port. The proxy forwards it
 //! from that sender's proxy port, so that the reply also passes through the proxy.
@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ruvector_cluster_witness::Chance;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -40,14 +41,35 @@ pub(crate) enum Link {
     Drop,
     /// Closes existing connections and any new ones.
     Cut,
+    /// Like `Drop`, but only for the connections that the sender opened.
+    NoRequests,
+    /// Like `Drop`, but a connection works until it carries more than one packet at once, as on a path with a wrong MTU.
+    DropLarge,
+    /// Stalls some of the data, as TCP does while it retransmits lost packets.
+    Lossy,
+}
+
+const PACKET_BYTES: usize = 1_400;
+const LOSS_PER_MILLE: u32 = 300;
+/// Linux's shortest retransmission timeout. It doubles with each further loss.
+const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
+const MAX_RETRANSMISSIONS: usize = 8;
+
+/// One direction of a connection.
+struct Flow {
+    link: watch::Receiver<Link>,
+    /// Whether its sender opened the connection.
+    is_outbound: bool,
+    rng: Chance,
 }
 
 /// Maximum number of chunks in flight in one direction of a connection.
 const PIECES: usize = 256;
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A control node as the proxy sees it.
+/// A node as the proxy sees it.
 pub(crate) struct End {
+    pub(crate) name: String,
     /// The port of its real peer listener.
     pub(crate) peer_port: u16,
     /// The peer port that it advertises, where the proxy listens.
@@ -56,7 +78,7 @@ pub(crate) struct End {
     pub(crate) pid: AtomicU32,
 }
 
-/// All links between some control nodes.
+/// All links between some nodes.
 pub(crate) struct Links {
     shared: Arc<Shared>,
     // Dropping this aborts the proxy's tasks.
@@ -98,7 +120,8 @@ impl Links {
 
     /// Sets the state of one link.
     pub(crate) fn set(&self, from: usize, to: usize, link: Link) {
-        self.shared.trace.note(&format!("link n{} -> n{}: {link:?}", from + 1, to + 1));
+        let Shared { ends, trace, .. } = &*self.shared;
+        trace.note(&format!("link {} -> {}: {link:?}", ends[from].name, ends[to].name));
         self.shared.links[from][to].send_replace(link);
     }
 
@@ -128,7 +151,7 @@ async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Sha
     let proxy_port = shared.ends[to].proxy_port;
     // Reading /proc blocks.
     let found = tokio::task::spawn_blocking(move || owner::owner(peer.port(), proxy_port, &pids)).await;
-    // Close the connection if its process has exited or is not one of the control nodes.
+    // Close the connection if its process has exited or is not one of the nodes.
     let Ok(Some(from)) = found else { return };
     let (there, mut back) = (shared.links[from][to].subscribe(), shared.links[to][from].subscribe());
     if *there.borrow() == Link::Cut || *back.borrow_and_update() == Link::Cut {
@@ -139,17 +162,18 @@ async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Sha
         return;
     }
     let ((near_in, near_out), (far_in, far_out)) = (stream.into_split(), target.into_split());
+    let rng = Chance::new(peer.port().into());
     // When one direction ends, end the other too. A half-closed connection would not look like a cut.
     tokio::select! {
-        () = pump(near_in, far_out, there) => {}
-        () = pump(far_in, near_out, back) => {}
+        () = pump(near_in, far_out, Flow { link: there, is_outbound: true, rng: rng.fork() }) => {}
+        () = pump(far_in, near_out, Flow { link: back, is_outbound: false, rng }) => {}
     }
 }
 
 /// Forwards one direction of a connection until it ends or is cut.
-async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, link: watch::Receiver<Link>) {
+async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, flow: Flow) {
     let (pieces, arriving) = mpsc::channel(PIECES);
-    tokio::join!(read(from, pieces), write(to, arriving, link));
+    tokio::join!(read(from, pieces), write(to, arriving, flow));
 }
 
 async fn read(mut from: OwnedReadHalf, pieces: mpsc::Sender<(Instant, Vec<u8>)>) {
@@ -166,18 +190,14 @@ async fn read(mut from: OwnedReadHalf, pieces: mpsc::Sender<(Instant, Vec<u8>)>)
     }
 }
 
-async fn write(
-    mut to: OwnedWriteHalf,
-    mut arriving: mpsc::Receiver<(Instant, Vec<u8>)>,
-    mut link: watch::Receiver<Link>,
-) {
+async fn write(mut to: OwnedWriteHalf, mut arriving: mpsc::Receiver<(Instant, Vec<u8>)>, mut flow: Flow) {
     loop {
         let next = tokio::select! {
             next = arriving.recv() => next,
-            () = is_cut(&mut link) => return,
+            () = is_cut(&mut flow.link) => return,
         };
         let Some((at, piece)) = next else { return };
-        if !may_pass(at, &mut link).await || to.write_all(&piece).await.is_err() {
+        if !may_pass(at, piece.len(), &mut flow).await || to.write_all(&piece).await.is_err() {
             return;
         }
     }
@@ -190,7 +210,8 @@ async fn is_cut(link: &mut watch::Receiver<Link>) {
 }
 
 /// Waits until data that arrived at `at` may be forwarded. Returns false if it never will.
-async fn may_pass(at: Instant, link: &mut watch::Receiver<Link>) -> bool {
+async fn may_pass(at: Instant, bytes: usize, flow: &mut Flow) -> bool {
+    let Flow { link, is_outbound, rng } = flow;
     loop {
         let now = *link.borrow_and_update();
         let wait = match now {
@@ -198,7 +219,17 @@ async fn may_pass(at: Instant, link: &mut watch::Receiver<Link>) -> bool {
             Link::Cut => return false,
             Link::Delay(delay) if at.elapsed() >= delay => return true,
             Link::Delay(delay) => delay.saturating_sub(at.elapsed()),
-            Link::Drop => Duration::from_secs(3_600),
+            Link::Lossy => {
+                let losses = (0..MAX_RETRANSMISSIONS).take_while(|_| rng.per_mille(LOSS_PER_MILLE)).count();
+                let arrival = at + RETRANSMIT_AFTER * ((1 << losses) - 1);
+                match tokio::time::timeout_at(arrival, link.changed()).await {
+                    Ok(Ok(())) => continue,
+                    ended => return ended.is_err(),
+                }
+            }
+            Link::NoRequests if !*is_outbound => return true,
+            Link::DropLarge if bytes <= PACKET_BYTES => return true,
+            Link::Drop | Link::NoRequests | Link::DropLarge => Duration::from_secs(3_600),
         };
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
@@ -227,7 +258,7 @@ async fn pass_gossip(to: usize, shared: Arc<Shared>) {
                     drop(shared.gossip[from].send_to(&datagram, target).await);
                 });
             }
-            Link::Drop | Link::Cut => {}
+            Link::Drop | Link::Cut | Link::NoRequests | Link::DropLarge | Link::Lossy => {}
         }
     }
 }

@@ -174,13 +174,7 @@ impl Load {
             }
         }
         self.wait_for("all control nodes have equal states", cluster, async |cluster| {
-            let mut states = Vec::new();
-            for node in cluster.members() {
-                let ask = Ask::get("/v1/cluster?consistency=stale&state_hash=true");
-                let reply = cluster.api.ask(&cluster.addr(node), &ask).await.map_err(|e| format!("{e:?}"))?;
-                states.push((reply.body["revision"].clone(), reply.body["state_hash"].clone()));
-            }
-            if states.iter().all(|state| *state == states[0]) { Ok(()) } else { Err(format!("{states:?}")) }
+            cluster.compare_states().await
         })
         .await;
         let written = cluster.recorder.acknowledged();

@@ -11,6 +11,8 @@
 //!
 //! `--reopen N --nodes 1` kills a lone control node N times, and requires every acknowledged write to survive.
 //!
+//! `--sweep N` damages N files of control and data nodes, one after another (`sweep.rs`).
+//!
 //! On a violation, scripts/chaos.sh exits with 1 and keeps the data, logs and history.
 //!
 //! Without the script's `--release`, a long run may fail because hashing a control node's state exceeds a 3 s timeout.
@@ -36,6 +38,7 @@ mod run;
 mod secure;
 mod settings;
 mod summary;
+mod sweep;
 /// How this build displays stored texts. It is included by path, because the runner does not link the product.
 #[path = "../../../src/text"]
 mod text {
@@ -70,12 +73,22 @@ struct Options {
     /// does not reproduce a run exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Inject only these kinds of faults.
+    /// Inject only these kinds of faults. Default: all but those of the links between data nodes.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Kind>,
     /// Instead of injecting faults, kill and restart one control node this many times. A third of the kills hit it during startup.
     #[arg(long, value_name = "CYCLES")]
     reopen: Option<u64>,
+    /// Instead of injecting faults, damage this many files of control and data nodes, one after another. 300 cases cover every kind
+    /// of file and damage. Ends early only with --minutes or --seconds.
+    #[arg(long, value_name = "CASES", conflicts_with_all = ["reopen", "only", "beside", "nodes", "clients", "without_quorum"])]
+    sweep: Option<u32>,
+    /// The number of the sweep's first case.
+    #[arg(long, default_value_t = 0, requires = "sweep")]
+    first_case: u32,
+    /// Damage only these kinds of files.
+    #[arg(long, value_delimiter = ',', requires = "sweep", value_parser = sweep::kind_names())]
+    files: Vec<String>,
     /// The number of control nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
@@ -146,14 +159,25 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         options.bin_dir.clone().or_else(beside).context("cannot locate the node binaries; pass --bin-dir")?;
     let parent = options.work_dir.clone().unwrap_or_else(std::env::temp_dir);
     let mut work = tempfile::Builder::new().prefix("ruvector-chaos.").tempdir_in(&parent)?;
-    let seconds = options.seconds.unwrap_or(options.minutes.unwrap_or(1) * 60);
-    let kinds = if options.only.is_empty() { Kind::value_variants().to_vec() } else { options.only.clone() };
+    let default_seconds = if options.sweep.is_some() { u64::MAX } else { 60 };
+    let seconds = options.seconds.or(options.minutes.map(|minutes| minutes * 60)).unwrap_or(default_seconds);
+    let mut kinds = options.only.clone();
+    if kinds.is_empty() {
+        // Behind a proxy, a killed data node doesn't refuse connections, so the other faults would miss the fast failover.
+        kinds.extend(
+            Kind::value_variants().iter().filter(|kind| !kind.is_lasting() && options.sweep.is_none()),
+        );
+    }
+    anyhow::ensure!(
+        options.beside.is_none() || !kinds.iter().any(|kind| kind.is_lasting()),
+        "--beside excludes the faults of links between data nodes, because older builds don't route around them"
+    );
     let mut programs = vec![process::program(&bin_dir, "ruvector-cluster")?];
     if let Some(other) = &options.beside {
         programs.push(other.canonicalize().with_context(|| format!("--beside: {}", other.display()))?);
     }
     let mut vector_programs = Vec::new();
-    if options.vector_nodes {
+    if options.vector_nodes || options.sweep.is_some() {
         let folders = programs.iter().filter_map(|program| program.parent());
         vector_programs = folders.map(|dir| process::program(dir, "vector-node")).collect::<Result<_>>()?;
     } else if let Some(kind) = options.only.iter().find(|kind| kind.needs_vector_nodes()) {
@@ -182,9 +206,11 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         work: work.path().to_path_buf(),
         flags: options.flags.iter().cloned().chain(secure::flag("--security-dir", "control")).collect(),
     };
-    let summary = match options.reopen {
-        Some(cycles) => reopen::run(&task, cycles).await?,
-        None => run::run(&task).await?,
+    let first = options.first_case as usize;
+    let summary = match (options.reopen, options.sweep) {
+        (Some(cycles), _) => reopen::run(&task, cycles).await?,
+        (None, Some(cases)) => sweep::run(&task, first..first + cases as usize, &options.files).await?,
+        (None, None) => run::run(&task).await?,
     };
     println!("{:<36}{}\n{summary}", "seed", task.seed);
     let passed = summary.violations.is_empty();

@@ -7,9 +7,10 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, ExitStatus};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use ruvector_cluster_local::process::{Process, binary, log_tail};
 use ruvector_cluster_witness::TakesDown;
@@ -18,6 +19,8 @@ use crate::record::Recorder;
 
 /// The first argument that selects the exec wrapper.
 pub(crate) const AS_CHILD: &str = "as-child";
+/// A graceful stop must end within this time, even on a busy machine.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the parent-death signal and execs the program. `args` are the parent's pid, the program, and its arguments.
 pub(crate) fn become_child(args: &[String]) -> ExitCode {
@@ -76,6 +79,23 @@ impl NodeProcess {
         self.process = None;
     }
 
+    /// Stops the process with SIGTERM, and requires a clean exit.
+    pub(crate) async fn terminate(&mut self) -> Result<()> {
+        self.signal(Signal::TERM);
+        let Some(mut process) = self.process.take() else { return Ok(()) };
+        let status =
+            process.wait(STOP_TIMEOUT).await?.with_context(|| format!("{} does not stop", self.name))?;
+        ensure!(status.success(), "{} stopped with {status}:\n{}", self.name, log_tail(&self.log, 6));
+        Ok(())
+    }
+
+    /// If the process has exited, returns its status and its output. [`Self::check`] then doesn't report the exit.
+    pub(crate) fn take_exit(&mut self) -> Option<(ExitStatus, String)> {
+        let status = self.process.as_mut()?.try_wait().ok()??;
+        self.process = None;
+        Some((status, self.log_from(self.started_at).0))
+    }
+
     /// Sends a signal, if the node is up.
     pub(crate) fn signal(&self, signal: Signal) {
         if let Some(process) = &self.process {
@@ -86,10 +106,9 @@ impl NodeProcess {
 
     /// Records a violation if the process has exited on its own or logged a panic. Drops the handle of an exited process.
     pub(crate) fn check(&mut self, recorder: &Recorder) {
-        if let Some(status) = self.process.as_mut().and_then(|process| process.try_wait().ok().flatten()) {
+        if let Some((status, _)) = self.take_exit() {
             let detail = format!("{}: {status}; its log ends with:\n{}", self.name, log_tail(&self.log, 6));
             recorder.violation("no node exits unexpectedly", detail);
-            self.process = None;
         }
         let (text, end) = self.log_from(self.checked);
         self.checked = end;

@@ -111,8 +111,11 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
         kinds.retain(|kind| !kind.needs_vector_nodes());
     } else {
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
-        let nodes =
+        let mut nodes =
             VectorNodes::prepare(DATA_NODES, &task.vector_programs, &coordinators, &task.work, &recorder);
+        if kinds.iter().any(|kind| kind.is_lasting()) {
+            nodes.add_proxies().await?;
+        }
         if let [_, other] = task.vector_programs.as_slice() {
             println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
             let splits = kinds.extract_if(.., |kind| kind.is_split());
@@ -181,6 +184,10 @@ impl Run {
             let points = self.load.points().context("an outage requires --vector-nodes")?;
             return self.faults.run_outage(&mut self.cluster, points, kind, remaining).await;
         }
+        if let Some(kind) = first.filter(|kind| kind.is_lasting()) {
+            let points = self.load.points().context("this fault requires --vector-nodes")?;
+            return self.faults.run_lasting(&mut self.cluster, points, kind).await;
+        }
         for kind in first.into_iter().chain(self.second(first)) {
             self.faults.begin(&mut self.cluster, kind).await?;
             // The next fault, or the healing, should hit a split that is still in progress.
@@ -208,7 +215,7 @@ impl Run {
             || (first != Some(Kind::Split) && self.rng.per_mille(500));
         let second = self.rng.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.changes_membership());
         // `Partial` requires a connected majority, which another fault may remove.
-        second.filter(|kind| *kind != Kind::Partial && !kind.is_outage())
+        second.filter(|kind| *kind != Kind::Partial && !kind.is_outage() && !kind.is_lasting())
     }
 
     fn print_progress(&mut self) {

@@ -9,6 +9,7 @@ use ruvector_cluster_check::Violation;
 use crate::faults::{Faults, Kind, OutageCounts};
 use crate::monitor::MonitorStats;
 use crate::record::History;
+use crate::sweep::Tally;
 
 /// The results of a run.
 pub(crate) struct Summary {
@@ -17,6 +18,9 @@ pub(crate) struct Summary {
     /// Number of restarts, in a run with `--reopen`.
     pub(crate) cycles: Option<u64>,
     faults: BTreeMap<Kind, u64>,
+    /// The cases of a sweep, by kind of file.
+    pub(crate) damaged: BTreeMap<&'static str, Tally>,
+    served_with_broken_links: usize,
     reopened: u64,
     killed_opening: u64,
     outages: OutageCounts,
@@ -40,6 +44,8 @@ impl Summary {
         Self {
             took,
             cycles: None,
+            damaged: BTreeMap::new(),
+            served_with_broken_links: faults.served_with_broken_links,
             faults: faults.counts.clone(),
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
@@ -64,7 +70,13 @@ impl fmt::Display for Summary {
         for ((kind, outcome), count) in &self.history.counts {
             row(&format!("  {kind}, {outcome}"), count.to_string())?;
         }
-        row("faults", self.faults.values().sum::<u64>().to_string())?;
+        let cases = self.damaged.values().map(|tally| &tally.cases);
+        row("faults", self.faults.values().chain(cases).sum::<u64>().to_string())?;
+        for (kind, Tally { cases, refused }) in &self.damaged {
+            let refusals =
+                if *refused > 0 { format!(", {refused} of them needed the remedy") } else { String::new() };
+            row(&format!("  damaged {kind}"), format!("{cases}{refusals}"))?;
+        }
         for (kind, count) in &self.faults {
             row(&format!("  {}", kind.name()), count.to_string())?;
         }
@@ -74,11 +86,19 @@ impl fmt::Display for Summary {
         if let Some(cycles) = self.cycles {
             row("restarts per second", format!("{:.2}", cycles as f64 / self.took.as_secs_f64()))?;
         }
-        let opening = self.killed_opening;
-        row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
-        let OutageCounts { total, serving, served } = self.outages;
-        row("outages of all control nodes", format!("{total}, {serving} of them with without_quorum=serve"))?;
-        row("  requests served without a lease", served.to_string())?;
+        if self.damaged.is_empty() {
+            let opening = self.killed_opening;
+            row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
+            let OutageCounts { total, serving, served } = self.outages;
+            row(
+                "outages of all control nodes",
+                format!("{total}, {serving} of them with without_quorum=serve"),
+            )?;
+            row("  requests served without a lease", served.to_string())?;
+        }
+        if self.served_with_broken_links > 0 {
+            row("requests served with broken links", self.served_with_broken_links.to_string())?;
+        }
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;
         }

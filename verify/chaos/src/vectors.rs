@@ -1,6 +1,7 @@
 //! Runs data nodes as `vector-node` processes, which can be killed and paused like control nodes.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU32;
 
 use anyhow::Result;
 use rustix::process::Signal;
@@ -8,6 +9,7 @@ use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_witness::Chance;
 
+use crate::links::{End, Links};
 use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
 use crate::record::Recorder;
@@ -24,6 +26,8 @@ struct VectorNode {
 pub(crate) struct VectorNodes {
     nodes: Vec<VectorNode>,
     recorder: Recorder,
+    /// `None` if the nodes reach each other directly.
+    pub(crate) links: Option<Links>,
 }
 
 impl VectorNodes {
@@ -51,7 +55,28 @@ impl VectorNodes {
             VectorNode { name, ports, program: program.clone(), args, process }
         };
         let nodes = (1..=count).zip(programs.iter().cycle()).map(|(n, program)| node(n, program)).collect();
-        Self { nodes, recorder: recorder.clone() }
+        Self { nodes, recorder: recorder.clone(), links: None }
+    }
+
+    /// Makes the nodes advertise proxies, so that the links between them can fail. Call this before they start.
+    pub(crate) async fn add_proxies(&mut self) -> Result<()> {
+        let end = |node: &mut VectorNode| {
+            // A data node doesn't use the second port of its pair.
+            let (peer_port, proxy_port) = (node.ports.port, node.ports.port + 1_000);
+            node.args.push(format!("--advertise=127.0.0.1:{proxy_port}"));
+            End { name: node.name.clone(), peer_port, proxy_port, pid: AtomicU32::new(0) }
+        };
+        self.links =
+            Some(Links::listen(self.nodes.iter_mut().map(end).collect(), self.recorder.trace()).await?);
+        Ok(())
+    }
+
+    pub(crate) fn add_flags(&mut self, flags: &[&str]) {
+        self.nodes.iter_mut().for_each(|node| node.args.extend(flags.iter().map(|flag| (*flag).to_owned())));
+    }
+
+    pub(crate) fn process(&mut self, node: usize) -> &mut NodeProcess {
+        &mut self.nodes[node].process
     }
 
     /// Returns the nodes' addresses.
@@ -92,14 +117,16 @@ impl VectorNodes {
         rng.pick(&up).copied()
     }
 
-    /// Resumes or restarts all nodes.
+    /// Restores the links, and resumes or restarts all nodes.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.check();
-        for node in &mut self.nodes {
+        self.links.iter().for_each(Links::heal);
+        for (at, node) in self.nodes.iter_mut().enumerate() {
             if node.process.is_up() {
                 node.process.signal(Signal::CONT);
             } else {
-                node.process.start(&node.program, &node.args)?;
+                let pid = node.process.start(&node.program, &node.args)?;
+                self.links.iter().for_each(|links| links.set_pid(at, pid));
             }
         }
         Ok(())

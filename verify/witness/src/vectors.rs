@@ -118,7 +118,23 @@ impl VectorClient {
     /// As [`Self::read`].
     pub async fn search(&self, addr: &str, vector: &[f32], k: usize) -> Result<Response, Failure> {
         let body = json!({ "vector": vector, "k": k });
-        self.send(self.http.post(format!("http://{addr}/v1/search")).json(&body)).await
+        self.post(addr, "/v1/search", &body).await
+    }
+
+    /// Sends a GET request for `path` to the node at `addr`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn get(&self, addr: &str, path: &str) -> Result<Response, Failure> {
+        self.send(self.http.get(format!("http://{addr}{path}"))).await
+    }
+
+    /// Posts `body` to `path` at the node at `addr`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn post(&self, addr: &str, path: &str, body: &Value) -> Result<Response, Failure> {
+        self.send(self.http.post(format!("http://{addr}{path}")).json(body)).await
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {

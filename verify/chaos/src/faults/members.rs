@@ -1,18 +1,13 @@
 //! Membership changes, with small faults injected while they run.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use reqwest::Method;
 use serde_json::json;
 
 use super::Faults;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, OPERATOR};
 use crate::links::Link;
-use ruvector_cluster_witness::{Ask, Reply, TakesDown};
-
-/// How long the simulated operator retries a change.
-const OPERATOR: Duration = Duration::from_secs(40);
+use ruvector_cluster_witness::{Ask, TakesDown};
 
 impl Faults {
     /// Starts a new, empty control node, which discovers the cluster through its seeds. Half of the time, an operator also adds
@@ -63,11 +58,7 @@ impl Faults {
     }
 
     async fn remove(&self, cluster: &Cluster, node: usize) -> Result<(), String> {
-        let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/v1/members/{}", cluster.name(node))) };
-        // `not_found` also counts: an earlier attempt may have succeeded without a response.
-        let gone = |reply: &Reply| reply.status == 200 || reply.code() == "not_found";
-        let removed = cluster.retry_until(&ask, OPERATOR, gone);
-        tokio::join!(removed, self.disturb(cluster)).0.map(drop)
+        tokio::join!(cluster.remove_member(node), self.disturb(cluster)).0
     }
 
     fn has_ended(&self, cluster: &Cluster, change: Result<(), String>) -> bool {

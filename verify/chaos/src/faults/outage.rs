@@ -50,9 +50,9 @@ pub(crate) struct OutageCounts {
 }
 
 /// The state of a cluster whose copies are all in sync, and whose shard map has been stable for a lease.
-struct Baseline {
+pub(super) struct Baseline {
     expectations: Expectations,
-    map: CompactMap,
+    pub(super) map: CompactMap,
     /// The revision at which the stable period ended.
     revision: Revision,
     lease: Duration,
@@ -82,7 +82,7 @@ impl Faults {
         }
         self.wait_for_splits(cluster).await;
         let Some(mut baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
-        let probes = Probes::start(data_nodes(cluster)?, &baseline.map, points, &self.rng);
+        let probes = Probes::start(cluster.data_nodes()?, &baseline.map, points, &self.rng);
         if kind == Kind::OutageMove {
             self.move_shards(cluster, &mut baseline.expectations.changing).await;
             self.rng.wait_ms(0, 300).await;
@@ -138,7 +138,7 @@ impl Faults {
         length: Duration,
     ) -> Result<()> {
         self.rng.wait_ms(0, u64::try_from((outage.baseline.lease + MARGIN).as_millis())?).await;
-        let (nodes, is_kill) = (data_nodes(cluster)?, kind == Kind::OutageKillData);
+        let (nodes, is_kill) = (cluster.data_nodes_mut()?, kind == Kind::OutageKillData);
         let victim = if is_kill { nodes.kill(&self.rng) } else { nodes.pause(&self.rng) };
         let victim = victim.context("no data node is running")?;
         let fenced_from = outage.leases_end().max(Instant::now() + MARGIN);
@@ -146,7 +146,7 @@ impl Faults {
 
         cluster.note(&format!("bring back {victim} during the outage"));
         let healed = Instant::now();
-        data_nodes(cluster)?.heal()?;
+        cluster.data_nodes_mut()?.heal()?;
         let data_plane = if is_kill { DataPlane::Restarted(victim) } else { DataPlane::Intact };
         // Requests may still fail until the node has opened its copies and its primaries have reconnected.
         outage.wait_until_served(&data_plane, healed).await;
@@ -170,7 +170,7 @@ impl Faults {
         Ok(())
     }
 
-    fn duration_in(&self, (low_ms, high_ms): (u64, u64)) -> Duration {
+    pub(super) fn duration_in(&self, (low_ms, high_ms): (u64, u64)) -> Duration {
         Duration::from_millis(self.rng.between(low_ms, high_ms))
     }
 }
@@ -234,12 +234,8 @@ impl Outage {
     }
 }
 
-fn data_nodes(cluster: &mut Cluster) -> Result<&mut VectorNodes> {
-    cluster.vectors.as_mut().context("an outage requires --vector-nodes")
-}
-
 /// Waits until the data nodes have recovered from earlier faults. On a timeout, records a violation and returns `None`.
-async fn wait_for_baseline(cluster: &Cluster) -> Option<Baseline> {
+pub(super) async fn wait_for_baseline(cluster: &Cluster) -> Option<Baseline> {
     let started = Instant::now();
     while !cluster.recorder.has_violation() {
         match baseline(cluster).await {
@@ -275,7 +271,7 @@ async fn baseline(cluster: &Cluster) -> Result<Baseline, String> {
 }
 
 /// Returns the shard map, provided that all data nodes are alive, all copies are in sync, and no migration is active.
-async fn healthy_map(cluster: &Cluster) -> Result<FullShardMap, String> {
+pub(crate) async fn healthy_map(cluster: &Cluster) -> Result<FullShardMap, String> {
     let full: FullShardMap =
         serde_json::from_value(get(cluster, "/v1/map").await?).map_err(|e| e.to_string())?;
     let health = get(cluster, "/v1/health").await?;

@@ -5,7 +5,8 @@ async fn echoing() -> (Links, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // The ports stay reserved until the process ends.
     let free = || Box::leak(Box::new(ruvector_cluster_local::ports::PortPair::reserve())).port;
-    let end = |peer_port, pid| End { peer_port, proxy_port: free(), pid: AtomicU32::new(pid) };
+    let end =
+        |peer_port, pid| End { name: String::new(), peer_port, proxy_port: free(), pid: AtomicU32::new(pid) };
     let echo = end(target.local_addr().unwrap().port(), 0);
     let proxy_port = echo.proxy_port;
     let links = Links::listen(vec![end(1, std::process::id()), echo], Trace::default()).await.unwrap();
@@ -72,4 +73,22 @@ async fn faults_do_not_affect_other_links() {
     links.set(0, 0, Link::Cut);
     links.set(1, 1, Link::Drop);
     assert_eq!(ask(&mut stream, LATE).await, Some(true));
+}
+
+#[tokio::test]
+async fn one_way_link_passes_only_responses() {
+    let (links, mut stream) = echoing().await;
+    links.set(1, 0, Link::NoRequests);
+    assert_eq!(ask(&mut stream, LATE).await, Some(true));
+    links.set(0, 1, Link::NoRequests);
+    assert_eq!(ask(&mut stream, SOON).await, None);
+}
+
+#[tokio::test]
+async fn large_packet_stalls_its_connection() {
+    let (links, mut stream) = echoing().await;
+    links.set(0, 1, Link::DropLarge);
+    assert_eq!(ask(&mut stream, LATE).await, Some(true));
+    stream.write_all(&[0; PACKET_BYTES + 1]).await.unwrap();
+    assert_eq!(ask(&mut stream, SOON).await, None);
 }
