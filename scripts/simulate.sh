@@ -43,6 +43,7 @@ epoch-unchecked late-requests 100000
 epoch-not-stored replication 100000
 answer-without-lease leases 100000
 ack-before-replicas replication 100000
+ack-below-min-in-sync min-in-sync 100000
 readable-before-replicas replication 100000
 no-reconciliation reconciliation 100000
 chunk-over-forward copying 200000

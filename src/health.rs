@@ -17,6 +17,8 @@ pub(crate) mod damage;
 pub(crate) mod data_nodes;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
+mod memory;
+mod min_in_sync;
 pub(crate) mod must_stop;
 pub(crate) mod newest_copy;
 mod remedy;

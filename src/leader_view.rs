@@ -6,6 +6,7 @@
 
 mod compat;
 mod fitness;
+mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -28,6 +28,7 @@
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
 //! no lease depends on those reports.
 
+mod limits;
 mod reach;
 mod splits;
 mod suspicion;
@@ -97,6 +98,8 @@ struct NodeLease {
     /// The size of the incarnation's disk.
     #[serde(default)]
     disk_total_bytes: Option<u64>,
+    #[serde(default)]
+    limits: limits::ReportedLimits,
     /// Whether any heartbeat of the incarnation had the field `shards`. `None` before the first one.
     #[serde(default)]
     lists_copies: Option<bool>,
@@ -156,6 +159,7 @@ impl NodeLease {
             held_until_ms: 0,
             has_stopped: false,
             disk_total_bytes: None,
+            limits: limits::ReportedLimits::default(),
             lists_copies: None,
             splits: None,
             poll_broke_ms: None,

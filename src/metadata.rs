@@ -36,6 +36,7 @@ mod since;
 mod splits;
 mod state;
 mod state_id;
+mod stops;
 pub mod view;
 mod wall_clock;
 
@@ -66,6 +67,7 @@ pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
 pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
+pub use stops::CoordinateStops;
 pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 #[cfg(test)]

@@ -19,6 +19,7 @@
 //! Invariant: each decision of the coordinator advances a migration by at most one step.
 
 mod budget;
+mod memory;
 pub(crate) mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -308,7 +309,9 @@ fn start(
         return abort(why);
     }
     let leader_view = slots.leader_view;
-    if let Some(why) = unfit_target(leader_view, row) {
+    if let Some(why) =
+        unfit_target(leader_view, row).or_else(|| memory::shortage(answering.metadata, leader_view, row))
+    {
         return abort(why);
     }
     match removal::hold(answering.metadata, leader_view, row, shard, now) {
@@ -384,7 +387,9 @@ fn give_up(
     if row.to.as_ref().is_some_and(|to| !answering.is_alive(to)) {
         return abort("the target is down");
     }
-    if let Some(why) = unfit_target(leader_view, row) {
+    if let Some(why) =
+        unfit_target(leader_view, row).or_else(|| memory::shortage(answering.metadata, leader_view, row))
+    {
         return abort(why);
     }
     let progress = leader_view.progress.get(&row.id)?;

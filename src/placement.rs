@@ -13,6 +13,7 @@
 //! - A shard's copies are spread over as many zones as possible, and then over as many racks as possible.
 //! - No new copy goes to a node that is down, drained or in maintenance, or that has capacity 0.
 //! - No new copy goes to a node whose disk usage is above the configured limit (the *disk watermark*).
+//!   The same holds for memory.
 //!
 //! Within these rules, the planner has these goals, in order of priority:
 //!

@@ -41,7 +41,9 @@ use crate::api::{self, App, Limits, Setup};
 use crate::config::{Config, Extras};
 use crate::coordinator::{Control, Coordinator};
 use crate::gossip;
-use crate::metadata::{COMMAND_VERSION, Envelope, Metadata, Outcome, Settings};
+use crate::metadata::{
+    COMMAND_VERSION, CoordinateStops, Entry, Envelope, Extension, Metadata, Outcome, Settings,
+};
 use crate::metrics::Metrics;
 use crate::proposer;
 use crate::security::enforcement::{self, Marker};
@@ -81,6 +83,16 @@ impl Control for ControlledNode {
         envelope: &Envelope,
     ) -> Result<Outcome, ProposeError> {
         proposer::propose_fenced(&self.0, leadership, envelope).await
+    }
+
+    async fn propose_stops(
+        &self,
+        leadership: Leadership,
+        envelope: &Envelope,
+        stops: CoordinateStops,
+    ) -> Result<Outcome, ProposeError> {
+        let entry = Entry::new(&envelope.actor, None, Extension::CoordinateStops(stops));
+        proposer::propose_entry(&self.0, Some(leadership), &entry).await
     }
 
     async fn confirm(&self, leadership: Leadership) -> Result<(), ReadError> {

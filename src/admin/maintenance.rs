@@ -1,7 +1,8 @@
 //! `nodes maintenance`: begins or ends a planned outage of a data node.
 //!
 //! With `--wait`, the command returns once the node is safe to stop. That requires two things. First, the node is not the primary
-//! of any shard. Second, stopping the node would leave each of its shards at most one copy short of the replication factor.
+//! of any shard. Second, stopping the node would leave each of its shards at most one copy short of
+//! the replication factor, and with at least `min_in_sync` copies.
 
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use ruvector_cluster_protocol::wire::{ClusterView, Explanation, Intent, MaintenanceRequest, Node, Shard};
+use ruvector_cluster_protocol::wire::{
+    ClusterView, Explanation, Intent, MaintenanceRequest, Node, RuntimeSettings, Shard,
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -70,7 +73,6 @@ impl Maintenance {
 
     async fn until_safe(&self, cluster: &Connected) -> Result<Value, Failure> {
         let (id, mut unchanged) = (&self.id, (u64::MAX, Instant::now()));
-        let (_, ClusterView { replication_factor, .. }) = cluster.get("/v1/cluster").await?;
         let shards =
             async || cluster.list::<Shard>("shards", &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
@@ -93,11 +95,7 @@ impl Maintenance {
                 Some(shard) => {
                     Some(cluster.get::<Explanation>(&format!("/v1/shards/{shard}/explain")).await?.1.summary)
                 }
-                None => {
-                    let (_, nodes) = cluster.list::<Node>("nodes", &Call::get("/v1/nodes")).await?;
-                    let shortfall = safe_to_stop::first_shortfall(&shards, &nodes, replication_factor);
-                    shortfall.map(|shortfall| describe(shortfall, replication_factor))
-                }
+                None => missing_copies(cluster, &shards).await?,
             };
             shown.notice(obstacle.as_deref().unwrap_or_default());
             Ok(obstacle.is_none().then_some(json))
@@ -106,9 +104,28 @@ impl Maintenance {
     }
 }
 
-fn describe(Shortfall { shard, remaining, unavailable }: Shortfall<'_>, replication_factor: u32) -> String {
-    format!(
-        "Shard {shard} would be left with {remaining} of {replication_factor} copies. Down, out of sync or in maintenance: {}",
+/// Describes the first of `shards` that would have too few copies. Reads the settings each time, since the
+/// operator may change them to end the wait.
+async fn missing_copies(cluster: &Connected, shards: &[Shard]) -> Result<Option<String>, Failure> {
+    let (_, ClusterView { replication_factor, .. }) = cluster.get("/v1/cluster").await?;
+    let min_in_sync = match cluster.control.send::<RuntimeSettings>(&Call::get("/v1/settings")).await {
+        // The oldest control nodes have no settings.
+        Err(error) if error.status() == Some(404) => 1,
+        response => response?.body.min_in_sync.unwrap_or(1),
+    };
+    let (_, nodes) = cluster.list::<Node>("nodes", &Call::get("/v1/nodes")).await?;
+    let shortfall = safe_to_stop::first_shortfall(shards, &nodes, replication_factor, min_in_sync);
+    let Some(Shortfall { shard, remaining, unavailable }) = shortfall else { return Ok(None) };
+    let mut text = format!(
+        "Shard {shard} would be left with {remaining} of {replication_factor} copies. Down, out of sync or \
+         in maintenance: {}",
         list(unavailable)
-    )
+    );
+    if min_in_sync > 1 && remaining < min_in_sync as usize {
+        text += &format!(". It would refuse writes, because min_in_sync is {min_in_sync}");
+        if min_in_sync == replication_factor {
+            text += ". Raise replication_factor, or lower min_in_sync";
+        }
+    }
+    Ok(Some(text))
 }

@@ -1,7 +1,8 @@
 //! `settings`: shows and changes the cluster settings that are not fixed at bootstrap.
 
 use http::Method;
-use ruvector_cluster_process::arguments::{duration_ms, size_bytes, switch};
+use ruvector_cluster_process::arguments::{duration_ms, ratio_thousandths, size_bytes, switch};
+use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
 use serde_json::{Value, json};
 
@@ -11,15 +12,25 @@ use super::output::View;
 use super::rebalance::pair;
 use super::target::Target;
 use super::terminal::Consent;
-use crate::text::{bytes, duration};
+use crate::text::{bytes, duration, share};
 
 const PATH: &str = "/v1/settings";
 const WITHOUT_QUORUM: &str = "without_quorum";
 const REPLICATION_FACTOR: &str = "replication_factor";
+const MIN_IN_SYNC: &str = "min_in_sync";
+const MEMORY_WATERMARK: &str = "memory_watermark";
 const SPLIT_BYTES: &str = "split_bytes";
 const SPLIT_HOT: &str = "split_hot";
 const SPLIT_INTERVAL_MS: &str = "split_interval_ms";
-const KEYS: [&str; 5] = [WITHOUT_QUORUM, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS];
+const KEYS: [&str; 7] = [
+    WITHOUT_QUORUM,
+    REPLICATION_FACTOR,
+    SPLIT_BYTES,
+    SPLIT_HOT,
+    SPLIT_INTERVAL_MS,
+    MIN_IN_SYNC,
+    MEMORY_WATERMARK,
+];
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
@@ -28,6 +39,8 @@ pub(super) enum Verb {
     /// Change settings
     #[command(after_help = "\
 Settings:
+  memory_watermark=90%       data nodes that use this much of their memory take no new copies
+  min_in_sync=2              refuse writes to shards with fewer in-sync copies (1 to replication_factor)
   replication_factor=3       add or remove copies until each shard has this many (1 to 7)
   split_bytes=1GiB|off       split the shards that are larger; a split can't be undone
   split_hot=on|off           split the shards that have more load than any node's share
@@ -46,15 +59,15 @@ Settings:
 fn setting(text: &str) -> Result<(&'static str, Value), String> {
     let (key, value) = pair(&text.to_lowercase())?;
     let value = value.trim();
+    let copies = || value.parse::<u32>().map_err(|_| format!("{value:?} is not a number of copies"));
     Ok(match key.trim().replace('-', "_").as_str() {
         WITHOUT_QUORUM => {
             let parsed = serde_json::from_value::<WithoutQuorum>(value.into());
             (WITHOUT_QUORUM, json!(parsed.map_err(|_| format!("{value:?} is neither serve nor stop"))?))
         }
-        REPLICATION_FACTOR => {
-            let factor: u32 = value.parse().map_err(|_| format!("{value:?} is not a number of copies"))?;
-            (REPLICATION_FACTOR, factor.into())
-        }
+        REPLICATION_FACTOR => (REPLICATION_FACTOR, copies()?.into()),
+        MIN_IN_SYNC => (MIN_IN_SYNC, copies()?.into()),
+        MEMORY_WATERMARK => (MEMORY_WATERMARK, json!(Thousandths(ratio_thousandths(value)?))),
         SPLIT_BYTES if matches!(value, "off" | "none" | "null" | "never") => (SPLIT_BYTES, Value::Null),
         SPLIT_BYTES if size_bytes(value) == Ok(0) => return Err("must be above 0, or off".to_owned()),
         SPLIT_BYTES => (SPLIT_BYTES, size_bytes(value).map_err(|why| format!("{why}, or off"))?.into()),
@@ -74,7 +87,10 @@ impl Verb {
             Self::Set { settings, consent } => {
                 let request = Value::from_iter(settings);
                 if let Some(new @ 1..) = request[REPLICATION_FACTOR].as_u64()
-                    && let Some(old) = cluster.get::<RuntimeSettings>(PATH).await?.1.replication_factor
+                    && let (_, current) = cluster.get::<RuntimeSettings>(PATH).await?
+                    && let Some(old) = current.replication_factor
+                    // The leader rejects a factor below the minimum, so there would be nothing to confirm.
+                    && Some(new) >= request[MIN_IN_SYNC].as_u64().or(current.min_in_sync.map(u64::from))
                     && new < u64::from(old)
                 {
                     consent.confirm(&format!(
@@ -99,6 +115,18 @@ fn rows(settings: &RuntimeSettings) -> Vec<Vec<String>> {
     rows.extend(
         settings.replication_factor.map(|factor| row(REPLICATION_FACTOR, factor.to_string(), copies)),
     );
+    if let Some(minimum) = settings.min_in_sync {
+        let meaning = if minimum > 1 && settings.replication_factor == Some(minimum) {
+            "every copy must be in sync: a shard refuses writes while any of its nodes is stopped"
+        } else {
+            "a shard with fewer in-sync copies refuses writes"
+        };
+        rows.push(row(MIN_IN_SYNC, minimum.to_string(), meaning));
+    }
+    if let Some(watermark) = settings.memory_watermark {
+        let meaning = "a data node that uses this much of its memory takes no new copies";
+        rows.push(row(MEMORY_WATERMARK, share(watermark.0), meaning));
+    }
     if let Some(interval_ms) = settings.split_interval_ms {
         let interval = format!("a shard splits automatically at most once in {}", duration(interval_ms));
         rows.extend([

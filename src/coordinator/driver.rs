@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use super::decide::{Decision, Scope, decide};
 use crate::leader_view::{HeardOf, LeaderView, Now};
 use crate::liveness::{Beat, Committed, Grant};
-use crate::metadata::{Envelope, Metadata, MigrationRow, Outcome};
+use crate::metadata::{CoordinateStops, Envelope, Metadata, MigrationRow, Outcome};
 use checkpoints::CheckpointQueue;
 use rounds::Driver;
 
@@ -60,6 +60,20 @@ pub trait Control: Send + Sync + 'static {
         leadership: Leadership,
         envelope: &Envelope,
     ) -> Result<Outcome, ProposeError>;
+
+    /// Proposes `stops` in place of the command in `envelope`. The default proposes `envelope`, which has the
+    /// same effect, but records each stop as an expired lease.
+    ///
+    /// # Errors
+    /// The same as for [`Control::propose_fenced`].
+    async fn propose_stops(
+        &self,
+        leadership: Leadership,
+        envelope: &Envelope,
+        _stops: CoordinateStops,
+    ) -> Result<Outcome, ProposeError> {
+        self.propose_fenced(leadership, envelope).await
+    }
 
     /// Waits until a quorum confirms, after this call, that this node leads in the term of `leadership`. By then, everything that
     /// was acknowledged before the call is published locally.
@@ -396,6 +410,7 @@ pub fn record_heartbeat(
     let committed = Committed { down: row.is_down(), assigned_revision: row.assigned_revision };
     let grant = leader_view.liveness.observe_heartbeat(&beat, committed);
     leader_view.liveness.observe_splits(node, request, received.boot_ms);
+    leader_view.liveness.observe_limits(node, request);
     let lease_ms = match grant {
         // After a restore the primaries are not chosen yet. The lease timer runs as if granted, which errs on the safe side.
         Grant::Granted(_) if metadata.is_suspended() => 0,

@@ -100,7 +100,11 @@ pub(crate) fn waits_for(
             unable_nodes(state, view).first().map(|node| format!("{node} to report that it can split"))
         })
     };
-    interruption(state, shard).or_else(behind).or_else(own)
+    let memory = || {
+        let node = view.node_without_memory(state, shard).filter(|_| split.phase == SplitPhase::Queued)?;
+        Some(format!("free memory on {node} (memory_watermark)"))
+    };
+    interruption(state, shard).or_else(behind).or_else(own).or_else(memory)
 }
 
 /// Like [`waits_for`], for operators, who also see the waits that only the leader causes.
@@ -205,6 +209,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             && state.cuts_of(shard.id).len() < MAX_CUTS
             && now.wall_ms.max(state.log_time_ms()) >= state.next_automatic_split_ms(shard.id);
         let can_start = interruption(state, shard).is_none()
+            && view.node_without_memory(state, shard).is_none()
             && shard.copies().all(|node| shard.in_sync.contains(node))
             && node_without_space(view, shard).is_none();
         if is_due && can_start && !shard.copies().any(|node| busy.contains(node)) {

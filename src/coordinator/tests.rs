@@ -4,6 +4,7 @@ mod bytes;
 mod cool_down;
 mod cut_off;
 mod day;
+mod limits;
 mod load;
 mod only_copy;
 mod replication_factor;

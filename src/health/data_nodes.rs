@@ -30,6 +30,8 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blocker)));
     all.extend(broken_links(leader_view));
     all.extend(full);
+    all.extend(super::memory::over_watermark(state, leader_view));
+    all.extend(super::min_in_sync::not_enforced(state, leader_view));
     all
 }
 
@@ -40,7 +42,7 @@ pub(crate) fn eligible_targets(state: &Metadata, leader_view: &LeaderView) -> us
         state.nodes().filter(|row| !row.is_down() && row.intent == Intent::Schedulable && row.capacity.0 > 0);
     let fit = open
         .filter(|row| troubles.failing(&row.id).next().is_none() && leader_view.unreached(&row.id).is_none());
-    fit.filter(|row| room.below_watermark(row) != Some(0)).count()
+    fit.filter(|row| !room.is_full(row)).count()
 }
 
 /// Returns the nodes that announced their shutdown and have not returned.
@@ -230,7 +232,11 @@ fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> 
         "data nodes that were stopped and have not restarted: {}; start them again before you stop others",
         some(&nodes)
     );
-    let advice = "To wait until it is safe to stop the next node";
+    let advice = if state.min_in_sync() > 1 && state.min_in_sync() == state.replication_setting() {
+        "Each stop interrupts writes, because min_in_sync needs every copy. To wait for these nodes"
+    } else {
+        "To wait until it is safe to stop the next node"
+    };
     Some(
         Finding::new(Degraded, "nodes_stopped", detail).about(&nodes).remedy(advice, "health --wait healthy"),
     )

@@ -55,6 +55,7 @@ pub(crate) fn plan(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     Full,
+    LowMemory,
     SameDomain,
     Draining,
     Maintenance,
@@ -70,6 +71,7 @@ impl Obstacle {
     fn describe(self) -> &'static str {
         match self {
             Self::Full => "Nodes with too little free space below disk_watermark",
+            Self::LowMemory => "Nodes with too little memory below memory_watermark",
             Self::SameDomain => "Nodes with free space whose zone or rack already has enough copies",
             Self::Draining => "Nodes that are draining or drained",
             Self::Maintenance => "Nodes that are in maintenance",
@@ -196,7 +198,13 @@ impl<'a> Shortage<'a> {
                 Obstacle::Deleting
             }
             Intent::Schedulable => match self.free_bytes.get(&node.id) {
-                Some(room) if *room == 0 || *room < bytes => Obstacle::Full,
+                Some(room) if *room == 0 || *room < bytes => {
+                    if self.room.is_bound_by_memory(node) {
+                        Obstacle::LowMemory
+                    } else {
+                        Obstacle::Full
+                    }
+                }
                 // The spread constraints are the only remaining cause.
                 Some(_) | None => Obstacle::SameDomain,
             },
@@ -265,6 +273,7 @@ impl<'a> Shortage<'a> {
         };
         let entry = |(node, tally): (&&NodeId, &Tally)| match obstacle {
             Obstacle::Full => full(node, tally),
+            Obstacle::LowMemory => format!("{} at {}", plain(node, tally), self.room.describe_memory(node)),
             Obstacle::SameDomain => same_domain(node, tally),
             Obstacle::Draining
             | Obstacle::Maintenance
@@ -295,6 +304,9 @@ impl<'a> Shortage<'a> {
         }
         if let Some(node) = first(Obstacle::ZeroCapacity) {
             remedies.push(format!("`nodes set {node} --capacity 1`"));
+        }
+        if let Some(node) = first(Obstacle::LowMemory) {
+            remedies.push(format!("give {node} more memory"));
         }
         remedies.extend(self.remedies_for_full_nodes());
         let same_domain: BTreeSet<&str> =

@@ -1,8 +1,8 @@
 //! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
 //!
 //! - A node in maintenance is safe to stop if two conditions hold. First, the node holds no primaries. Second, each of the node's
-//!   shards keeps at least `replication_factor - 1` in-sync copies. Copies don't count if their node is in maintenance, suspect
-//!   or down.
+//!   shards keeps at least `replication_factor - 1` in-sync copies, and at least `min_in_sync`. Copies don't
+//!   count if their node is in maintenance, suspect or down.
 //! - A draining node is safe to stop once the drain has finished.
 //!
 //! The decision needs only the nodes and shards that the API returns. So the command-line tool can decide by itself, even for a
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Node, NodeStatus, Shard};
 
-/// A shard that would be more than one copy short.
+/// A shard that would have too few copies.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Shortfall<'a> {
     pub(crate) shard: ShardId,
@@ -39,13 +39,15 @@ pub(crate) fn first_primary(node: &NodeId, shards: &[Shard]) -> Option<ShardId> 
     shards.iter().find(|shard| shard.primary.as_ref() == Some(node)).map(|shard| shard.id)
 }
 
-/// Returns the first of `shards` that would be more than one copy short if all nodes in maintenance were stopped. Copies that are
-/// out of sync, or on a suspect or down node, don't count.
+/// Returns the first of `shards` that would have too few copies if all nodes in maintenance were stopped.
+/// Copies that are out of sync, or on a suspect or down node, don't count.
 pub(crate) fn first_shortfall<'a>(
     shards: &'a [Shard],
     nodes: &[Node],
     replication_factor: u32,
+    min_in_sync: u32,
 ) -> Option<Shortfall<'a>> {
+    let needed = replication_factor.saturating_sub(1).max(min_in_sync) as usize;
     let stays = |node: &&Node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance;
     let staying: BTreeSet<&NodeId> = nodes.iter().filter(stays).map(|node| &node.id).collect();
     shards.iter().find_map(|shard| {
@@ -53,7 +55,7 @@ pub(crate) fn first_shortfall<'a>(
         let (remaining, unavailable): (Vec<&NodeId>, Vec<_>) =
             copies.partition(|node| staying.contains(node) && shard.in_sync.contains(node));
         let shortfall = Shortfall { shard: shard.id, remaining: remaining.len(), unavailable };
-        (shortfall.remaining + 1 < replication_factor as usize).then_some(shortfall)
+        (shortfall.remaining < needed).then_some(shortfall)
     })
 }
 
@@ -97,7 +99,7 @@ mod tests {
             node("c", status_of_c, intent_of_c),
         ];
         let shards = shard(in_sync);
-        let shortfall = first_shortfall(&shards, &nodes, 3)?;
+        let shortfall = first_shortfall(&shards, &nodes, 3, 1)?;
         assert_eq!((shortfall.shard, shortfall.remaining), (ShardId(7), 1));
         Some(shortfall.unavailable.iter().map(|node| node.as_str()).collect())
     }
@@ -112,6 +114,15 @@ mod tests {
     fn one_missing_copy_is_safe() {
         assert_eq!(unavailable(&["a", "b", "c"], NodeStatus::Alive, Intent::Schedulable), None);
         assert_eq!(unavailable(&["b", "c"], NodeStatus::Alive, Intent::Draining), None);
+    }
+
+    #[test]
+    fn one_missing_copy_is_unsafe_if_writes_need_it() {
+        let nodes = [("a", Intent::Maintenance), ("b", Intent::Schedulable), ("c", Intent::Schedulable)];
+        let nodes = nodes.map(|(id, intent)| node(id, NodeStatus::Alive, intent));
+        let shards = shard(&["a", "b", "c"]);
+        assert_eq!(first_shortfall(&shards, &nodes, 3, 2), None);
+        assert_eq!(first_shortfall(&shards, &nodes, 3, 3).unwrap().remaining, 2);
     }
 
     #[test]

@@ -19,7 +19,11 @@ pub(crate) const SHARDS_SPLITTING: &str = "shards_splitting";
 const FAILURE_SHOWN_MS: u64 = 3_600_000;
 
 pub(crate) fn findings(state: &Metadata, view: &LeaderView, now: Now) -> impl Iterator<Item = Finding> {
-    in_progress(state).into_iter().chain(blocked(state, view, now)).chain(failing(state, now))
+    in_progress(state)
+        .into_iter()
+        .chain(blocked(state, view, now))
+        .chain(failing(state, now))
+        .chain(super::memory::blocked_splits(state, view, now))
 }
 
 /// Reports the shards whose last two or more splits failed. A single failure may have a passing cause.

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::{Intent, Member, ShardStatus};
 
 use super::control_links::ControlLinks;
 use super::remedy::{Blocker, RAISE_WATERMARK};
-use super::{Remedy, control_nodes, must_stop};
+use super::{Remedy, control_nodes, min_in_sync, must_stop};
 use crate::leader_view::HeardOf;
 use crate::metadata::view::awaited;
 use crate::metadata::{ChangedPlace, Metadata, NodeRow, view};
@@ -48,6 +48,7 @@ pub(crate) fn assess(
     health.extend(nodes_down(state, &down, blocker));
     health.extend(alive_by_gossip(&down, heard_of, blocker));
     health.extend(findings);
+    health.extend(min_in_sync::below(state));
     health.extend(shards(state, targets, blocker));
     health.extend(control_nodes::gone(&gone, links));
     health.extend(links.slow());

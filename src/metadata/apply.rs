@@ -28,6 +28,7 @@ mod runtime_settings;
 mod security;
 mod shards;
 mod splits;
+mod stops;
 mod tx;
 mod wall_clock;
 
@@ -60,6 +61,8 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
 ///   `without_quorum`.
 /// - Version 7: the replication factor can change, and shards can split.
+/// - Version 8: the state has the settings `min_in_sync` and `memory_watermark`. Graceful stops,
+///   verifications and damage are events.
 pub const COMMAND_VERSION: u32 = 8;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
@@ -168,6 +171,7 @@ impl Tx<'_> {
             }
             Extension::Recovery(command) => self.recover(command).map(|()| Answer::Done),
             Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
+            Extension::CoordinateStops(command) => self.coordinate_stops(command),
             Extension::Settings(command) => self.change_settings(command),
             Extension::Split(command) => self.run_split(command),
             Extension::Integrity(command) => self.change_integrity(&command.0).map(|()| Answer::Done),
@@ -228,7 +232,9 @@ impl Tx<'_> {
     /// Applies one of the leader's decisions.
     fn change(&mut self, change: &Change) -> Result<(), Rejection> {
         match change {
-            Change::Down { node, incarnation } => self.down(node, *incarnation),
+            Change::Down { node, incarnation } => {
+                self.down(node, *incarnation, format!("the lease of {node} ran out"))
+            }
             Change::Alive { node, incarnation } => self.alive(node, *incarnation),
             Change::Failover { shard, if_epoch, to } => self.failover(*shard, *if_epoch, to),
             Change::Assign { shard, if_epoch, primary, replicas } => {

@@ -33,6 +33,7 @@
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.
 //! 10. No record has a later revision or log time than the state as a whole, and all retention limits hold. Run-time
 //!     settings exist only from command version 6 on, and a changed replication factor from version 7 on.
+//!     `min_in_sync` exists from version 8 on, and is at most the replication factor.
 //!
 //! Invariants of the transition that one command causes ([`check_step`]):
 //!

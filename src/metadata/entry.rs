@@ -19,6 +19,7 @@ use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
 use super::runtime_settings::SettingsCommand;
 use super::splits::SplitCommand;
+use super::stops::CoordinateStops;
 
 /// The commands from version 5 on, by subject. Each subject has a `#[non_exhaustive]` enum in a module of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub enum Extension {
     Recovery(RecoveryCommand),
     /// What the data nodes are known to have on disk.
     RaiseCheckpoints(RaiseCheckpoints),
+    /// The leader's decisions after graceful stops of data nodes.
+    CoordinateStops(CoordinateStops),
     /// Changes the run-time settings.
     Settings(SettingsCommand),
     /// Splits a shard.

@@ -28,7 +28,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
-use super::runtime_settings::{ReplicationRow, SettingsRow};
+use super::runtime_settings::{LimitsRow, ReplicationRow, SettingsRow};
 use super::shard::ShardRow;
 use super::splits::SplitPolicy;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
@@ -123,6 +123,7 @@ impl Metadata {
                 .policy
                 .splits
                 .map(|row| SplitPolicy { revision: raise.revision(row.revision), ..row }),
+            limits: self.policy.limits.map(|row| LimitsRow { revision: raise.revision(row.revision), ..row }),
             ..self.policy.as_ref().clone()
         });
         for row in self.nodes() {

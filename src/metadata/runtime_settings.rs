@@ -7,8 +7,11 @@
 //!
 //! The replication factor starts with its bootstrap value, and can change from version 7 on. The planner then adds or removes
 //! copies.
+//!
+//! `min_in_sync` and `memory_watermark` can be set from version 8 on. `min_in_sync` never exceeds the
+//! replication factor. Data nodes receive it with their assignments, so no copy serves without knowing it.
 
-use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::ids::{Revision, Thousandths};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +23,11 @@ use super::state::Metadata;
 pub(super) const KNOWS_SETTINGS: u32 = 6;
 /// The first command version in which the replication factor can change.
 pub(super) const CHANGES_REPLICATION: u32 = 7;
+/// The first command version with `min_in_sync` and `memory_watermark`.
+pub(super) const KNOWS_LIMITS: u32 = 8;
+
+/// The same as the default of `disk_watermark`.
+const DEFAULT_MEMORY_WATERMARK: Thousandths = Thousandths(900);
 
 /// The commands that change the run-time settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +48,12 @@ pub enum SettingsCommand {
         without_quorum: Option<WithoutQuorum>,
         /// The new number of copies per shard, if any.
         replication_factor: Option<u32>,
+        /// The new minimum of in-sync copies for a write, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        min_in_sync: Option<u32>,
+        /// The new memory watermark, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        memory_watermark: Option<Thousandths>,
         /// The new settings for automatic splits.
         #[serde(default)]
         splits: super::SplitPolicyChange,
@@ -53,6 +67,15 @@ pub enum SettingsCommand {
 #[serde(deny_unknown_fields)]
 pub(super) struct ReplicationRow {
     pub(super) factor: u32,
+    pub(super) revision: Revision,
+}
+
+/// The stored values of `min_in_sync` and `memory_watermark`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LimitsRow {
+    pub(super) min_in_sync: u32,
+    pub(super) memory_watermark: Thousandths,
     pub(super) revision: Revision,
 }
 
@@ -81,7 +104,18 @@ impl Metadata {
             .map(|row| row.revision)
             .max(self.replication_changed_at())
             .max(self.policy.splits.map(|row| row.revision))
+            .max(self.policy.limits.map(|row| row.revision))
             .unwrap_or(bootstrap)
+    }
+
+    /// Returns how many in-sync copies a shard needs to accept writes.
+    pub(crate) fn min_in_sync(&self) -> u32 {
+        self.policy.limits.map_or(1, |row| row.min_in_sync)
+    }
+
+    /// Returns the fraction of its memory at which a data node takes no new copies.
+    pub(crate) fn memory_watermark(&self) -> Thousandths {
+        self.policy.limits.map_or(DEFAULT_MEMORY_WATERMARK, |row| row.memory_watermark)
     }
 
     /// Returns the replication factor as the API reports it, or 0 before bootstrap.

@@ -15,9 +15,10 @@ use super::entry::{Extension, Operation};
 use super::integrity::{IntegrityChange, IntegrityCommand, KNOWS_INTEGRITY};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
-use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_SETTINGS, SettingsCommand};
+use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use super::splits::{KNOWS_SPLITS, SplitCommand};
+use super::stops::{CoordinateStops, RECORDS_STOPS};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 impl Envelope {
@@ -50,9 +51,18 @@ impl Extension {
             Self::Settings(SettingsCommand::Set {
                 without_quorum: _,
                 replication_factor: _,
+                min_in_sync,
+                memory_watermark,
                 splits: _,
                 if_match: _,
-            }) => CHANGES_REPLICATION,
+            }) => {
+                if min_in_sync.is_some() || memory_watermark.is_some() {
+                    KNOWS_LIMITS
+                } else {
+                    CHANGES_REPLICATION
+                }
+            }
+            Self::CoordinateStops(CoordinateStops { changes: _, stopped: _ }) => RECORDS_STOPS,
             Self::Split(
                 SplitCommand::Queue { shard: _, if_epoch: _, reason: _, is_automatic: _ }
                 | SplitCommand::Step { shard: _, into: _, step: _ }

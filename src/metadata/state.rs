@@ -16,7 +16,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
 use super::recovery::Recovery;
-use super::runtime_settings::{ReplicationRow, SettingsRow};
+use super::runtime_settings::{LimitsRow, ReplicationRow, SettingsRow};
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
@@ -124,6 +124,9 @@ pub(super) struct PolicyRow {
     /// The highest id that a split has used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_shard: Option<ShardId>,
+    /// From command version 8 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) limits: Option<LimitsRow>,
     pub(super) revision: Revision,
 }
 

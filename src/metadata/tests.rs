@@ -5,6 +5,7 @@ mod bounds;
 mod frozen;
 mod golden;
 mod integrity;
+mod limits;
 mod properties;
 mod recovery;
 mod replication_factor;

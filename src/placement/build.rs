@@ -228,7 +228,7 @@ impl Source<'_> {
         room: Option<&Room<'_>>,
         is_held_back: bool,
     ) -> NodeSpec {
-        let is_over = |room: &Room<'_>| room.below_watermark(node) == Some(0);
+        let is_over = |room: &Room<'_>| room.is_full(node);
         let is_full = node.capacity.0 == 0
             || room.is_some_and(is_over)
             || self.leader_view.shortage(&node.id).is_some();

@@ -175,9 +175,21 @@ impl<'a> Describer<'a> {
             NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),
             NodeUse::Full => match self.leader_view.shortage(&row.id).map(Fault::Failing) {
                 Some(shortage) => (SHORTAGE, format!("{}, and accepts no new copies", shortage.sentence())),
-                None => ("full", self.full(row)),
+                None => match self.memory_limit(row) {
+                    Some(limit) => ("low_memory", format!("accepts no new copies: {limit}")),
+                    None => ("full", self.full(row)),
+                },
             },
             NodeUse::Open => return None,
+        })
+    }
+
+    /// Describes the node's memory, if that limits the node more than its disk does.
+    fn memory_limit(&self, row: &NodeRow) -> Option<String> {
+        let room = Room::of_reports(self.metadata, self.leader_view, self.policy);
+        room.is_bound_by_memory(row).then(|| {
+            let watermark = share(self.metadata.memory_watermark().0);
+            format!("its memory is at {}, and memory_watermark is {watermark}", room.describe_memory(&row.id))
         })
     }
 
@@ -204,10 +216,12 @@ impl<'a> Describer<'a> {
             Eligibility::NoSpace => {
                 let left = layout.free_bytes()[node].unwrap_or(0);
                 let needed = self.built.problem.shards[shard].bytes;
-                Some((
-                    "no_room",
-                    format!("has {} available and the copy needs {}", bytes(left), bytes_needed(needed)),
-                ))
+                let sizes =
+                    format!("has {} available and the copy needs {}", bytes(left), bytes_needed(needed));
+                Some(match self.row(node).and_then(|row| self.memory_limit(row)) {
+                    Some(limit) => ("low_memory", format!("{sizes}: {limit}")),
+                    None => ("no_room", sizes),
+                })
             }
             Eligibility::Holds
             | Eligibility::Idle
@@ -395,6 +409,7 @@ fn of_many(code: &str) -> &'static str {
         "draining" => "are being drained",
         "no_capacity" => "have capacity 0",
         "full" => "are over their disk watermark",
+        "low_memory" => "have too little memory below memory_watermark",
         SHORTAGE => "lack disk space or file descriptors",
         "unreachable" => "are unreachable from other data nodes",
         "no_room" => "have less space available than the copy needs",

@@ -1,5 +1,5 @@
 //! Tracks each data node's free space. A node can take bytes until its disk usage reaches the configured limit (the *disk
-//! watermark*).
+//! watermark*), or until it reaches the memory watermark (`leader_view/memory.rs`).
 //!
 //! When a plan moves a copy off a node, the planner at once counts that copy's space as free. So the plan may assign space that
 //! is still occupied. The coordinator therefore starts a transfer only when the space is really free. [`Room::has`] checks for
@@ -48,22 +48,43 @@ pub struct Room<'a> {
     coming: BTreeMap<&'a NodeId, u64>,
     /// False while the first copies are placed if too few disks are below the watermark, so that a new cluster can still start.
     checks_disks: bool,
+    /// The same for memory.
+    checks_memory: bool,
 }
 
 impl<'a> Room<'a> {
     /// Computes the free space, allowing for the migrations in flight.
     pub fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, policy: &'a RebalancePolicy) -> Self {
-        let mut room = Self { metadata, leader_view, policy, coming: BTreeMap::new(), checks_disks: true };
+        let mut room = Self::of_reports(metadata, leader_view, policy);
         let with_free_space =
             || metadata.nodes().filter(|row| !row.is_down() && room.below_watermark(row) != Some(0)).count();
         room.checks_disks =
             metadata.shard_counts().unassigned == 0 || with_free_space() >= metadata.replication_factor();
+        let open = || metadata.nodes().filter(|row| !row.is_down() && !room.is_full(row)).count();
+        room.checks_memory =
+            metadata.shard_counts().unassigned == 0 || open() >= metadata.replication_factor();
         for row in metadata.active_migrations() {
             if let (MigrationKind::Move | MigrationKind::Add, Some(to)) = (row.kind, &row.to) {
                 room.take(to, room.to_come(row, to));
             }
         }
         room
+    }
+
+    /// Takes the nodes' reports as they are. Unlike [`Room::of`], this needs constant time.
+    pub(super) fn of_reports(
+        metadata: &'a Metadata,
+        leader_view: &'a LeaderView,
+        policy: &'a RebalancePolicy,
+    ) -> Self {
+        Self {
+            metadata,
+            leader_view,
+            policy,
+            coming: BTreeMap::new(),
+            checks_disks: true,
+            checks_memory: true,
+        }
     }
 
     fn to_come(&self, row: &MigrationRow, to: &NodeId) -> u64 {
@@ -79,6 +100,32 @@ impl<'a> Room<'a> {
             false => of_capacity(node, self.leader_view),
         };
         usage.map(|limit| u64::try_from(limit.headroom(self.policy).max(0)).unwrap_or(u64::MAX))
+    }
+
+    /// Whether the node has reached its disk watermark or its memory watermark.
+    pub(crate) fn is_full(&self, node: &NodeRow) -> bool {
+        self.below_watermark(node) == Some(0) || self.in_memory(node) == Some(0)
+    }
+
+    /// Whether memory, rather than the disk, limits what the node can take.
+    pub(crate) fn is_bound_by_memory(&self, node: &NodeRow) -> bool {
+        self.in_memory(node).is_some_and(|memory| self.on_disk(node).is_none_or(|disk| memory < disk))
+    }
+
+    fn in_memory(&self, node: &NodeRow) -> Option<u64> {
+        self.leader_view.memory_use(self.metadata, &node.id).filter(|_| self.checks_memory)?.left_bytes()
+    }
+
+    fn on_disk(&self, node: &NodeRow) -> Option<u64> {
+        let free = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
+        self.below_watermark(node).into_iter().chain(free).min()
+    }
+
+    /// Describes the node's memory, as in `95% of 8.0 GiB`.
+    pub(crate) fn describe_memory(&self, node: &NodeId) -> String {
+        self.leader_view.memory_use(self.metadata, node).map_or("unknown".to_owned(), |memory| {
+            format!("{}% of {}", percent(memory.used_bytes, memory.total_bytes), bytes(memory.total_bytes))
+        })
     }
 
     /// The limit that the node reaches first, or exceeds furthest.
@@ -117,11 +164,10 @@ impl<'a> Room<'a> {
         self.coming.get(&node.id).copied().unwrap_or(0).saturating_add(bytes).max(1)
     }
 
-    /// Returns the bytes below the watermark, capped by the file system's free space, minus the bytes in flight.
+    /// Returns the bytes below both watermarks, capped by the free disk space, minus the bytes in flight.
     pub fn left(&self, node: &NodeRow) -> Option<u64> {
         let coming = self.coming.get(&node.id).copied().unwrap_or(0);
-        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
-        let free = self.below_watermark(node).into_iter().chain(on_disk).min();
+        let free = self.on_disk(node).into_iter().chain(self.in_memory(node)).min();
         free.map(|free| free.saturating_sub(coming))
     }
 

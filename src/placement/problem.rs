@@ -15,7 +15,7 @@ pub(crate) type Copies = SmallVec<[Copy; 4]>;
 pub(crate) enum NodeUse {
     /// May take and give copies, and hold primaries.
     Open,
-    /// Over its disk watermark or without capacity. May keep and give copies and hold primaries, but takes no copy.
+    /// Over a watermark or without capacity. May keep and give copies and hold primaries, but takes no copy.
     Full,
     /// In maintenance. Keeps its copies, and hands its primaries over.
     Maintenance,

@@ -3,6 +3,7 @@
 mod commands;
 mod control_nodes;
 mod data_nodes;
+mod limits;
 mod member_events;
 mod outdated;
 mod remedies;

@@ -60,6 +60,12 @@ class Operating(unittest.TestCase):
         self.assertEqual([node.id for node in self.client.nodes(zone="z3")], ["d3"])
         wait_for("the shards of d2", lambda: shards(rack="r2") == shards(zone="z2") == shards(node="d2"))
 
+    def test_limits_are_changed(self) -> None:
+        self.addCleanup(self.client.set_settings, min_in_sync=1, memory_watermark=0.9)
+        changed = self.client.set_settings(min_in_sync=2, memory_watermark=0.95)
+        self.assertEqual((changed.min_in_sync, changed.memory_watermark), (2, 0.95))
+        self.assertEqual(self.client.settings(), changed)
+
     def test_settings_are_changed(self) -> None:
         before = self.client.settings()
         self.addCleanup(self.client.set_settings, without_quorum=before.without_quorum)

@@ -23,6 +23,7 @@
 //! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
 //! right before responding.
 
+mod config;
 mod heartbeat;
 mod install;
 mod lease;
@@ -42,16 +43,19 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::wire::{AssignedSplits, IntegrityReport, SplitReport, VerifyRequest};
 use ruvector_cluster_protocol::wire::{
-    Assignment, Checkpoints, HeldShard, NodeAddr, RegisterRequest, Report, ReportResult, Trouble,
+    AssignedSplits, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
+};
+use ruvector_cluster_protocol::wire::{
+    Assignment, Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble,
 };
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use config::AgentConfig;
 // Public only for the model checker.
 #[doc(hidden)]
 pub use lease::Lease;
@@ -177,6 +181,16 @@ pub trait ShardHost: Send + Sync + 'static {
         None
     }
 
+    /// Returns the node's memory. If it is known, the setting `memory_watermark` applies to the node.
+    fn memory(&self) -> Option<MemoryReport> {
+        None
+    }
+
+    /// Whether the host's primaries obey [`LeaseWatch::min_in_sync`]. Health names the nodes that don't.
+    fn enforces_min_in_sync(&self) -> bool {
+        false
+    }
+
     /// Returns the current problems for heartbeats: failing copies and unreachable nodes.
     fn trouble(&self) -> Trouble {
         Trouble::default()
@@ -203,24 +217,6 @@ pub trait ShardHost: Send + Sync + 'static {
     /// Receives the result of a report of this session, with the report's tag. A report whose session has ended gets no result.
     /// With the code `outcome_unknown`, the report may have taken effect.
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult);
-}
-
-/// The configuration of an agent.
-#[derive(Clone)]
-pub struct AgentConfig {
-    /// The node's name.
-    pub node: NodeId,
-    /// The registration request to send.
-    pub registration: RegisterRequest,
-    /// How long a long poll of assignments waits, in milliseconds.
-    pub poll_wait_ms: u64,
-}
-
-impl AgentConfig {
-    /// Creates a configuration with long polls of 30 s.
-    pub fn new(node: NodeId, registration: RegisterRequest) -> Self {
-        Self { node, registration, poll_wait_ms: 30_000 }
-    }
 }
 
 /// The error that ended an agent.

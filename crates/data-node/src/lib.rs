@@ -43,6 +43,7 @@ pub mod handler;
 pub mod node;
 pub mod replica;
 pub mod security;
+mod system_memory;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

@@ -52,6 +52,7 @@ mod in_sync;
 mod lead;
 mod limits;
 pub mod memory;
+mod min_in_sync;
 mod pace;
 mod payload;
 mod peer;
@@ -216,6 +217,7 @@ pub struct Replica {
     node: NodeId,
     shard: ShardId,
     limits: Limits,
+    min_in_sync: u32,
     /// The epoch in which the copy was lost. Up to this epoch, an assignment's `founding` flag and learner role may be stale.
     lost_upto: Epoch,
     assignment: Option<CurrentAssignment>,
@@ -250,6 +252,7 @@ impl Replica {
             node,
             shard,
             limits,
+            min_in_sync: 1,
             lost_upto: Epoch(0),
             assignment: None,
             copy: None,

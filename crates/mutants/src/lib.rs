@@ -93,6 +93,8 @@ mutants! {
     AnswerWithoutLease = "answer-without-lease",
     /// A primary acknowledges a write as soon as it is on its own disk.
     AckBeforeReplicas = "ack-before-replicas",
+    /// A primary acknowledges a write in flight although its in-sync set has shrunk below `min_in_sync`.
+    AckBelowMinInSync = "ack-below-min-in-sync",
     /// A primary makes a write readable before every copy has it.
     ReadableBeforeReplicas = "readable-before-replicas",
     /// A new primary serves requests before it has reconciled the other copies.

@@ -273,6 +273,10 @@ impl ShardStore for Points {
         options.indexer().is_none_or(|indexer| indexer.admit_forwarded(count as u64))
     }
 
+    fn holds_values_in_memory(_: &StoreOptions) -> bool {
+        true
+    }
+
     fn backlog(&self) -> u64 {
         self.memory.backlog()
     }

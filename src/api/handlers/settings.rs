@@ -26,6 +26,8 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
         PatchSettingsRequest {
             without_quorum,
             replication_factor,
+            min_in_sync,
+            memory_watermark,
             split_bytes,
             split_hot,
             split_interval_ms,
@@ -43,17 +45,28 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     };
     let command = match (
         without_quorum,
-        replication_factor.is_some() || splits != SplitPolicyChange::default(),
+        replication_factor.is_some()
+            || min_in_sync.is_some()
+            || memory_watermark.is_some()
+            || splits != SplitPolicyChange::default(),
     ) {
         (None, false) => {
             return Err(ApiError::invalid(
-                "the request has no setting: set `replication_factor`, `split_bytes`, `split_hot` or `split_interval_ms`, or \
-                 set `without_quorum` to `serve` or `stop`",
+                "the request has no setting: set `replication_factor`, `min_in_sync`, `memory_watermark`, \
+                 `split_bytes`, `split_hot` or `split_interval_ms`, or set `without_quorum` to `serve` \
+                 or `stop`",
             ));
         }
         // The older command also works during an upgrade.
         (Some(value), false) => SettingsCommand::SetWithoutQuorum { value, if_match },
-        (_, true) => SettingsCommand::Set { without_quorum, replication_factor, splits, if_match },
+        (_, true) => SettingsCommand::Set {
+            without_quorum,
+            replication_factor,
+            min_in_sync,
+            memory_watermark,
+            splits,
+            if_match,
+        },
     };
     let (revision, Answer::Policy { revision: of_settings }) =
         app.propose_for(&write.caller, write.key, Extension::Settings(command)).await?
@@ -63,6 +76,8 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     let mut settings = settings_of(&app.published());
     settings.without_quorum = without_quorum.unwrap_or(settings.without_quorum);
     settings.replication_factor = replication_factor.or(settings.replication_factor);
+    settings.min_in_sync = min_in_sync.or(settings.min_in_sync);
+    settings.memory_watermark = memory_watermark.or(settings.memory_watermark);
     settings.split_bytes = split_bytes.unwrap_or(settings.split_bytes);
     settings.split_hot = split_hot.unwrap_or(settings.split_hot);
     settings.split_interval_ms = split_interval_ms.or(settings.split_interval_ms);
@@ -73,6 +88,8 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
 fn settings_of(state: &Metadata) -> RuntimeSettings {
     let mut settings = RuntimeSettings::new(state.without_quorum(), state.settings_revision());
     settings.replication_factor = Some(state.replication_setting());
+    settings.min_in_sync = Some(state.min_in_sync());
+    settings.memory_watermark = Some(state.memory_watermark());
     let splits = state.split_policy();
     (settings.split_bytes, settings.split_hot, settings.split_interval_ms) =
         (splits.bytes, splits.hot, Some(splits.interval_ms));

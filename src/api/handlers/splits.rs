@@ -44,6 +44,11 @@ pub(crate) async fn start(
 
 fn check_nodes(state: &Metadata, view: &LeaderView, id: ShardId) -> Result<(), ApiError> {
     let shard = state.shard(id).ok_or_else(|| no_shard(state, id))?;
+    if let Some(node) = view.node_without_memory(state, shard) {
+        return Err(ApiError::invalid(format!(
+            "{node} lacks the memory to split shard {id}: the halves must fit below memory_watermark"
+        )));
+    }
     let unable = unable_nodes(state, view);
     if !state.requires_splits() && !unable.is_empty() {
         let detail = format!(

@@ -36,7 +36,7 @@ use super::{Leading, Planner, Shared, aside};
 use crate::coordinator::decide::{Decision, Scope, decide, drop_stale_changes};
 use crate::leader_view::{LeaderView, Now};
 use crate::load::LoadWatch;
-use crate::metadata::{Answer, Change, Command, Envelope, Metadata, Outcome, Rejection};
+use crate::metadata::{Answer, Change, Command, CoordinateStops, Envelope, Metadata, Outcome, Rejection};
 
 /// The minimum interval between rounds.
 const ROUND_EVERY: Duration = Duration::from_millis(10);
@@ -349,8 +349,16 @@ impl Driver {
     }
 
     async fn propose(&self, leadership: Leadership, command: Command) -> bool {
+        let stops = self.shared.leading().as_ref().and_then(|leading| {
+            let stopped = leading.leader_view.liveness.stopped();
+            CoordinateStops::replacing(&command, &self.shared.published.borrow(), stopped)
+        });
         let envelope = Envelope::new(ACTOR, None, command);
-        match self.shared.control.propose_fenced(leadership, &envelope).await {
+        let proposed = match stops {
+            Some(stops) => self.shared.control.propose_stops(leadership, &envelope, stops).await,
+            None => self.shared.control.propose_fenced(leadership, &envelope).await,
+        };
+        match proposed {
             Ok(outcome) => log_rejections(&envelope.command, &outcome) == 0,
             Err(error) => {
                 warn!(%error, "a coordinator proposal failed or timed out; the next round decides again");

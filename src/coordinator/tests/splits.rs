@@ -60,6 +60,8 @@ fn split_first(world: &mut World) {
 fn set(world: &mut World, splits: SplitPolicyChange) {
     world.extend(Extension::Settings(SettingsCommand::Set {
         without_quorum: None,
+        min_in_sync: None,
+        memory_watermark: None,
         replication_factor: None,
         splits,
         if_match: None,

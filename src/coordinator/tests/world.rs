@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, PatchNodeRequest, Phase,
-    RebalancePolicy, Report, Role, Trouble,
+    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MemoryReport, MigrationKind, PatchNodeRequest,
+    Phase, RebalancePolicy, Report, Role, Trouble,
 };
 
 use super::super::driver::record_heartbeat;
@@ -53,6 +53,7 @@ pub(super) struct World {
     /// The number of vectors in every copy.
     pub(super) vectors: u64,
     pub(super) splits: BTreeMap<NodeId, SplitReport>,
+    pub(super) memory: BTreeMap<NodeId, MemoryReport>,
 }
 
 pub(super) fn id(name: &str) -> NodeId {
@@ -74,6 +75,7 @@ impl World {
             refused: Vec::new(),
             vectors: 0,
             splits: BTreeMap::new(),
+            memory: BTreeMap::new(),
         };
         let settings = Settings {
             num_shards,
@@ -119,6 +121,8 @@ impl World {
     pub(super) fn set_replication_factor(&mut self, factor: u32) {
         let set = SettingsCommand::Set {
             without_quorum: None,
+            min_in_sync: None,
+            memory_watermark: None,
             replication_factor: Some(factor),
             splits: Default::default(),
             if_match: None,
@@ -286,6 +290,7 @@ impl World {
             ..HeldShard::default()
         });
         let mut request = FullHeartbeat::new(data.incarnation, self.metadata.revision(), held.collect());
+        request.memory = self.memory.get(node).copied();
         request.partial = self.reports_no_sizes;
         request.splits = Some(self.splits.get(node).cloned().unwrap_or_default());
         let now = self.now();

@@ -104,7 +104,7 @@ impl Tx<'_> {
             return (self.checkpointed.into_iter().collect(), Vec::new());
         }
         self.state.head.revision = self.revision;
-        if !self.only_labels() || self.changes_replication() {
+        if !self.only_labels() || self.changes_replication() || self.changes_limits() {
             self.state.decisive_revision = self.revision;
         }
         let mut changes = Vec::new();
@@ -196,7 +196,8 @@ impl Tx<'_> {
                 holders.for_each(|holder| touch(&mut touched, holder, shard));
             }
         }
-        if self.resumed {
+        // Every node's assignments carry `min_in_sync`.
+        if self.resumed || self.changes_limits() {
             let all = self.state.nodes().map(|row| row.id.clone());
             all.for_each(|node| _ = touched.entry(node).or_default());
         }

@@ -194,6 +194,11 @@ impl Tx<'_> {
             self.abort(shard, migration, "the replication factor needs this copy");
             return Ok(());
         }
+        let removed = route.from.filter(|_| migration.kind == MigrationKind::Remove);
+        if removed.is_some_and(|from| self.is_needed_for_writes(shard, &from)) {
+            self.abort(shard, migration, "min_in_sync needs this copy");
+            return Ok(());
+        }
         match (migration.kind, route.to) {
             (MigrationKind::Promote, _) => self.begin_hand_over(shard, migration),
             (MigrationKind::Remove, _) | (MigrationKind::Move | MigrationKind::Add, None) => {

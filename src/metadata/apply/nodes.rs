@@ -190,16 +190,16 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Marks a node as down, after the leader has waited for its lease to expire. Rolls back hand-overs to the node, except those
-    /// that wait for the primary's report (`awaits_primary_report`).
-    pub(super) fn down(&mut self, id: &NodeId, run: Incarnation) -> Result<(), Rejection> {
+    /// Marks a node as down, after its lease has expired or was released. Rolls back hand-overs to the node,
+    /// except those that wait for the primary's report (`awaits_primary_report`).
+    pub(super) fn down(&mut self, id: &NodeId, run: Incarnation, why: String) -> Result<(), Rejection> {
         let row = self.node_at_incarnation(id, run)?;
         if row.is_down() {
             return Ok(());
         }
         self.put_node(NodeRow { verdict: Verdict::Down { since_ms: self.now_ms() }, ..row });
         let about = About { node: Some(id), ..About::default() };
-        self.event("node_down", about, format!("the lease of {id} ran out"));
+        self.event("node_down", about, why);
         let held: Vec<ShardId> = self.state.shards_of(id).collect();
         for shard in held {
             let mut shard = self.shard(shard)?;

@@ -148,8 +148,11 @@ impl Tx<'_> {
                 if let Some(to) = &migration.to {
                     shard.admit_replica(to, migration.from.as_ref());
                 }
+                // If other copies have failed during a move, its source may have to stay. The planner then
+                // sees a surplus, and removes a working copy only when enough others work.
                 if let Some(from) = &migration.from
                     && shard.role_of(from).is_some()
+                    && !self.is_needed_for_writes(shard, from)
                 {
                     shard.remove_copy(from);
                     self.retire_copy(shard.id, from, shard.epoch);

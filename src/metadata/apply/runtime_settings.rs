@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, WithoutQuorum};
 
 use super::tx::{About, Tx};
@@ -11,30 +12,73 @@ use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::metadata::rows::RowKey;
-use crate::metadata::runtime_settings::{KNOWS_SETTINGS, ReplicationRow, SettingsCommand, SettingsRow};
+use crate::metadata::runtime_settings::{
+    KNOWS_SETTINGS, LimitsRow, ReplicationRow, SettingsCommand, SettingsRow,
+};
 use crate::metadata::settings::Settings;
 use crate::metadata::shard::ShardRow;
 
 impl Tx<'_> {
     pub(super) fn change_settings(&mut self, command: &SettingsCommand) -> Result<Answer, Rejection> {
-        let (without_quorum, factor, splits, if_match) = match *command {
+        match *command {
             SettingsCommand::SetWithoutQuorum { value, if_match } => {
-                (Some(value), None, Default::default(), if_match)
+                check_match(if_match, self.state.settings_revision())?;
+                self.set_without_quorum(value);
             }
-            SettingsCommand::Set { without_quorum, replication_factor, splits, if_match } => {
-                (without_quorum, replication_factor, splits, if_match)
+            SettingsCommand::Set {
+                without_quorum,
+                replication_factor,
+                min_in_sync,
+                memory_watermark,
+                splits,
+                if_match,
+            } => {
+                check_match(if_match, self.state.settings_revision())?;
+                let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
+                let limits = LimitsRow {
+                    min_in_sync: min_in_sync.unwrap_or(self.state.min_in_sync()),
+                    memory_watermark: memory_watermark.unwrap_or(self.state.memory_watermark()),
+                    revision: self.revision,
+                };
+                factor.map_or(Ok(()), |factor| self.check_replication_factor(factor))?;
+                check_limits(limits, factor.unwrap_or(self.state.replication_setting()))?;
+                if let Some(factor) = factor {
+                    self.set_replication_factor(factor);
+                }
+                if let Some(value) = without_quorum {
+                    self.set_without_quorum(value);
+                }
+                self.set_split_policy(splits);
+                self.set_limits(limits);
             }
-        };
-        check_match(if_match, self.state.settings_revision())?;
-        if let Some(factor) = factor.filter(|factor| *factor != self.state.replication_setting()) {
-            self.check_replication_factor(factor)?;
-            self.set_replication_factor(factor);
         }
-        if let Some(value) = without_quorum {
-            self.set_without_quorum(value);
-        }
-        self.set_split_policy(splits);
         Ok(Answer::Policy { revision: self.state.settings_revision() })
+    }
+
+    fn set_limits(&mut self, new: LimitsRow) {
+        let edits = [
+            Edit::of("min_in_sync", Some(self.state.min_in_sync()), Some(new.min_in_sync)),
+            Edit::of("memory_watermark", Some(self.state.memory_watermark()), Some(new.memory_watermark)),
+        ];
+        if edits.iter().any(Option::is_some) {
+            Arc::make_mut(&mut self.state.policy).limits = Some(new);
+            self.secured.insert(RowKey::Policy);
+            self.event("settings_changed", About::default(), "the cluster settings were changed");
+            self.with_changes(edits.into_iter().flatten());
+        }
+    }
+
+    /// Returns whether this command changed `min_in_sync` or `memory_watermark`.
+    pub(super) fn changes_limits(&self) -> bool {
+        self.state.policy.limits.is_some_and(|row| row.revision == self.revision)
+    }
+
+    /// Returns whether `shard` needs its copy on `node` to reach `min_in_sync`. The default of 1 keeps the
+    /// rules of earlier command versions.
+    pub(super) fn is_needed_for_writes(&self, shard: &ShardRow, node: &NodeId) -> bool {
+        let minimum = self.state.min_in_sync() as usize;
+        let live = || shard.in_sync.iter().filter(|member| self.state.is_alive(member));
+        minimum > 1 && live().any(|member| member == node) && live().count() <= minimum
     }
 
     /// Only a higher factor needs enough nodes, so a cluster that has lost nodes can always lower it.
@@ -121,4 +165,22 @@ impl Tx<'_> {
         // The policy in the same row keeps its revision, and the planner does not run again.
         self.secured.insert(RowKey::Policy);
     }
+}
+
+/// `factor` is the replication factor after the command.
+fn check_limits(limits: LimitsRow, factor: u32) -> Result<(), Rejection> {
+    let LimitsRow { min_in_sync, memory_watermark, .. } = limits;
+    let detail = if min_in_sync == 0 {
+        format!("min_in_sync must be from 1 to the replication_factor of {factor}, not 0")
+    } else if min_in_sync > factor {
+        format!(
+            "min_in_sync {min_in_sync} would exceed replication_factor {factor}, so no shard could accept \
+             writes; one request can change both"
+        )
+    } else if memory_watermark.0 == 0 || memory_watermark > Thousandths::ONE {
+        format!("memory_watermark must be above 0 and at most 1, not {memory_watermark}")
+    } else {
+        return Ok(());
+    };
+    Err(reject(RejectionCode::Invalid, detail))
 }

@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
 use super::super::bounds::{MAX_CACHED_OUTCOMES, MAX_HISTORY};
-use super::super::runtime_settings::{CHANGES_REPLICATION, KNOWS_SETTINGS};
+use super::super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS};
 use super::super::state::{Metadata, counts_of};
 use super::Findings;
 
@@ -86,8 +86,11 @@ fn check_bounds(state: &Metadata, findings: &mut Findings) {
         format!("a row has revision {newest}, above the state's")
     });
     let is_known = (!state.is_without_quorum_set() || state.command_version() >= KNOWS_SETTINGS)
-        && (state.replication_changed_at().is_none() || state.command_version() >= CHANGES_REPLICATION);
+        && (state.replication_changed_at().is_none() || state.command_version() >= CHANGES_REPLICATION)
+        && (state.policy.limits.is_none() || state.command_version() >= KNOWS_LIMITS);
     findings.require(is_known, 10, || "the state has settings that its command version lacks".to_owned());
+    let is_reachable = state.min_in_sync() <= state.replication_setting().max(1);
+    findings.require(is_reachable, 10, || "min_in_sync exceeds the replication factor".to_owned());
     let times = state.migrations().map(|row| row.updated_ms).max();
     findings.require(times <= Some(state.log_time_ms()), 10, || {
         "a migration's timestamp is after the log time".to_owned()

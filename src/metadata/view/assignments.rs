@@ -53,7 +53,7 @@ pub fn assignments_since(
     Ok(Some(answer))
 }
 
-/// Adds the cuts and splits of the assigned shards.
+/// Adds the cuts and splits of the assigned shards, and `min_in_sync`.
 pub fn with_splits(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
     let splits = |&Assignment { shard, role, .. }: &Assignment| {
         let row = state.splits.rows.get(&shard)?;
@@ -64,6 +64,7 @@ pub fn with_splits(state: &Metadata, assigned: AssignmentsResponse) -> FullAssig
     };
     let mut full = FullAssignments::from(assigned);
     full.splits = full.assigned.assignments.iter().filter_map(splits).collect();
+    full.min_in_sync = Some(state.min_in_sync()).filter(|copies| *copies > 1);
     full
 }
 

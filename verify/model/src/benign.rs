@@ -105,7 +105,10 @@ impl World {
         };
         let id = self.copies().find(|id| fetched(*id).is_some_and(leads))?;
         let node = &self.nodes[id.node];
-        let may_serve = node.is_fenced && node.lease.until_ms() > 0 && self.members_know_cuts(fetched(id)?);
+        let may_serve = node.is_fenced
+            && node.lease.until_ms() > 0
+            && self.members_know_cuts(fetched(id)?)
+            && fetched(id)?.assignment.in_sync.len() >= self.min_in_sync;
         (self.is_outage && self.without_quorum == WithoutQuorum::Serve && may_serve).then_some(id)
     }
 

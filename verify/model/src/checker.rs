@@ -81,6 +81,9 @@ impl Model for Space {
             always("a primary persists its epoch before it serves", |_, world| {
                 keeps(world, Rule::EpochStored)
             }),
+            always("an acknowledged write is on min_in_sync disks", |_, world| {
+                keeps(world, Rule::EnoughCopies)
+            }),
             always("the last in-sync copy is not given up", |_, world| keeps(world, Rule::LastCopyStays)),
             always("the replicated state's invariants hold, and nothing panics", |_, world| {
                 keeps(world, Rule::StateHolds)

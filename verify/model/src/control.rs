@@ -41,7 +41,7 @@ pub(crate) fn leader_now(now_ms: u64) -> Now {
 
 impl Control {
     /// Creates a newly bootstrapped cluster with one shard and its first leader.
-    pub(crate) fn founded(copies: u32, now_ms: u64) -> Self {
+    pub(crate) fn founded(copies: u32, min_in_sync: u32, now_ms: u64) -> Self {
         let mut control = Self {
             metadata: Metadata::new(),
             index: 0,
@@ -64,8 +64,22 @@ impl Control {
         let mut ghost = Ghost::default();
         control.commit(now_ms, Command::Found { cluster_id: "model".to_owned(), settings }, &mut ghost);
         control.commit(now_ms, Command::SetPolicy { policy, if_match: None }, &mut ghost);
+        if min_in_sync > 1 {
+            control.set_min_in_sync(now_ms, min_in_sync);
+        }
         control.begin_leading(now_ms);
         control
+    }
+
+    fn set_min_in_sync(&mut self, now_ms: u64, copies: u32) {
+        // The command is non-exhaustive, so only decoding can build it here.
+        let command = serde_json::from_value(serde_json::json!({"set": {"min_in_sync": copies}}));
+        self.index += 1;
+        let is_set = command.is_ok_and(|command| {
+            let entry = Entry::new("model", None, Extension::Settings(command));
+            apply_entry(&mut self.metadata, self.index, now_ms, &entry).outcome.result.is_ok()
+        });
+        assert!(is_set, "the scenario's min_in_sync is invalid");
     }
 
     /// Applies the command, and checks that applying it a second time would change nothing.

@@ -14,6 +14,7 @@ pub(crate) enum Rule {
     OnePrimary,
     NothingVanishes,
     InSyncHasAll,
+    EnoughCopies,
     PromotedInSync,
     FailedOverWhenDownOrFenced,
     StopsWithoutLease,

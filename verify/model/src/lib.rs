@@ -18,6 +18,7 @@
 //! - One primary serves the shard in each epoch. Once a primary has served in a newer epoch, no request that starts later is
 //!   served in an older one. A released build does not even finish an earlier request.
 //! - No read is stale, and no write is lost once it was acknowledged or read.
+//! - A write is on at least `min_in_sync` disks when it is acknowledged.
 //! - A failover replaces only a primary that is down or fenced.
 //! - With the setting `stop`, a primary serves only while it has a lease.
 //! - A primary persists its epoch before serving.
@@ -33,6 +34,7 @@
 //! - If the control cluster never returns, a fenced primary with the setting `serve` still serves after its lease has expired,
 //!   once all data nodes run. This requires that the primary has not restarted, and that no data node knows a higher epoch.
 //!   If the primary knows of a cut, each in-sync copy must have made that cut, or have fetched it since its last restart.
+//!   The primary must also have `min_in_sync` in-sync copies.
 //!
 //! The last two properties are checked in a sample of the states, or in all states with `--good-every 1`.
 //!

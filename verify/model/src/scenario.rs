@@ -2,6 +2,7 @@
 
 mod fencing;
 mod leases;
+mod min_in_sync;
 mod splits;
 
 use ruvector_cluster_protocol::wire::WithoutQuorum;
@@ -140,6 +141,8 @@ pub struct Scenario {
     pub about: &'static str,
     /// The replication factor.
     pub copies: u32,
+    /// The setting `min_in_sync`.
+    pub min_in_sync: u32,
     /// The builds that the data nodes run.
     pub builds: Builds,
     /// What a node that is fenced by copies does once its lease has expired.
@@ -242,6 +245,7 @@ const BASE: Scenario = Scenario {
     name: "",
     about: "",
     copies: 2,
+    min_in_sync: 1,
     builds: Builds::Released,
     without_quorum: WithoutQuorum::Serve,
     bounds: NONE,
@@ -294,6 +298,10 @@ pub const ALL: &[Scenario] = &[
     fencing::MIXED_FAILOVER,
     fencing::MIXED_CONFIRMATIONS,
     fencing::MIXED_HAND_OVER,
+    min_in_sync::SHRINKING,
+    min_in_sync::RESTARTS,
+    min_in_sync::MOVE,
+    min_in_sync::SPLIT,
     splits::SPLIT,
     splits::READS,
     splits::CRASHES,

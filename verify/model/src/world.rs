@@ -112,6 +112,7 @@ pub struct World {
     /// Whether the control cluster is down. Every node is then cut off.
     pub(crate) is_outage: bool,
     pub(crate) without_quorum: WithoutQuorum,
+    pub(crate) min_in_sync: usize,
     /// Number of served reads. Only the liveness checks use it, so it is not part of the fingerprint.
     pub(crate) reads_served: u32,
     pub(crate) left: Bounds,
@@ -153,7 +154,7 @@ impl World {
         let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at), fenced[at], 1 + scenario.splits())));
         Self {
             now_ms: 100_000,
-            control: Arc::new(Control::founded(scenario.copies, 100_000)),
+            control: Arc::new(Control::founded(scenario.copies, scenario.min_in_sync, 100_000)),
             nodes,
             net: Vec::new(),
             cut: [false; NODES],
@@ -161,6 +162,7 @@ impl World {
             deaf: None,
             is_outage: false,
             without_quorum: scenario.without_quorum,
+            min_in_sync: scenario.min_in_sync as usize,
             reads_served: 0,
             left: Bounds::default(),
             at_once: AtOnce::ALL,

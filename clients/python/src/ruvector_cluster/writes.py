@@ -94,6 +94,8 @@ class Writes:
         *,
         without_quorum: Union[WithoutQuorum, str, None] = None,
         replication_factor: Optional[int] = None,
+        min_in_sync: Optional[int] = None,
+        memory_watermark: Optional[float] = None,
         split_bytes: Union[int, None, Literal[_Marker.OMITTED]] = _Marker.OMITTED,
         split_hot: Optional[bool] = None,
         split_interval_ms: Optional[int] = None,
@@ -104,6 +106,8 @@ class Writes:
 
         `without_quorum` says what a data node does once its lease has expired: "serve" keeps serving, and "stop" refuses requests.
         `replication_factor` is the number of copies per shard. Migrations add or remove them after this returns.
+        A shard with fewer than `min_in_sync` in-sync copies refuses writes. A data node takes no new copies
+        once it uses the fraction `memory_watermark` of its memory.
 
         Shards with more than `split_bytes` are split, and `split_bytes=None` turns that off. With `split_hot`, a shard is split if it
         has more load than any node's share. Neither applies within `split_interval_ms` of a shard's last split.
@@ -111,6 +115,8 @@ class Writes:
         body: dict[str, object] = {
             "without_quorum": without_quorum,
             "replication_factor": replication_factor,
+            "min_in_sync": min_in_sync,
+            "memory_watermark": memory_watermark,
             "split_hot": split_hot,
             "split_interval_ms": split_interval_ms,
         }

@@ -156,10 +156,8 @@ impl Session<'_> {
 
     /// Sends one heartbeat. If the response shows that the node was behind, returns what to fetch.
     async fn heartbeat(&self, acknowledged: &mut Acknowledged) -> Result<Option<Wanted>, SessionEnd> {
-        // Read the revision first, so that the state of the copies reflects at least these assignments.
-        let installed = self.installer.revision();
-        let now = self.agent.host.held();
-        let mut request = self.describe_node(FullHeartbeat::new(self.incarnation, installed, Vec::new()));
+        let mut request = self.describe_node();
+        let (installed, now) = (request.installed_revision, request.shards.take().unwrap_or_default());
         let cuts = request.splits.as_ref().map(|splits| splits.cuts.clone()).unwrap_or_default();
         acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed) || cuts != acknowledged.cuts;
         acknowledged.cuts = cuts;
@@ -216,11 +214,17 @@ impl Session<'_> {
         Ok((installed < answer.assigned_revision).then_some((answer.assigned_revision, answered.by)))
     }
 
-    /// Fills in the fields that don't depend on earlier heartbeats.
-    fn describe_node(&self, mut request: FullHeartbeat) -> FullHeartbeat {
+    /// Builds a heartbeat that lists all copies. Every heartbeat starts from this one, including the last:
+    /// the leader takes a missing field as a sign of an older build.
+    pub(super) fn describe_node(&self) -> FullHeartbeat {
+        // Read the revision first, so that the state of the copies reflects at least these assignments.
+        let installed = self.installer.revision();
+        let mut request = FullHeartbeat::new(self.incarnation, installed, self.agent.host.held());
         request.trouble = self.agent.host.trouble();
         request.disk_free_bytes = self.agent.host.disk_free_bytes();
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
+        request.memory = self.agent.host.memory();
+        request.enforces_min_in_sync = self.agent.host.enforces_min_in_sync();
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.splits = self.agent.host.split_report();

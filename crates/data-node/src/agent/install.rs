@@ -154,7 +154,7 @@ impl Session<'_> {
     }
 
     async fn install(&self, response: FullAssignments) -> Result<Installed, AgentError> {
-        let FullAssignments { assigned: answer, splits, state_id, .. } = response;
+        let FullAssignments { assigned: answer, splits, state_id, min_in_sync, .. } = response;
         let mut applied = self.installer.applied.lock().await;
         if answer.incarnation > self.installer.incarnation {
             return Ok(Installed::Unknown);
@@ -164,6 +164,7 @@ impl Session<'_> {
         if !current || answer.revision < applied.revision {
             return Ok(Installed::Older);
         }
+        self.agent.lease.set_min_in_sync(min_in_sync.unwrap_or(1));
         let splits = applied.merge_splits(&answer, splits);
         let update = applied.merge(answer);
         let is_news = !update.changed.is_empty()
@@ -194,12 +195,14 @@ impl Session<'_> {
             .changed
             .iter()
             .any(|shard| leads(&update.all, shard) && !leads(&applied.assignments, shard));
+        // A node that was down gets no lease until it is declared alive, which its assignments show.
+        let may_get_lease = is_news && !self.agent.lease.runs();
         applied.revision = update.revision;
         applied.assignments = update.all;
         applied.splits = splits;
         self.agent.lease.installed(update.revision);
         self.installer.revision.send_replace(update.revision);
-        if leads_more {
+        if leads_more || may_get_lease {
             self.agent.lease.renew_soon();
         }
         Ok(Installed::Yes)

@@ -3,7 +3,7 @@
 //! The response to a heartbeat grants a lease, which counts from when that heartbeat was sent. The grant carries a revision, and
 //! takes effect only after the node has applied its assignments up to that revision.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mutants::{Mutant, is_on};
@@ -36,6 +36,10 @@ impl Lease {
     /// Records a grant of `lease_ms` in response to a heartbeat that was sent at `sent_ms`. The grant takes effect once the
     /// assignments of revision `assigned` are installed.
     pub fn granted(&mut self, sent_ms: u64, lease_ms: u64, assigned: Revision) {
+        if lease_ms == 0 {
+            // This is a refusal. As an expired lease, it would let a node serve that never had a lease.
+            return;
+        }
         let grant = Grant { assigned, until_ms: sent_ms.saturating_add(lease_ms) };
         if assigned <= self.installed || is_on(Mutant::GrantBeforeInstalled) {
             self.until_ms = self.until_ms.max(grant.until_ms);
@@ -87,12 +91,20 @@ pub struct LeaseWatch {
     held: Arc<Mutex<(Incarnation, Lease)>>,
     renewal: Arc<Notify>,
     is_always_required: Arc<AtomicBool>,
+    /// Outlasts a session, as the assignments of the copies do.
+    min_in_sync: Arc<AtomicU32>,
 }
 
 impl LeaseWatch {
     /// Creates a handle without a lease.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, held: Arc::default(), renewal: Arc::default(), is_always_required: Arc::default() }
+        Self {
+            clock,
+            held: Arc::default(),
+            renewal: Arc::default(),
+            is_always_required: Arc::default(),
+            min_in_sync: Arc::new(AtomicU32::new(1)),
+        }
     }
 
     /// Whether the current session's lease is valid now. A primary checks this right before it responds.
@@ -136,6 +148,16 @@ impl LeaseWatch {
 
     pub(crate) fn set_without_quorum(&self, without_quorum: WithoutQuorum) {
         self.held().1.without_quorum = without_quorum;
+    }
+
+    /// Returns how many in-sync copies a primary needs to acknowledge a write. The agent updates the value
+    /// before it installs the assignments that came with it.
+    pub fn min_in_sync(&self) -> u32 {
+        self.min_in_sync.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_min_in_sync(&self, copies: u32) {
+        self.min_in_sync.store(copies, Ordering::Release);
     }
 
     /// Returns the session's incarnation, or 0 if there is no session.
@@ -187,6 +209,15 @@ mod tests {
         lease.granted(100, 4_000, Revision(5));
         assert!(lease.runs(4_099));
         assert!(!lease.runs(4_100), "over at its end");
+    }
+
+    #[test]
+    fn refusal_is_not_an_expired_lease() {
+        let mut lease = Lease::default();
+        lease.granted(100, 0, Revision(0));
+        lease.granted(200, 0, Revision(5));
+        lease.installed(Revision(5));
+        assert_eq!(lease.until_ms(), 0);
     }
 
     #[test]

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{Assignment, FullHeartbeat};
+use ruvector_cluster_protocol::wire::Assignment;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -68,11 +68,8 @@ impl Session<'_> {
     /// to expire.
     async fn report_stop(&self) -> bool {
         // The final positions of the copies become checkpoints.
-        let mut request =
-            FullHeartbeat::new(self.incarnation, self.installer.revision(), self.agent.host.held());
+        let mut request = self.describe_node();
         request.partial = true;
-        request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
-        request.trouble = self.agent.host.trouble();
         request.trouble.stopped = true;
         let (attempt_ms, call_ms) = self.timeouts_ms();
         let node = &self.agent.config.node;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::ControlOptions;
 use ruvector_cluster_protocol::control::scripted::{Request, Response, Scripted, problem};
-use ruvector_cluster_protocol::ids::{Epoch, Thousandths};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     AssignmentsResponse, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, ReportsRequest, Role,
 };

@@ -272,6 +272,10 @@ impl<N: NodeStore> ShardHost for Copies<N> {
         true
     }
 
+    fn enforces_min_in_sync(&self) -> bool {
+        true
+    }
+
     fn on_suspected(&self, nodes: &[NodeAddr]) {
         self.suspects().on_leader_suspects(nodes);
     }

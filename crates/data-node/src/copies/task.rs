@@ -334,8 +334,9 @@ impl CopyTask {
         ticket
     }
 
-    /// Passes the current lease expiry to the replica, if the lease was extended. Also passes a changed setting.
+    /// Passes the current lease expiry to the replica, if the lease was extended. Also passes the settings.
     fn update_lease(&mut self) {
+        self.replica.set_min_in_sync(self.parts.lease.min_in_sync());
         let (until_ms, without_quorum) = self.parts.lease.terms();
         if without_quorum != self.without_quorum {
             self.without_quorum = without_quorum;

@@ -12,6 +12,7 @@
 
 mod forward;
 mod local_write;
+mod min_in_sync;
 mod search;
 mod stale;
 mod unavailable;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
-use ruvector_cluster_protocol::wire::{IntegrityReport, SplitReport, VerifyRequest};
+use ruvector_cluster_protocol::wire::{IntegrityReport, MemoryReport, SplitReport, VerifyRequest};
 
 use super::dir::DataDir;
 use super::integrity::Integrity;
@@ -24,6 +24,7 @@ pub(super) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
     pub(super) integrity: Integrity<S>,
+    pub(super) holds_values_in_memory: bool,
     pub(super) peers: Peers,
     pub(super) reachability: Reachability,
     pub(super) server_state: ServerState,
@@ -108,6 +109,16 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     fn disk_total_bytes(&self) -> Option<u64> {
         Some(self.dir.space()?.total_bytes)
+    }
+
+    fn memory(&self) -> Option<MemoryReport> {
+        let mut memory = crate::system_memory::measure()?;
+        memory.holds_copies = self.holds_values_in_memory;
+        Some(memory)
+    }
+
+    fn enforces_min_in_sync(&self) -> bool {
+        self.copies.enforces_min_in_sync()
     }
 
     fn trouble(&self) -> Trouble {

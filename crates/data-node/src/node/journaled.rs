@@ -29,7 +29,6 @@ mod evidence;
 mod halves;
 mod integrity;
 mod journal;
-mod memory;
 mod recovery;
 mod space;
 #[cfg(test)]

@@ -134,6 +134,7 @@ impl<S: ShardStore> DataNode<S> {
         let for_agent = Arc::new(NodeHost {
             dir,
             integrity: Integrity::new(&node_id, &copies, &peers, router.cache()),
+            holds_values_in_memory: S::holds_values_in_memory(&store_options),
             copies: copies.clone(),
             peers: peers.clone(),
             reachability,

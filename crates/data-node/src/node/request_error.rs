@@ -157,11 +157,13 @@ pub struct BatchError {
     pub not_written: Vec<Key>,
     /// The keys whose write may have taken effect, or still may.
     pub unknown: Vec<Key>,
+    /// Why the outcome is unknown, if that is because a shard fell below `min_in_sync`.
+    pub why_unknown: Option<String>,
 }
 
 impl BatchError {
     pub(super) fn new(error: RequestError, not_written: Vec<Key>, unknown: Vec<Key>) -> Self {
-        Self { error, not_written, unknown }
+        Self { error, not_written, unknown, why_unknown: None }
     }
 
     /// Combines the errors of two parts of a batch.
@@ -171,6 +173,7 @@ impl BatchError {
         }
         self.not_written.extend(other.not_written);
         self.unknown.extend(other.unknown);
+        self.why_unknown = self.why_unknown.or(other.why_unknown);
         self
     }
 }

@@ -140,6 +140,12 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Abandons any unfinished [`reclaim`](ShardStore::reclaim) and releases its space, because the disk is too full.
     fn cancel_reclaim(&self) {}
 
+    /// Whether the database holds all its values in memory. If so, a node receives or splits a copy only if
+    /// the copy's size fits below the node's memory watermark.
+    fn holds_values_in_memory(_options: &Self::Options) -> bool {
+        false
+    }
+
     /// Returns the number of rows that wait for background work, such as indexing. A split waits until its halves have caught up,
     /// so that searches are as fast after it as before.
     fn backlog(&self) -> u64 {

@@ -2,6 +2,7 @@
 //! to serve as primary. A read also waits until the other copies have confirmed the primary's epoch (`fencing.rs`). The wait ends
 //! early if the copy refuses the request, or if the request times out.
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};
 
@@ -166,6 +167,10 @@ impl Replica {
                     let moved = Refusal::NotPrimary { epoch: known, primary: None };
                     self.out.reply(held.ticket, Reply::Refused(moved));
                 }
+                // Waiting writes would fill the queue, which reads need too. The sender retries.
+                Stance::Serve if !ahead && !is_read && self.is_below_min_in_sync() => {
+                    self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
+                }
                 Stance::Serve if !ahead && self.begin(&held) => reads.any_started |= is_read,
                 _ if now_ms >= held.until_ms => {
                     self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
@@ -202,14 +207,15 @@ impl Replica {
     }
 
     /// Acknowledges the writes that are durable on all required copies, and times out overdue ones. If this copy is no longer the
-    /// primary, it replies that the outcome is unknown.
+    /// primary, or has too few in-sync copies left, it replies that the outcome is unknown.
     pub(super) fn answer_writes(&mut self) {
-        let authority = self.has_authority();
+        let has_enough_copies = !self.is_below_min_in_sync() || is_on(Mutant::AckBelowMinInSync);
+        let may_acknowledge = self.has_authority() && has_enough_copies;
         let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
         let Some(lead) = &mut self.lead else { return };
         for done in lead.take_stored(durable, &self.node) {
             let unknown = Reply::Refused(Refusal::OutcomeUnknown);
-            let reply = if authority { Reply::Written { position: done.position } } else { unknown };
+            let reply = if may_acknowledge { Reply::Written { position: done.position } } else { unknown };
             if let Some(ticket) = done.ticket {
                 self.out.push(Effect::Reply { ticket, reply });
             }

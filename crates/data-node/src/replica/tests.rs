@@ -7,6 +7,7 @@ mod large;
 mod learner;
 mod lost;
 mod migration;
+mod min_in_sync;
 mod rollback;
 mod schedule;
 mod slow;

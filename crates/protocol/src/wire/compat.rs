@@ -77,6 +77,8 @@ impl From<Heartbeat> for FullHeartbeat {
         Self {
             splits: None,
             integrity: None,
+            memory: None,
+            enforces_min_in_sync: false,
             incarnation,
             installed_revision,
             partial,

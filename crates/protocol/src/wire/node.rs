@@ -160,6 +160,30 @@ pub struct HeldShard {
     pub begins: bool,
 }
 
+/// A data node's memory, within the limits of its machine and its cgroups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct MemoryReport {
+    /// What the node can still allocate, including the caches that the kernel can reclaim.
+    #[serde(deserialize_with = "lenient::count")]
+    pub available_bytes: u64,
+    /// Used plus available bytes. The leader ignores a report in which this is 0.
+    #[serde(deserialize_with = "lenient::count")]
+    pub total_bytes: u64,
+    /// Whether a copy takes at least its `size_bytes` of this memory.
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    pub holds_copies: bool,
+}
+
+impl MemoryReport {
+    /// Creates the report of a node that reads its copies from disk.
+    #[must_use]
+    pub fn new(available_bytes: u64, total_bytes: u64) -> Self {
+        Self { available_bytes, total_bytes, holds_copies: false }
+    }
+}
+
 /// The response to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

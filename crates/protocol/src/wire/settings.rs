@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Revision;
+use crate::ids::{Revision, Thousandths};
 
 /// What a data node does once its lease has expired, for example because the control cluster has no quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -38,6 +38,12 @@ pub struct RuntimeSettings {
     /// The wanted number of copies per shard. Control nodes before 0.1.7 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// A shard with fewer in-sync copies refuses writes. Older control nodes omit it, which means 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// The fraction of its memory at which a data node takes no new copies. Older control nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_watermark: Option<Thousandths>,
     /// Shards with more bytes than this are split. If null, no shard is split for its size.
     pub split_bytes: Option<u64>,
     /// Whether a shard is split if it has more load than any node's share.
@@ -56,6 +62,8 @@ impl RuntimeSettings {
         Self {
             without_quorum,
             replication_factor: None,
+            min_in_sync: None,
+            memory_watermark: None,
             split_bytes: None,
             split_hot: false,
             split_interval_ms: None,
@@ -76,6 +84,12 @@ pub struct PatchSettingsRequest {
     /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// The fraction of its memory at which a data node takes no new copies. Above 0, and at most 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_watermark: Option<Thousandths>,
     /// Shards with more bytes than this are split. Null turns that off.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,

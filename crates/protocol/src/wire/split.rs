@@ -157,11 +157,15 @@ pub struct FullAssignments {
     /// registers, so that the control nodes can detect that they were rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_id: Option<String>,
+    /// A primary acknowledges writes only while its in-sync set has this many members. Absent if it is 1.
+    /// It applies to all of the node's shards, also in a delta.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
 }
 
 impl From<AssignmentsResponse> for FullAssignments {
     fn from(assigned: AssignmentsResponse) -> Self {
-        Self { assigned, splits: Vec::new(), state_id: None }
+        Self { assigned, splits: Vec::new(), state_id: None, min_in_sync: None }
     }
 }
 

@@ -30,6 +30,12 @@ pub struct FullHeartbeat {
     /// Used plus free bytes of the data directory's file system.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
     pub disk_total_bytes: Option<u64>,
+    /// The memory that the node may use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<super::MemoryReport>,
+    /// Whether the node's primaries obey the `min_in_sync` of their assignments.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub enforces_min_in_sync: bool,
     /// The node's incarnation, once the node has persisted it. Later registrations of this store receive it in `checkpoints`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_incarnation: Option<Incarnation>,
@@ -59,6 +65,8 @@ impl FullHeartbeat {
             shards: Some(shards),
             disk_free_bytes: None,
             disk_total_bytes: None,
+            memory: None,
+            enforces_min_in_sync: false,
             stored_incarnation: None,
             fenced_by_copies: false,
             splits: None,

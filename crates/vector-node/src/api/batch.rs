@@ -154,6 +154,7 @@ impl Batch {
                 summary += &format!("; {what}: {}, first {point}", positions.len());
             }
         }
+        summary.extend(failed.why_unknown.map(|why| format!("; {why}")));
         let ids = |positions: Vec<usize>| positions.into_iter().map(|at| self.ids[at].clone()).collect();
         let progress = Progress { not_done: ids(not_done), unknown: ids(unknown) };
         error.reworded(|why| format!("{why}; {summary}")).with_progress(progress)

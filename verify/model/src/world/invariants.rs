@@ -1,6 +1,7 @@
 //! Checks the invariants that relate the committed state to the disks.
 
 use ruvector_cluster::metadata::ShardRow;
+use ruvector_cluster_protocol::ids::Position;
 
 use super::{NODES, World};
 use crate::copy::{CopyId, LocalCopy};
@@ -19,6 +20,17 @@ impl World {
         self.ghost.opened |= shard.primary.is_some() && !shard.founding;
         if self.ghost.opened && self.ghost.broken.is_none() {
             self.ghost.broken = self.check_all().err();
+        }
+    }
+
+    /// Checks that enough nodes have a write that is being acknowledged, or a later write of its key.
+    pub(super) fn check_enough_copies(&mut self, key: Key, position: Position) {
+        let has_write =
+            |node: &usize| self.copies_on(*node).any(|id| self[id].found(key).position >= position);
+        let disks = (0..NODES).filter(has_write).count();
+        if disks < self.min_in_sync {
+            let how = format!("the write at {position:?} is on {disks} of {} disks", self.min_in_sync);
+            self.ghost.broke(Rule::EnoughCopies, how);
         }
     }
 

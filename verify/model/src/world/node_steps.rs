@@ -165,6 +165,7 @@ impl World {
             Reply::Written { position } => {
                 self.ghost.acknowledged += 1;
                 if value.is_some() {
+                    self.check_enough_copies(key, *position);
                     self.ghost.wrote(key, began.position, Seen { position: *position, value });
                 }
                 self.check_served(at, key, position.epoch, began);
@@ -336,6 +337,9 @@ impl World {
                 continue;
             }
             self.open(id);
+            if let Some(replica) = &mut self[id].replica {
+                replica.set_min_in_sync(all.min_in_sync.unwrap_or(1));
+            }
             if new.is_none() {
                 self[id].assigned = None;
                 self.step(id, Event::Unassigned);

@@ -168,3 +168,7 @@ class Settings:
     split_hot: bool = False
     #: How long after its last split a shard is not split automatically. None from control nodes before 0.1.7.
     split_interval_ms: Optional[int] = None
+    #: A shard with fewer in-sync copies refuses writes. None from older control nodes, which means 1.
+    min_in_sync: Optional[int] = None
+    #: The fraction of its memory at which a data node takes no new copies. None from older control nodes.
+    memory_watermark: Optional[float] = None

@@ -23,8 +23,8 @@ use crate::node::peer_error::PeerError;
 use crate::node::peers::{Consistency, WriteCall};
 use crate::node::request_error::{BatchError, GatewayError, RequestError};
 use crate::node::store::ShardStore;
-use crate::replica::Value;
 use crate::replica::wire::Write;
+use crate::replica::{Key, Value};
 
 /// The maximum number of one request's writes in flight to one shard.
 const WRITES_AT_A_TIME: usize = 256;
@@ -120,12 +120,7 @@ impl<S: ShardStore> Gateway<S> {
                     .await;
             }
             if attempts.is_over() {
-                break match throttling {
-                    Some(Throttling(node)) => GatewayError::Unavailable(format!(
-                        "{node}, the primary of shard {shard}, is overloaded and throttled the writes"
-                    )),
-                    None => self.unavailable(shard, Consistency::Linearizable),
-                };
+                break self.timed_out(shard, throttling);
             }
             let target = match self.target(shard, &mut attempts, epoch) {
                 Ok(target) => target,
@@ -159,6 +154,11 @@ impl<S: ShardStore> Gateway<S> {
             if !unknown.is_empty() {
                 break GatewayError::Unknown;
             }
+            if refused == Some(Outcome::Unavailable)
+                && let Some(why) = self.lasting_shortfall(shard, &attempts)
+            {
+                break GatewayError::Unavailable(why);
+            }
             if let Some(refused) = refused {
                 attempts.hint = target.and_then(|target| target.after(&refused));
                 self.wait_for_map(&mut attempts).await;
@@ -166,7 +166,28 @@ impl<S: ShardStore> Gateway<S> {
                 attempts.has_failed = false;
             }
         };
-        Err(BatchError::new(error.into(), pending.into_iter().map(|write| write.key).collect(), unknown))
+        Err(self.batch_error(shard, error, pending, unknown).await)
+    }
+
+    async fn batch_error(
+        &self,
+        shard: ShardId,
+        error: GatewayError,
+        not_written: Vec<Write>,
+        unknown: Vec<Key>,
+    ) -> BatchError {
+        let why_unknown = if unknown.is_empty() { None } else { self.recent_shortfall(shard).await };
+        let not_written = not_written.into_iter().map(|write| write.key).collect();
+        BatchError { why_unknown, ..BatchError::new(error.into(), not_written, unknown) }
+    }
+
+    fn timed_out(&self, shard: ShardId, throttling: Option<Throttling>) -> GatewayError {
+        match throttling {
+            Some(Throttling(node)) => GatewayError::Unavailable(format!(
+                "{node}, the primary of shard {shard}, is overloaded and throttled the writes"
+            )),
+            None => self.unavailable(shard, Consistency::Linearizable),
+        }
     }
 
     /// Sends writes to the target once. Without a response, each outcome is `Unavailable` or `Unknown`, depending on the failure.

@@ -8,7 +8,6 @@
 //! A key is always read after its change was taken from that set, so the last read of each key sees its last change.
 
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -18,7 +17,7 @@ use ruvector_cluster_protocol::wire::split_space_bytes;
 use tokio::task::spawn_blocking;
 
 use super::copy::{Copy, unpoison};
-use super::{Kept, Slot, memory};
+use super::{Kept, Slot};
 use crate::copies::{Halves, Idle};
 use crate::node::ShardStore;
 use crate::replica::Key;
@@ -163,7 +162,7 @@ impl<S: ShardStore> Division<S> {
             return Err(StoreError::Full);
         }
         // The leader cancels a split on an error, but a committed cut has to be made.
-        if idle == Idle::Yes && memory::is_low(Path::new("/")) {
+        if idle == Idle::Yes && crate::system_memory::is_low() {
             return Err(io::Error::other("the node is low on memory").into());
         }
         let bytes = self.whole.size().bytes;

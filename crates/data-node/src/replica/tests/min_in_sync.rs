@@ -1,0 +1,31 @@
+//! Tests of the minimum of in-sync copies for a write.
+
+use super::*;
+
+fn needing_two(nodes: usize, copies: usize) -> World {
+    let mut world = opened(nodes, copies);
+    world.nodes.values_mut().flat_map(|node| &mut node.replica).for_each(|copy| copy.set_min_in_sync(2));
+    world
+}
+
+fn put(world: &mut World, key: &str) -> Option<Reply> {
+    let ticket = world.put(&node("n1"), key, "v");
+    world.run(0);
+    world.reply(ticket).cloned()
+}
+
+#[test]
+fn writes_stop_below_the_minimum_and_reads_go_on() {
+    let (mut world, n1) = (needing_two(3, 3), node("n1"));
+    world.fail_store(&node("n3"));
+    assert_eq!(put(&mut world, "on two"), written(1, 1));
+    world.fail_store(&node("n2"));
+    assert_eq!(put(&mut world, "in flight"), Some(Reply::Refused(Refusal::OutcomeUnknown)));
+    assert_eq!(put(&mut world, "refused"), Some(Reply::Refused(Refusal::Unavailable)));
+    assert_eq!(world.nodes[&n1].store.get("refused").unwrap(), None);
+    let read = world.read(&n1, "on two");
+    assert!(matches!(world.reply(read), Some(Reply::ReadAt { .. })));
+    world.repair_store(&node("n3"));
+    world.run(1_500);
+    assert_eq!(put(&mut world, "on two again"), written(1, 3));
+}

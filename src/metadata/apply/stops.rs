@@ -1,0 +1,23 @@
+//! Applies a batch of the leader's decisions that follows graceful stops of data nodes.
+
+use super::tx::Tx;
+use super::{MAX_BATCH, bounded};
+use crate::metadata::command::Change;
+use crate::metadata::outcome::{Answer, Rejection};
+use crate::metadata::stops::CoordinateStops;
+
+impl Tx<'_> {
+    pub(super) fn coordinate_stops(&mut self, command: &CoordinateStops) -> Result<Answer, Rejection> {
+        self.require_serving()?;
+        bounded(command.changes.len(), MAX_BATCH, "changes")?;
+        let results = command.changes.iter().map(|change| {
+            if let Change::Down { node, incarnation } = change
+                && command.stopped.contains(node)
+            {
+                return self.down(node, *incarnation, format!("{node} stopped gracefully"));
+            }
+            self.change(change)
+        });
+        Ok(Answer::Coordinated { changes: results.collect() })
+    }
+}
