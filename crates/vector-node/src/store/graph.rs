@@ -17,6 +17,7 @@
 //! graph accepts only a few duplicates of a vector. Further duplicates stay outside the graph, where searches scan them.
 
 mod file;
+mod lengths;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -29,14 +30,16 @@ use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 use super::Slot;
 use crate::metric::{self, Metric};
 pub(super) use file::Saved;
+use lengths::{Lengths, length};
 
 /// The number of links per vector on the upper levels, called M in the HNSW paper. The lowest level has twice as many.
 const CONNECTIVITY: usize = 16;
 /// The number of candidates for a new vector's links, called efConstruction in the paper.
 const EXPANSION_ADD: usize = 128;
 /// The factor of the extra component for the dot product. Without that component, the nearest neighbours of a
-/// long vector are short ones, so few links lead to the long vectors, which are the best hits.
-const LENGTH_WEIGHT: f32 = 3.0;
+/// long vector are short ones, so few links lead to the long vectors, which are the best hits. On
+/// synthetic data, both 1.5 and 6 gave a lower recall.
+const LENGTH_WEIGHT: f32 = 3.5;
 /// The largest squared length for which no distance overflows an `f32`. usearch can't order infinite distances.
 const MAX_SQUARED_LENGTH: f32 = f32::MAX / (8.0 + LENGTH_WEIGHT * LENGTH_WEIGHT);
 /// The smallest squared length for the dot product. usearch subtracts a product from 1, which rounds smaller ones away.
@@ -56,6 +59,8 @@ pub(super) struct Graph {
     slots: RoaringBitmap,
     /// The number of vectors with each [`checksum`], including tombstones.
     equal: HashMap<u32, u8>,
+    /// Only for the dot product.
+    lengths: Option<Lengths>,
     /// An older version chose the links, in a way that can hide vectors.
     is_legacy: bool,
 }
@@ -94,7 +99,8 @@ impl Graph {
             multi: false,
         })?;
         let (owners, slots, equal) = Default::default();
-        Ok(Self { index, dimensions, owners, slots, equal, is_legacy: false })
+        let lengths = (metric == Metric::Dot).then(Lengths::default);
+        Ok(Self { index, dimensions, owners, slots, equal, lengths, is_legacy: false })
     }
 
     /// Returns the number of vectors.
@@ -144,6 +150,7 @@ impl Graph {
     fn set_owner(&mut self, label: Label, owner: Slot, vector: &[f32]) {
         self.owners[label as usize] = Some(owner);
         self.slots.insert(owner);
+        self.lengths.iter_mut().for_each(|lengths| lengths.insert(owner, length(vector)));
         self.count_equal(vector);
     }
 
@@ -152,7 +159,7 @@ impl Graph {
         if self.index.dimensions() == self.dimensions {
             return vector.into();
         }
-        [vector, &[weight * metric::squared_length(vector).sqrt()]].concat().into()
+        [vector, &[weight * length(vector)]].concat().into()
     }
 
     pub(super) fn add(&mut self, owner: Slot, vector: &[f32]) -> Result<Label, StoreFault> {
@@ -172,8 +179,12 @@ impl Graph {
     }
 
     pub(super) fn remove(&mut self, label: Label) {
-        if let Some(owner) = self.owners[label as usize].take() {
-            self.slots.remove(owner);
+        let Some(owner) = self.owners[label as usize].take() else { return };
+        self.slots.remove(owner);
+        if self.lengths.is_some()
+            && let Some(length) = self.read(label, &mut Vec::new()).map(length)
+        {
+            self.lengths.iter_mut().for_each(|lengths| lengths.remove(owner, length));
         }
     }
 
@@ -196,6 +207,11 @@ impl Graph {
             self.index.filtered_search(&query, count, |label| self.owner(label).is_some_and(&allows))?;
         let hits = matches.keys.into_iter().zip(matches.distances);
         Ok(hits.filter_map(|(label, distance)| Some((self.owner(label)?, distance))).collect())
+    }
+
+    /// Returns the owners of long vectors that a search may miss although they are within `distance`.
+    pub(super) fn longest(&self, query: &[f32], distance: f32) -> impl Iterator<Item = Slot> {
+        self.lengths.iter().flat_map(move |lengths| lengths.longest(query, 1.0 - distance))
     }
 
     /// Returns the owners of about `count` nearest vectors by usearch's arithmetic, nearest first. Ties are in no particular order.

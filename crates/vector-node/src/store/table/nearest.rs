@@ -122,7 +122,12 @@ impl Table {
         let is_wanted = |(rank, (_, distance)): &(usize, (Slot, f32))| {
             *rank < search.k + EXTRA_CANDIDATES || Some(*distance) == kth
         };
-        Some(nearest.into_iter().enumerate().take_while(is_wanted).map(|(_, (slot, _))| slot).collect())
+        let wanted = nearest.into_iter().enumerate().take_while(is_wanted).map(|(_, (slot, _))| slot);
+        let longest = kth.into_iter().flat_map(|kth| graph.longest(query, kth));
+        let mut candidates: Vec<Slot> = wanted.chain(longest.filter(|slot| slots.contains(*slot))).collect();
+        candidates.sort_unstable();
+        candidates.dedup();
+        Some(candidates)
     }
 
     /// Returns candidates that include the `k` nearest of those `slots` that are in the graph. usearch scans its vectors twice as

@@ -184,6 +184,18 @@ fn dot_product_finds_vectors_of_unequal_lengths() {
 }
 
 #[test]
+fn dot_product_finds_a_few_very_long_vectors() {
+    let mut vectors = embeddings(1, 1_020);
+    let queries = vectors.split_off(1_000);
+    vectors.iter_mut().step_by(100).flatten().for_each(|x| *x *= 20.0);
+    let mut shard = Shard::new(Metric::Dot, vectors);
+    shard.index();
+    // The new vector takes the slot of a long one, and must not be returned twice.
+    shard.put(0, &[queries[0].iter().map(|x| x * 30.0).collect()]);
+    assert_eq!(shard.recall(&queries, 5), 1.0);
+}
+
+#[test]
 fn near_duplicates_hide_no_other_points() {
     let (mut vectors, mut rng) = (embeddings(1, POINTS), StdRng::seed_from_u64(0));
     let common = vectors[0].clone();
