@@ -4,12 +4,13 @@
 //! Each change to the copy is first written to a write-ahead journal, and then applied to this index. Only the rows of a new
 //! copy's first fill may bypass the journal (module `untouched`). This module does no I/O.
 //!
-//! After a restart, the journal is replayed over the manifest (module `listing`), or over the database if there is none.
-//! The database may already contain the effects of some journal records. Replaying the whole journal over that
-//! database still yields the same content, because the last record that changes a key decides the key's value. Most records
-//! overwrite or delete a key regardless of its current value. The exception is `FillRange`, the record for a key range fetched
-//! from another copy. Applying it compares stamps, and so may keep a database value that is newer than the record. Such a value
-//! came from a later record, which the replay also applies.
+//! After a restart, the journal is replayed over the manifest (module `listing`), or over the database if
+//! there is none. The database may already contain the effects of some journal records. Replaying the whole
+//! journal over that database still yields the same content, because the last record that changes a key
+//! decides the key's value. Most records overwrite or delete a key regardless of its current value. The
+//! exception is `FillRange`, the record for a key range fetched from another copy. Applying it compares
+//! stamps, and so may keep a database value that is newer than the record. Such a value came from a later
+//! record, which the replay also applies.
 
 mod damaged;
 mod expected;
@@ -74,8 +75,8 @@ impl Entry {
         self.bytes
     }
 
-    /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the database, which
-    /// is then verified. Any error but one of the system is a [`Damage`].
+    /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the
+    /// database, which is then verified. Any error but one of the system is a [`Damage`].
     pub(super) fn row(
         &self,
         key: &Key,

@@ -5,7 +5,8 @@ use crate::copies::Failing;
 use crate::replica::Key;
 
 /// Stored data is damaged. Return this as the [`StoreFault`] of any call of a
-/// [`ShardStore`](super::ShardStore). The node then repairs the data instead of retrying the call, whatever the message says.
+/// [`ShardStore`](super::ShardStore). The node then repairs the data instead of retrying the call, whatever
+/// the message says.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Damage {

@@ -1,11 +1,13 @@
-//! Repairs the damaged rows of a node's copies from other nodes, and scrubs the copies to find damage that no request has met.
+//! Repairs the damaged rows of a node's copies from other nodes, and scrubs the copies to find damage that no
+//! request has met.
 //!
-//! Both run outside the replication protocol. That is safe because a position is assigned only once, so a key and a stamp identify
-//! one value for ever. A copy knows the stamp of each damaged row, and accepts only a value with that stamp, and only while the key
-//! still has it. A repair therefore changes neither the log nor the content that the log defines, however late it arrives.
+//! Both run outside the replication protocol. That is safe because a position is assigned only once, so a key
+//! and a stamp identify one value for ever. A copy knows the stamp of each damaged row, and accepts only a
+//! value with that stamp, and only while the key still has it. A repair therefore changes neither the log nor
+//! the content that the log defines, however late it arrives.
 //!
-//! Giving up on a row deletes nothing either. It only lets searches skip the row, and the row is still repaired if a copy with its
-//! value joins the in-sync set. So an outdated shard map can't destroy data.
+//! Giving up on a row deletes nothing either. It only lets searches skip the row, and the row is still
+//! repaired if a copy with its value joins the in-sync set. So an outdated shard map can't destroy data.
 
 mod calls;
 mod compare;

@@ -17,7 +17,8 @@
 //! - Everything that a reader of a full copy sees is durable.
 //! - The database may hold an outdated value for a key. So a value from the database is used only if the index in memory marks
 //!   that value as current.
-//! - The journal and its manifest list each row's stamp and checksum. A row that doesn't match them is never served or copied.
+//! - The journal and its manifest list each row's stamp and checksum. A row that doesn't match them is never
+//!   served or copied.
 //!
 //! System errors (no space, no file descriptors, an I/O error) lose no data, since every journaled change also stays in memory
 //! until it is in the database. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before

@@ -78,7 +78,8 @@ impl<S: ShardStore> Inner<S> {
                         check_sender(sender, &from)?;
                         self.check_layout(layout)?;
                         let answer = self.copies.message_for(to, shard, from, request).await;
-                        // A fill waits while another in-sync copy may have the row, since a move may delete that copy next.
+                        // A fill waits while another in-sync copy may have the row, since a move may delete
+                        // that copy next.
                         to_json(&integrity.screen(shard, answer, placeholders.then_some(Stage::Waiting)))
                     }
                     "rows" => to_json(&integrity.answer_rows(shard, read(body)?).await),

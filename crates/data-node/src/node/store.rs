@@ -43,9 +43,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// once. By default, none do. Replication waits meanwhile, so set this only if [`write`](ShardStore::write) takes far less than
     /// a second. [`open`](ShardStore::open) must then make the rows that it finds durable, since no journal may have them.
     const MIN_DIRECT_BYTES: u64 = u64::MAX;
-    /// Whether the database has its own checksum over each row's key, stamp and value. [`open`](ShardStore::open) then verifies
-    /// all rows and leaves out the damaged ones, and reads return either the written bytes or [`Damage`]. Otherwise the node reads
-    /// each row back after writing it and after opening the database.
+    /// Whether the database has its own checksum over each row's key, stamp and value.
+    /// [`open`](ShardStore::open) then verifies all rows and leaves out the damaged ones, and reads return
+    /// either the written bytes or [`Damage`]. Otherwise the node reads each row back after writing it and
+    /// after opening the database.
     const VERIFIES_ROWS: bool = false;
 
     /// Describes the options that must not change once data exists, such as "64 dimensions". The data directory is bound to this
@@ -94,20 +95,21 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// If it can't be searched. The shard then counts as unavailable for the search.
     fn search(view: &View<'_, Self>, query: &Self::Query) -> Result<Self::Found, StoreFault>;
 
-    /// Returns the keys that `query` reads, if it reads no others. Such a query fails only if one of those rows is damaged or
-    /// lost. Any other query fails while any row of the copy waits for its repair.
+    /// Returns the keys that `query` reads, if it reads no others. Such a query fails only if one of those
+    /// rows is damaged or lost. Any other query fails while any row of the copy waits for its repair.
     fn keys_of(_query: &Self::Query) -> Option<Vec<Key>> {
         None
     }
 
-    /// Returns the damage that [`open`](ShardStore::open) has skipped, if any. The node then replaces the database. It needs no
-    /// keys, since it keeps its own list of the rows.
+    /// Returns the damage that [`open`](ShardStore::open) has skipped, if any. The node then replaces the
+    /// database. It needs no keys, since it keeps its own list of the rows.
     fn damage_at_open(&self) -> Option<Damage> {
         None
     }
 
-    /// Verifies about 1 MiB of the database's files on disk, bypassing caches. `cursor` is 0, or the result of the previous call.
-    /// Returns `None` at the end. Writes may run concurrently. A scrub calls this, and then reads every row.
+    /// Verifies about 1 MiB of the database's files on disk, bypassing caches. `cursor` is 0, or the result
+    /// of the previous call. Returns `None` at the end. Writes may run concurrently. A scrub calls this, and
+    /// then reads every row.
     ///
     /// # Errors
     /// [`Damage`], or an error of the system.

@@ -75,7 +75,8 @@ impl Replica {
         self.store_works(now_ms)
     }
 
-    /// Issues an empty read, which fails if the store has lost the copy. An idle copy would not notice that otherwise.
+    /// Issues an empty read, which fails if the store has lost the copy. An idle copy would not notice that
+    /// otherwise.
     pub(crate) fn check_copy(&mut self, now_ms: u64) -> Vec<Effect> {
         if self.copy.is_some() && self.ops.is_empty() {
             self.store(StoreAction::ReadKeys(Vec::new()), Then::Nothing);

@@ -22,7 +22,8 @@ pub struct Write {
 }
 
 impl Write {
-    /// Whether this entry of a full copy stands for a damaged row: it has a stamp, but no value. In a stream, that is a delete.
+    /// Whether this entry of a full copy stands for a damaged row: it has a stamp, but no value. In a stream,
+    /// that is a delete.
     pub(crate) fn is_placeholder(&self) -> bool {
         self.value.is_none() && self.position != Position::default()
     }
@@ -57,7 +58,8 @@ pub struct Chunk {
     pub upto: Option<Key>,
     /// The source's last position when it read the range.
     pub at: Position,
-    /// Ascending by key, without deleted keys. A row that is damaged at the source has its stamp, but no value.
+    /// Ascending by key, without deleted keys. A row that is damaged at the source has its stamp, but no
+    /// value.
     pub writes: Vec<Write>,
     /// The bytes of keys and values in the source's whole copy, if its store knows them. Used only to report progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -24,9 +24,9 @@ pub struct StoreState {
 }
 
 impl StoreState {
-    /// Returns the state of a copy that has rows, but has lost its log. It is treated like a rolled-back copy. If an operator makes
-    /// it the primary, all other copies are filled, since no log has a position in common with it: no write has
-    /// the epoch 0, and `unique` distinguishes it from earlier salvages.
+    /// Returns the state of a copy that has rows, but has lost its log. It is treated like a rolled-back
+    /// copy. If an operator makes it the primary, all other copies are filled, since no log has a position in
+    /// common with it: no write has the epoch 0, and `unique` distinguishes it from earlier salvages.
     pub(crate) fn salvaged(unique: u32) -> Self {
         let last = Position { epoch: Epoch(0), n: u64::from(unique) + 1 };
         Self { adopted: Epoch(0), full: false, tail: Tail::after(last) }

@@ -1,7 +1,8 @@
 //! Tracks the rows whose value a copy can't read.
 //!
-//! A damaged row keeps its entry, with its stamp and checksum. So the copy's log stays valid, the copy stays in sync, and nothing
-//! can take the row for a deleted one. The damage ends with a repair, or with any later write of the key.
+//! A damaged row keeps its entry, with its stamp and checksum. So the copy's log stays valid, the copy stays
+//! in sync, and nothing can take the row for a deleted one. The damage ends with a repair, or with any later
+//! write of the key.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -88,7 +89,8 @@ impl Content {
         self.damaged.range::<Key, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
     }
 
-    /// Sets the stage of a row, unless it has changed since `position`. `None` declares it intact. Returns whether the stage changed.
+    /// Sets the stage of a row, unless it has changed since `position`. `None` declares it intact. Returns
+    /// whether the stage changed.
     pub(in crate::node) fn set_stage(&mut self, key: &Key, position: Position, stage: Option<Stage>) -> bool {
         let is_stored = |entry: &&Entry| entry.position == position && entry.held == Held::InDatabase;
         let Some(entry) = self.entries.get(key).filter(is_stored) else { return false };
@@ -111,7 +113,8 @@ impl Content {
         }
     }
 
-    /// Stops checking values, since the database returns them in another form than they were written in. Stamps are still checked.
+    /// Stops checking values, since the database returns them in another form than they were written in.
+    /// Stamps are still checked.
     pub(in crate::node) fn stop_checking(&mut self) {
         if std::mem::replace(&mut self.is_unchecked, true) {
             return;
@@ -154,8 +157,8 @@ impl Content {
         }
     }
 
-    /// Stores a row that was read from a full copy, where it may be damaged. An own row with the same stamp then stays, since it
-    /// may be the last good one.
+    /// Stores a row that was read from a full copy, where it may be damaged. An own row with the same stamp
+    /// then stays, since it may be the last good one.
     pub(in crate::node) fn put_copied(&mut self, write: Write) {
         if !write.is_placeholder() {
             return self.put(write);
@@ -186,7 +189,8 @@ impl Content {
         writes.all(|write| self.entries.get(&write.key).is_none_or(|row| row.position >= write.position))
     }
 
-    /// Whether the database has a row after `newest`, the journal's highest stamp, that no pending change explains.
+    /// Whether the database has a row after `newest`, the journal's highest stamp, that no pending change
+    /// explains.
     pub(in crate::node) fn is_behind(&self, rows: &BTreeMap<Key, Stamp>, newest: Position) -> bool {
         rows.values().filter(|row| row.position > newest).any(|Stamp { key, position, .. }| {
             let is_pending = self.fresh.contains(key)
@@ -196,8 +200,8 @@ impl Content {
         })
     }
 
-    /// Compares the entries with the `rows` of a database that was just opened. Schedules the removal of surplus rows, and returns
-    /// those that are missing or have another stamp.
+    /// Compares the entries with the `rows` of a database that was just opened. Schedules the removal of
+    /// surplus rows, and returns those that are missing or have another stamp.
     pub(in crate::node) fn reconcile(&mut self, mut rows: BTreeMap<Key, Stamp>) -> Vec<Version> {
         let mut missing = Vec::new();
         for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.held != Held::Tombstone) {

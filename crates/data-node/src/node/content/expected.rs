@@ -1,7 +1,9 @@
-//! Lets the journal vouch for a database when there is no manifest, because that is damaged or a released build wrote the copy.
+//! Lets the journal vouch for a database when there is no manifest, because that is damaged or a released
+//! build wrote the copy.
 //!
-//! Each frame that changes keys ends with a [`Record::Sum`]: the sum of the hashes of all keys and stamps. A database that lacks
-//! a row, or has an older one, yields another sum after the replay. Released builds recorded only a lower bound for the rows.
+//! Each frame that changes keys ends with a [`Record::Sum`]: the sum of the hashes of all keys and stamps. A
+//! database that lacks a row, or has an older one, yields another sum after the replay. Released builds
+//! recorded only a lower bound for the rows.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +68,8 @@ impl Content {
 }
 
 impl Base {
-    /// Returns the sum of a full copy after the `later` records, unless a released build has written them all.
+    /// Returns the sum of a full copy after the `later` records, unless a released build has written them
+    /// all.
     pub(in crate::node) fn sum_after(&self, later: &[Record]) -> Option<u64> {
         let sum = |record: &Record| if let Record::Sum(sum) = record { Some(*sum) } else { None };
         later.iter().rev().find_map(sum).or(self.sum)
@@ -78,7 +81,8 @@ impl Base {
         last.map_or(self.full, |record| matches!(record, Record::EndFill))
     }
 
-    /// Returns the fewest rows that an intact database has, whichever of the `later` records were flushed to it.
+    /// Returns the fewest rows that an intact database has, whichever of the `later` records were flushed to
+    /// it.
     pub(in crate::node) fn min_rows(&self, later: &[Record]) -> u64 {
         let bound =
             |record: &Record| if let Record::Base(base) = record { Some(base.stored_rows) } else { None };

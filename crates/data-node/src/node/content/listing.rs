@@ -1,9 +1,10 @@
-//! Encodes a copy's *manifest*: the key, stamp, size and checksum of each row, stored apart from the database. The node therefore
-//! knows which rows a damaged database should have.
+//! Encodes a copy's *manifest*: the key, stamp, size and checksum of each row, stored apart from the
+//! database. The node therefore knows which rows a damaged database should have.
 //!
-//! The manifest is a sequence of changes, of which the last one for a key counts. A change is `flags | key length | key`, followed
-//! by `epoch | n | size` unless it is a removal, and then by the checksum if that is known. Numbers are LEB128, but the checksum
-//! has 4 bytes. Older changes are in a file, and the latest ones in the journal's base, which also has the file's checksum.
+//! The manifest is a sequence of changes, of which the last one for a key counts. A change is `flags | key
+//! length | key`, followed by `epoch | n | size` unless it is a removal, and then by the checksum if that is
+//! known. Numbers are LEB128, but the checksum has 4 bytes. Older changes are in a file, and the latest ones
+//! in the journal's base, which also has the file's checksum.
 
 use std::collections::BTreeMap;
 

@@ -13,7 +13,8 @@ use crate::node::store::ShardStore;
 use crate::replica::Key;
 
 impl<S: ShardStore> Gateway<S> {
-    /// Fails if this node knows that the row of `key` is lost, so that a failed read is not retried until its deadline.
+    /// Fails if this node knows that the row of `key` is lost, so that a failed read is not retried until its
+    /// deadline.
     pub(super) fn check_not_lost(&self, shard: ShardId, key: &Key) -> Result<(), GatewayError> {
         let stage =
             self.copies.store(shard).and_then(|store| store.inner().inspect(|content| content.stage(key))?);

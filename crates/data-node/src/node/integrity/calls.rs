@@ -87,7 +87,8 @@ impl<S: ShardStore> Integrity<S> {
         compared.await?
     }
 
-    /// Holds back a chunk that has a placeholder for a row at a stage below `from`, or any placeholder if that is `None`.
+    /// Holds back a chunk that has a placeholder for a row at a stage below `from`, or any placeholder if
+    /// that is `None`.
     pub(in crate::node) fn screen(&self, shard: ShardId, answer: Answer, from: Option<Stage>) -> Answer {
         let Answer::Chunk { epoch, chunk, .. } = &answer else { return answer };
         let stage = |key: &Key| self.copies.store(shard)?.inner().inspect(|content| content.stage(key))?;

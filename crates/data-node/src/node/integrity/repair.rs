@@ -78,7 +78,8 @@ impl<S: ShardStore> Integrity<S> {
         }
     }
 
-    /// Tries once to repair each row whose stage is at most `upto`. Returns whether each is repaired or given up.
+    /// Tries once to repair each row whose stage is at most `upto`. Returns whether each is repaired or given
+    /// up.
     pub(super) async fn repair(
         &self,
         shard: ShardId,
@@ -111,8 +112,8 @@ impl<S: ShardStore> Integrity<S> {
         }
     }
 
-    /// Restores the `wanted` rows that `source` has, and returns the others. Adds those to `in_doubt` that a write in flight may
-    /// explain. Returns `None` if the source or the local store fails.
+    /// Restores the `wanted` rows that `source` has, and returns the others. Adds those to `in_doubt` that a
+    /// write in flight may explain. Returns `None` if the source or the local store fails.
     async fn repair_from(
         &self,
         source: &NodeAddr,

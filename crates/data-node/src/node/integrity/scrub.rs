@@ -1,7 +1,8 @@
-//! Scrubs copies: reads their files, verifies each row, and compares the rows' checksums with the other in-sync copies.
+//! Scrubs copies: reads their files, verifies each row, and compares the rows' checksums with the other
+//! in-sync copies.
 //!
-//! Each node scrubs its own copies, one at a time. A node that is asked for a comparison responds from memory, since its own scrub
-//! checks that against its disk.
+//! Each node scrubs its own copies, one at a time. A node that is asked for a comparison responds from
+//! memory, since its own scrub checks that against its disk.
 
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};

@@ -175,7 +175,8 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.database.read()).store()
     }
 
-    /// Records and classifies a database error. Only system errors are temporary. The caller must not have locked the content.
+    /// Records and classifies a database error. Only system errors are temporary. The caller must not have
+    /// locked the content.
     pub(super) fn database_failed(&self, error: StoreFault) -> StoreError {
         if error.is::<Damage>() {
             self.note_damaged_database(&error);
@@ -250,8 +251,8 @@ impl<S: ShardStore> Copy<S> {
         keys.iter().map(|key| Some(content.entry(key)?.1.position)).collect()
     }
 
-    /// Returns the last writes of `keys`. Stops at the size of a message, and before a damaged row, which must not pass for a
-    /// deleted one. A primary then fills the other copy instead of aligning it.
+    /// Returns the last writes of `keys`. Stops at the size of a message, and before a damaged row, which
+    /// must not pass for a deleted one. A primary then fills the other copy instead of aligning it.
     pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
         let rows = self.read_rows(keys, MAX_READ_BYTES)?;
         let is_tombstone = |key: &Key| {
@@ -260,7 +261,8 @@ impl<S: ShardStore> Copy<S> {
         Ok(rows.into_iter().take_while(|row| !row.is_placeholder() || is_tombstone(&row.key)).collect())
     }
 
-    /// Returns the last writes of `keys`, with placeholders for damaged rows. Stops once they exceed `max_bytes`.
+    /// Returns the last writes of `keys`, with placeholders for damaged rows. Stops once they exceed
+    /// `max_bytes`.
     pub(super) fn read_rows(&self, keys: &[Key], max_bytes: usize) -> Result<Vec<Write>, StoreError> {
         let store = self.database()?;
         let (mut found, mut bytes) = (Vec::new(), 0);

@@ -1,5 +1,5 @@
-//! Keeps damaged files for the operator, in a directory next to the copy's. They are hard links, so keeping them needs no space
-//! at that time.
+//! Keeps damaged files for the operator, in a directory next to the copy's. They are hard links, so keeping
+//! them needs no space at that time.
 //!
 //! - `copy/` has the files of the last copy that was lost as a whole.
 //! - `rows/` has the databases that were replaced while some of their rows were not repaired.

@@ -19,7 +19,8 @@ use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError};
 use crate::replica::wire::Write;
 
-/// The maximum number of rows that are repaired at a time, and of those that go first because clients wait for them.
+/// The maximum number of rows that are repaired at a time, and of those that go first because clients wait
+/// for them.
 const MAX_BATCH_ROWS: usize = 1_024;
 const MAX_WANTED: usize = 256;
 
@@ -112,7 +113,8 @@ impl<S: ShardStore> Kept<S> {
         self.inspect(next).flatten().unwrap_or_default()
     }
 
-    /// Reads the first of `keys` for another copy's repair, up to a size limit. Also returns the position that the copy had before.
+    /// Reads the first of `keys` for another copy's repair, up to a size limit. Also returns the position
+    /// that the copy had before.
     pub(in crate::node) fn read_for_repair(&self, keys: &[Key]) -> Option<(Position, Vec<Write>)> {
         let at = self.inspect(|content| content.state.tail.last())?;
         Some((at, self.copy().ok()?.read_rows(keys, STEP_BYTES as usize).ok()?))
@@ -261,13 +263,15 @@ impl<S: ShardStore> Kept<S> {
         }
     }
 
-    /// Records the result of a comparison with the other copies: the number of differing rows, and some of their keys.
+    /// Records the result of a comparison with the other copies: the number of differing rows, and some of
+    /// their keys.
     pub(in crate::node) fn set_differing(&self, rows: u64, keys: &[Key]) {
         let mut totals = unpoison(self.repairs.totals.lock());
         (totals.differing_rows, totals.differing_ids) = (rows, sample(keys.iter()));
     }
 
-    /// Carries the findings of a copy that is deleted over to the totals, and keeps its files if it was damaged.
+    /// Carries the findings of a copy that is deleted over to the totals, and keeps its files if it was
+    /// damaged.
     pub(super) fn before_clear(&self) {
         let mut totals = self.integrity();
         totals.repaired_files = totals.found_files;
@@ -287,7 +291,8 @@ impl<S: ShardStore> Kept<S> {
         }
     }
 
-    /// Returns what was found since the process started, and what is still damaged. The caller sets the shard.
+    /// Returns what was found since the process started, and what is still damaged. The caller sets the
+    /// shard.
     pub(in crate::node) fn integrity(&self) -> CopyIntegrity {
         let mut totals = unpoison(self.repairs.totals.lock());
         let new = match &*unpoison(self.slot.read()) {

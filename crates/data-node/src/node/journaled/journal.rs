@@ -254,7 +254,8 @@ impl Journal {
     }
 }
 
-/// Reads the first `len` bytes of a file, bypassing the page cache. Returns `None` if the file is shorter or unreadable.
+/// Reads the first `len` bytes of a file, bypassing the page cache. Returns `None` if the file is shorter or
+/// unreadable.
 pub(super) fn read_from_disk(file: &File, len: u64) -> Option<Vec<u8>> {
     #[cfg(target_os = "linux")]
     rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).ok();

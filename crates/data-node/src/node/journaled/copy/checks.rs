@@ -80,8 +80,8 @@ impl<S: ShardStore> Copy<S> {
 
     /// Reads a row for a new database, unless it is damaged or has changed. No flush may be in progress.
     ///
-    /// An error that does not say that the row is damaged may be transient, such as a timeout. The row is then repaired if possible,
-    /// but never left behind.
+    /// An error that does not say that the row is damaged may be transient, such as a timeout. The row is
+    /// then repaired if possible, but never left behind.
     pub(super) fn intact_value(&self, store: &S, key: &Key) -> Result<Option<Value>, StoreError> {
         let entry = unpoison(self.content.read()).entry(key).map(|(_, entry)| entry.clone());
         let Some(entry) = entry.filter(|entry| entry.held == Held::InDatabase) else { return Ok(None) };
@@ -134,8 +134,8 @@ impl<S: ShardStore> Copy<S> {
         if is_needed { evidence::keep_database(&self.dir, &name) } else { Ok(()) }
     }
 
-    /// Looks for deleted and truncated files without reading them. Returns the journal or the manifest, if it has to be replaced.
-    /// No action may be in progress.
+    /// Looks for deleted and truncated files without reading them. Returns the journal or the manifest, if it
+    /// has to be replaced. No action may be in progress.
     pub(in crate::node::journaled) fn find_cut_file(&self) -> Option<PathBuf> {
         if self.has_database_file && matches!(self.database_path().try_exists(), Ok(false)) {
             self.note_damaged_database("the database was deleted");
@@ -160,7 +160,8 @@ impl<S: ShardStore> Copy<S> {
         Ok(is_damaged.then(|| self.dir.join(file.name)))
     }
 
-    /// Writes the journal and the manifest again, from memory, since `damaged` is one of them. No flush or action may be in progress.
+    /// Writes the journal and the manifest again, from memory, since `damaged` is one of them. No flush or
+    /// action may be in progress.
     pub(in crate::node::journaled) fn replace_file(&self, damaged: &Path) -> Result<(), StoreError> {
         self.note_file(damaged, "the file was changed, truncated or deleted");
         // If this fails, no write is acknowledged until a later attempt succeeds.

@@ -48,7 +48,8 @@ impl<S: ShardStore> Copy<S> {
         Ok(true)
     }
 
-    /// Finds out whether the database returns the rows just written in another form, for example because it reorders JSON.
+    /// Finds out whether the database returns the rows just written in another form, for example because it
+    /// reorders JSON.
     pub(super) fn read_back(&self, store: &S, rows: &[Row]) {
         let differs = |row: &Row| matches!(store.get(&row.key), Ok(Some(stored)) if stored != row.value);
         if !S::VERIFIES_ROWS && rows.iter().any(differs) {

@@ -65,7 +65,8 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.content.write()).changed = None;
     }
 
-    /// Reads a changed or damaged key. A tombstone loses its stamp, so that the half does not take it for a placeholder.
+    /// Reads a changed or damaged key. A tombstone loses its stamp, so that the half does not take it for a
+    /// placeholder.
     pub(in crate::node::journaled) fn read_for_half(&self, key: Key) -> Result<Write, StoreError> {
         let store = self.database()?;
         let mut write = self.write_of(&store, &key)?;

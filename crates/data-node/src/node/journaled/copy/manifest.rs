@@ -1,7 +1,7 @@
 //! Reads and writes the file of a copy's manifest (`content/listing.rs`), and the copy's label.
 //!
-//! The manifest's file only grows, or is replaced by one with a new name. So the part that the journal on disk refers to stays
-//! valid until a new journal is in place.
+//! The manifest's file only grows, or is replaced by one with a new name. So the part that the journal on
+//! disk refers to stays valid until a new journal is in place.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -16,8 +16,8 @@ const MANIFEST: &str = "manifest-";
 /// Changes up to this size go into the journal's base, which saves an fsync at a cut and at a shutdown.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 
-/// Repeats what is needed to salvage a copy without its journal. It is written after the first journal, so it also distinguishes a
-/// deleted journal from one that a crash has prevented.
+/// Repeats what is needed to salvage a copy without its journal. It is written after the first journal, so it
+/// also distinguishes a deleted journal from one that a crash has prevented.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Label {
     pub(super) database: String,
@@ -73,13 +73,15 @@ impl<S: ShardStore> Copy<S> {
 
     /// Lists all rows again, for a new file. No flush or action may be in progress.
     pub(super) fn restart_manifest(&self) {
-        // Readers continue meanwhile. If one finds damage, the new manifest may omit that, and a restart finds it again.
+        // Readers continue meanwhile. If one finds damage, the new manifest may omit that, and a restart
+        // finds it again.
         let listing = unpoison(self.content.read()).list_all();
         let old = std::mem::replace(&mut unpoison(self.content.write()).listing, listing);
         unpoison(self.old_manifests.lock()).extend(old.file.map(|file| file.name));
     }
 
-    /// Moves the manifest's latest changes to its file, unless they are few. No flush or action may be in progress.
+    /// Moves the manifest's latest changes to its file, unless they are few. No flush or action may be in
+    /// progress.
     pub(super) fn save_manifest(&self) -> io::Result<()> {
         let is_bloated = unpoison(self.content.read()).is_manifest_bloated();
         if is_bloated || self.is_manifest_cut() {

@@ -1,7 +1,8 @@
 //! Opens a copy, and checks its files against each other.
 //!
-//! The manifest and the journal say which rows the copy has. A row that the database lacks is damaged, and is repaired later.
-//! Without a manifest, the rows come from the database, if the journal vouches for them. Otherwise the copy is salvaged.
+//! The manifest and the journal say which rows the copy has. A row that the database lacks is damaged, and is
+//! repaired later. Without a manifest, the rows come from the database, if the journal vouches for them.
+//! Otherwise the copy is salvaged.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -108,7 +109,8 @@ impl<S: ShardStore> Copy<S> {
 
         let (found, has_damage) = (stamps.len() as u64, store.damage_at_open().is_some());
         let expected = if has_manifest { content.stored_rows() } else { min_rows };
-        // An empty database is refilled as a whole, so that another copy serves meanwhile. One damaged row is no reason for that.
+        // An empty database is refilled as a whole, so that another copy serves meanwhile. One damaged row is
+        // no reason for that.
         let is_emptied = found == 0 && expected > u64::from(has_damage);
         if is_emptied || (!has_manifest && found < expected) {
             return Err(OpenError::RowsMissing { database, found, expected });
@@ -156,7 +158,8 @@ pub(super) fn open_database<S: ShardStore>(
     opened.map_err(|error| OpenError::Database(path.to_owned(), error))
 }
 
-/// Returns the rows that `manifest` lists, or `None` if it is damaged. Their keys share the memory of those in `stamps`.
+/// Returns the rows that `manifest` lists, or `None` if it is damaged. Their keys share the memory of those
+/// in `stamps`.
 pub(super) fn load(dir: &Path, manifest: &Manifest, stamps: &Stamps) -> io::Result<Option<Content>> {
     let stored = manifest.file.as_ref().map_or(Ok(Some(Vec::new())), |file| manifest::read(dir, file))?;
     let Some(mut bytes) = stored else { return Ok(None) };

@@ -14,11 +14,13 @@ use ruvector_cluster_protocol::causes::with_causes;
 
 /// The maximum number of rows to try, spread over all keys. A working database returns the first.
 const PROBED_ROWS: usize = 16;
-/// A database counts as damaged once it was reopened this often in vain. With the backoff, that takes about 20 s.
+/// A database counts as damaged once it was reopened this often in vain. With the backoff, that takes about
+/// 20 s.
 const MAX_FUTILE_REOPENS: usize = 8;
 
 impl<S: ShardStore> Copy<S> {
-    /// Gives up the copy if reopening keeps failing without an error of the system. Returns the error to report.
+    /// Gives up the copy if reopening keeps failing without an error of the system. Returns the error to
+    /// report.
     pub(super) fn note_futile_reopen(&self, error: StoreError) -> StoreError {
         let why = with_causes(&error);
         if system_fault(&why.as_str().into()).is_some()

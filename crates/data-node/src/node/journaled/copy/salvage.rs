@@ -1,7 +1,8 @@
 //! Saves the intact rows of a copy that no longer knows its log, for example because its journal is damaged.
 //!
-//! The result may lack any write, so it is not full, and it [reports itself as lost](StoreState::salvaged). A fill then compares it
-//! with an in-sync copy. If there is none, an operator can make it the primary, with the rows that it has.
+//! The result may lack any write, so it is not full, and it [reports itself as lost](StoreState::salvaged). A
+//! fill then compares it with an in-sync copy. If there is none, an operator can make it the primary, with
+//! the rows that it has.
 
 use super::manifest::Label;
 use super::open::{Stamps, add_unlisted, load, open_database};
@@ -72,7 +73,8 @@ fn list_ids(dir: &Path, records: &[Record]) -> io::Result<()> {
     evidence::list_expected(dir, &listed.keys())
 }
 
-/// Applies the changes of `record` that are newer than the rows. The records before and after it may be missing.
+/// Applies the changes of `record` that are newer than the rows. The records before and after it may be
+/// missing.
 fn apply_newer(content: &mut Content, record: &Record) {
     let mut writes = record.writes().to_vec();
     if let Record::Base(base) = record {

@@ -26,7 +26,8 @@ pub(super) fn corrupt(store: &Kept<Plain>, key: &str) {
     copy.database().unwrap().write(&[row], &[]).unwrap();
 }
 
-/// Returns a flushed copy with the keys a, b and c, and a last one that is so long that the manifest needs a file.
+/// Returns a flushed copy with the keys a, b and c, and a last one that is so long that the manifest needs a
+/// file.
 fn flushed(dir: &Path) -> Kept<Plain> {
     let store = open(dir);
     store.create().unwrap();
