@@ -128,6 +128,8 @@ fn consequences(details: &ShardDetails, node: &NodeId) -> String {
     let ShardDetails { shard, candidates, must_stop, .. } = details;
     let loss = if shard.replicas.contains(node) || candidates.iter().any(|copy| copy.node == *node) {
         "It overwrites all other copies: the writes that it lacks will be lost permanently".to_owned()
+    } else if shard.in_sync.contains(node) && details.unreported.contains(node) {
+        "Its copy is damaged: it keeps its intact rows, and the others will be lost permanently".to_owned()
     } else if shard.learners.contains(node) {
         "Its copy is out of sync or incomplete: the writes that it lacks will be lost permanently".to_owned()
     } else {

@@ -33,11 +33,16 @@ pub(crate) fn candidates(state: &Metadata, view: &LeaderView, row: &ShardRow) ->
     copies
 }
 
-/// Returns the nodes with an out-of-sync copy that can't be compared now.
+/// Returns the nodes with an out-of-sync or damaged copy that can't be compared now.
 pub(crate) fn unreported(state: &Metadata, view: &LeaderView, row: &ShardRow) -> Vec<NodeId> {
     let has_reported =
         |node: &NodeId| state.is_alive(node) && view.nodes.get(node).is_some_and(|last| last.complete);
-    row.copies().filter(|node| !row.in_sync.contains(node) && !has_reported(node)).cloned().collect()
+    // What was salvaged of the last in-sync copy has no position, but may have the latest writes.
+    let is_salvaged =
+        |node: &NodeId| view.held(node, row.id).is_some_and(|held| held.filling && held.vectors > 0);
+    let is_unknown =
+        |node: &&NodeId| if row.in_sync.contains(node) { is_salvaged(node) } else { !has_reported(node) };
+    row.copies().filter(is_unknown).cloned().collect()
 }
 
 /// Names the newest copies of the first unavailable shards among `shards`, as a noun phrase.
@@ -72,7 +77,7 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
     }
     if !shard.unreported.is_empty() {
         sentences.push(format!(
-            "These nodes are down or have not reported yet, and may have a newer copy: {}.",
+            "These nodes are down, starting or damaged, and may have a newer copy: {}.",
             some(&shard.unreported)
         ));
     }
@@ -81,6 +86,9 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
 
 /// Returns the node of the newest copy, if forcing `chosen` would overwrite writes that this copy has.
 pub(crate) fn newer_than<'a>(shard: &'a ShardDetails, chosen: &NodeId) -> Option<&'a NodeId> {
+    if shard.unreported.contains(chosen) {
+        return None;
+    }
     let own = shard.candidates.iter().find(|copy| copy.node == *chosen).map(position).unwrap_or_default();
     shard.candidates.first().filter(|newest| position(newest) > own).map(|newest| &newest.node)
 }

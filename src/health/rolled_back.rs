@@ -30,8 +30,8 @@ pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> 
     let first = by_node.values().flat_map(BTreeMap::values).min_by_key(|row| row.id)?;
     let copies = by_node.iter().map(|(node, shards)| format!("{node} (shards {})", some(shards.keys())));
     let detail = format!(
-        "data nodes whose copies were rolled back, for example by restoring a disk snapshot: {}; these shards are not \
-         serving, because acknowledged writes would be lost",
+        "data nodes whose copies were rolled back, for example by restoring a disk snapshot or by damage \
+         to their files: {}; these shards are not serving, because acknowledged writes would be lost",
         some(copies)
     );
     let finding = Finding::new(Unavailable, "copies_set_back", detail).about(by_node.keys().copied());

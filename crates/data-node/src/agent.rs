@@ -312,15 +312,16 @@ impl Agent {
     /// # Errors
     /// [`AgentError`]. The process should print it and exit.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), AgentError> {
-        let persisting = self.seen.persist();
-        let ended = tokio::select! {
-            biased;
-            ended = self.serve(&shutdown) => ended,
-            never = persisting => match never {},
+        let stopped = CancellationToken::new();
+        let persisting = self.seen.persist(stopped.clone());
+        let serving = async {
+            let ended = self.serve(&shutdown).await;
+            self.lease.reset();
+            self.host.pause().await;
+            stopped.cancel();
+            ended
         };
-        self.lease.reset();
-        self.host.pause().await;
-        ended
+        tokio::join!(serving, persisting).0
     }
 
     async fn serve(&mut self, shutdown: &CancellationToken) -> Result<(), AgentError> {

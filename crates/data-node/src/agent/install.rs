@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};
 use tokio::sync::{Mutex, watch};
 
 use super::SplitsByShard;
+use super::seen::forgotten_cut;
 use super::{AgentError, AssignmentUpdate, Session, SessionEnd, is_unknown};
 
 /// The agent exits after this many consecutive failures to install assignments.
@@ -154,6 +155,8 @@ impl Session<'_> {
     }
 
     async fn install(&self, response: FullAssignments) -> Result<Installed, AgentError> {
+        let made = response.assigned.full.then(|| self.agent.host.split_report()).flatten();
+        let forgotten = made.and_then(|made| forgotten_cut(&response, &made));
         let FullAssignments { assigned: answer, splits, state_id, min_in_sync, .. } = response;
         let mut applied = self.installer.applied.lock().await;
         if answer.incarnation > self.installer.incarnation {
@@ -165,6 +168,14 @@ impl Session<'_> {
             return Ok(Installed::Older);
         }
         self.agent.lease.set_min_in_sync(min_in_sync.unwrap_or(1));
+        if let Some(shard) = forgotten {
+            tracing::error!(
+                node = %self.agent.config.node, %shard,
+                "ignoring the assignments, because the control nodes were rolled back past a split: save a \
+                 backup of them, and restore it"
+            );
+            return Ok(Installed::Older);
+        }
         let splits = applied.merge_splits(&answer, splits);
         let update = applied.merge(answer);
         let is_news = !update.changed.is_empty()

@@ -5,20 +5,27 @@
 //! Caveat: the state's id is persisted in the background, so that no failover waits for another fsync. After
 //! a crash, the node may remember a slightly older state.
 
-use std::convert::Infallible;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlError};
-use ruvector_cluster_protocol::wire::{FullRegistration, SeenState};
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::{FullAssignments, FullRegistration, SeenState, SplitReport};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::Agent;
 use crate::files::{read_json, write_json};
 
 const FILE: &str = "seen.json";
+
+/// Each generation of a cluster has its own range of this many shard ids.
+const IDS_PER_GENERATION: u64 = 1 << 20;
 
 /// The delay before each write. It lets the copies persist their new epochs first, and bounds the fsyncs.
 const WRITE_DELAY: Duration = Duration::from_millis(100);
@@ -63,24 +70,43 @@ impl Seen {
         self.latest.send_replace(Stored { state_id: Some(state_id) });
     }
 
-    /// Persists each state that is recorded after this call. Never returns.
-    pub(super) fn persist(&self) -> impl Future<Output = Infallible> + use<> {
+    /// Persists each state that is recorded after this call. Once `stop` is cancelled, writes the last one
+    /// and returns.
+    pub(super) fn persist(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         let (file, mut latest) = (self.file.clone(), self.latest.subscribe());
         async move {
-            while let (Some(file), Ok(())) = (file.clone(), latest.changed().await) {
-                tokio::time::sleep(WRITE_DELAY).await;
-                let stored = latest.borrow_and_update().clone();
-                let written = tokio::task::spawn_blocking(move || write_json(&file, &stored)).await;
-                if let Ok(Err(error)) = written {
+            let Some(file) = file else { return };
+            loop {
+                tokio::select! {
+                    biased;
+                    Ok(()) = latest.changed() => {}
+                    () = stop.cancelled() => return,
+                }
+                stop.run_until_cancelled(sleep(WRITE_DELAY)).await;
+                let (file, stored) = (file.clone(), latest.borrow_and_update().clone());
+                if let Ok(Err(error)) = spawn_blocking(move || write_json(&file, &stored)).await {
                     // The copies report a full or failing disk.
-                    tracing::debug!(file = FILE, %error, "cannot write a file, retrying");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    latest.mark_changed();
+                    tracing::debug!(file = FILE, %error, "cannot write a file");
+                    if stop.run_until_cancelled(sleep(RETRY_DELAY)).await.is_some() {
+                        latest.mark_changed();
+                    }
                 }
             }
-            std::future::pending().await
         }
     }
+}
+
+/// Returns a shard whose copy has made a cut of the current generation that complete assignments lack. Those
+/// would void the copy. They come from rolled-back control nodes whose build doesn't check registrations.
+pub(super) fn forgotten_cut(response: &FullAssignments, made: &SplitReport) -> Option<ShardId> {
+    let assigned: BTreeSet<_> = response.assigned.assignments.iter().map(|one| one.shard).collect();
+    let cuts = response.splits.iter().flat_map(|splits| splits.cuts.iter());
+    let known: BTreeSet<_> = cuts.map(|cut| cut.into).collect();
+    let is_current = |id: ShardId| u64::from(id.0) / IDS_PER_GENERATION + 1 >= response.assigned.generation;
+    made.cuts.iter().find_map(|(shard, cuts)| {
+        let into = cuts.last()?.into;
+        (assigned.contains(shard) && is_current(into) && !known.contains(&into)).then_some(*shard)
+    })
 }
 
 impl Agent {

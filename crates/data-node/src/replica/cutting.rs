@@ -131,7 +131,7 @@ impl Replica {
                 return self.step(now_ms, Event::Tick);
             }
             // A restored cluster has resumed without this node, and without one of the copy's cuts. So the copy lacks keys.
-            // Rolled-back control nodes that lack the cut refuse the node instead (`agent/seen.rs`).
+            // The assignments of rolled-back control nodes never get here (`agent/seen.rs`).
             self.on_copy_lost();
             self.cutting.has_void_copy = true;
         }
