@@ -32,4 +32,4 @@ pub use resume::{ResumePlan, plan_resume};
 pub use splits::plan_split_steps;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

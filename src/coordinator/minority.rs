@@ -46,7 +46,7 @@ pub(crate) fn must_wait(
     let could_take_over = |other: &&NodeId| {
         metadata.is_alive(other)
             && metadata.is_fenced_by_copies(other)
-            && !suspicions.is_suspected(other)
+            && !suspicions.is_suspected_without(node, other)
             && leader_view.fitness(other, shard.id) != Fitness::Unfit
     };
     let dropped =
@@ -54,7 +54,7 @@ pub(crate) fn must_wait(
     dropped.filter(could_take_over).any(|other| {
         match suspicions.reported_since_ms(node, other) {
             // The failover is about to be committed.
-            _ if suspicions.is_suspected(node) => true,
+            _ if suspicions.is_suspected(node) && !suspicions.is_suspected(other) => true,
             // Counted from the report, since the primary may time out and send the proposal again.
             Some(since_ms) => now_ms.saturating_sub(since_ms) < decides_within_ms.min(MAX_WAIT_MS),
             // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk. But a new

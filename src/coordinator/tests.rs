@@ -14,7 +14,7 @@ mod stale_plans;
 mod suspicion;
 mod throttle;
 mod unfit;
-mod world;
+pub(crate) mod world;
 
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase, ShardStatus};

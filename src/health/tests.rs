@@ -1,4 +1,5 @@
 mod fencing;
+mod links;
 mod vector_count;
 
 use std::collections::BTreeMap;

@@ -187,11 +187,12 @@ impl LeaderView {
         self.unreached(node).is_some() || self.shortage(node).is_some()
     }
 
-    /// Returns the shards with a copy that is not fit. The cost grows with the number of faults.
+    /// Returns the shards with a copy that is not fit, or is at an end of a broken link. The cost grows with the number of faults.
     pub(crate) fn ailing(&self, metadata: &Metadata) -> BTreeSet<ShardId> {
         let troubles = self.liveness.troubles();
         let nodes = troubles.reach().nodes().map(|(node, _)| node).chain(self.liveness.suspicions().nodes());
-        let cut_off = nodes.flat_map(|node| metadata.shards_of(node));
+        let ends = troubles.reach().disputed().flat_map(|link| [&link.by, &link.of]);
+        let cut_off = nodes.chain(ends).flat_map(|node| metadata.shards_of(node));
         let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
         cut_off.chain(failing).collect()
     }

@@ -66,12 +66,6 @@ struct Quorum {
     until_ms: u64,
 }
 
-impl Quorum {
-    fn is_late(self, contact: Contact, interval_ms: u64) -> bool {
-        self.until_ms >= late_at_ms(contact.heard_ms.max(self.since_ms), interval_ms)
-    }
-}
-
 /// One node's report about another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Report {
@@ -84,6 +78,14 @@ struct Report {
     /// The same with any symptom. A firewall may refuse some calls and drop others.
     #[serde(default)]
     broken_since_ms: u64,
+}
+
+impl Report {
+    /// Returns whether the reported node has sent a heartbeat well after this report. It had not crashed then, and the
+    /// other reports about the same fault have arrived.
+    fn is_about_link(&self, reported: Contact) -> bool {
+        reported.heard_ms >= self.broken_since_ms.saturating_add(REPORT_SPREAD_MS)
+    }
 }
 
 /// A node that is suspected, or recently lost primary roles by suspicion.
@@ -169,6 +171,17 @@ impl Suspicions {
         self.nodes.get(node).is_some_and(|known| known.is_current() && !known.is_cut_off)
     }
 
+    /// Returns whether `of` is suspected, by evidence that holds even if `by` is cut off. A node that is cut off finds all
+    /// its peers silent, and one of them may happen to send a heartbeat late.
+    pub(crate) fn is_suspected_without(&self, by: &NodeId, of: &NodeId) -> bool {
+        let Some(known) = self.nodes.get(of).filter(|known| known.is_current()) else { return false };
+        let is_silent = |reports: &&BTreeMap<NodeId, Report>| {
+            reports.get(by).is_some_and(|report| report.symptom == Symptom::Silent)
+        };
+        known.reporters.iter().any(|reporter| reporter != by)
+            || self.reports.values().filter(is_silent).count() < 2
+    }
+
     /// Returns since when `by` has been reporting `of`.
     pub(crate) fn reported_since_ms(&self, by: &NodeId, of: &NodeId) -> Option<u64> {
         Some(self.reports.get(of)?.get(by)?.broken_since_ms)
@@ -241,9 +254,7 @@ impl Suspicions {
                 confirmed.insert(node, reporters);
             }
         }
-        let is_on_time = |contact: &Contact| !self.quorum.is_late(*contact, time.1);
-        let working =
-            |node: &NodeId| contact(node).filter(is_on_time).filter(|_| !confirmed.contains_key(node));
+        let working = |node: &NodeId| contact(node).filter(|_| !confirmed.contains_key(node));
         let mut cut_off = cut_off(metadata, &self.reports, working);
         for node in cut_off.keys() {
             self.nodes.entry((*node).clone()).or_default();
@@ -264,13 +275,18 @@ fn confirm(
     contact: impl Fn(&NodeId) -> Option<Contact>,
     (quorum, interval_ms): (Quorum, u64),
 ) -> Option<Vec<NodeId>> {
-    let is_late = |contact: Contact| quorum.is_late(contact, interval_ms);
+    let is_late =
+        |contact: Contact| quorum.until_ms >= late_at_ms(contact.heard_ms.max(quorum.since_ms), interval_ms);
     let own = contact(&row.id)?;
     // A reporter whose own heartbeat is late may be the one that failed, and its report may be outdated.
     let counts = |(by, report): &(&NodeId, &Report)| {
         report.addr == row.addr && contact(by).is_some_and(|by| !is_late(by))
     };
     let reports: Vec<_> = reports.iter().filter(counts).collect();
+    // Otherwise, for as long as one link is broken, each late heartbeat at its ends would cause a failover.
+    if matches!(reports[..], [(_, only)] if only.is_about_link(own)) {
+        return None;
+    }
     let stands = |sign_ms: u64| own.heard_ms <= sign_ms.saturating_add(IN_FLIGHT_MS);
     let refusals = reports
         .iter()
@@ -296,8 +312,7 @@ fn cut_off<'a>(
             let Some(contact) = working(of) else { continue };
             broken.entry(by).or_default().insert(of);
             broken.entry(of).or_default().insert(by);
-            // This heartbeat shows that the reported node has not crashed. By now, the other reports about it are in.
-            if contact.heard_ms >= report.broken_since_ms.saturating_add(REPORT_SPREAD_MS) {
+            if report.is_about_link(contact) {
                 lasting.push((by, of));
             }
         }

@@ -364,8 +364,11 @@ impl Replica {
         let may_propose = !self.has_lost_lease();
         if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
             lead.try_open(&self.node);
-            lead.in_sync.joining =
-                if may_propose { lead.joining(assignment, now_ms, &self.limits) } else { [].into() };
+            lead.in_sync.joining = if may_propose {
+                lead.joining(assignment, self.min_in_sync, now_ms, &self.limits)
+            } else {
+                [].into()
+            };
         }
         let reads = self.release_held();
         self.request_confirmations(reads);

@@ -2,13 +2,12 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{
-    InSyncMember, InSyncProposal, NodeAddr, Report, SuspectedNode, Symptom, UnreachableNode,
+    InSyncMember, InSyncProposal, NodeAddr, Report, SuspectedNode, Symptom,
 };
 
 use super::suspicion::{NODES, fenced, primaries};
 use super::world::{World, id};
 use crate::coordinator::minority::must_wait;
-use crate::health::{data_nodes, drain_plan};
 use crate::metadata::ShardRow;
 
 /// Makes `by` report that `of` is silent.
@@ -37,9 +36,11 @@ fn propose(world: &mut World, shard: &ShardRow, kept: &[NodeId]) -> (u64, bool) 
         |node: &NodeId| InSyncMember { node: node.clone(), incarnation: world.nodes[node].incarnation };
     let members = kept.iter().chain([&d1]).map(member).collect();
     report.in_sync_set = Some(InSyncProposal { if_version: shard.in_sync_version, members });
+    world.holds_proposals = true;
     while must_wait(&world.metadata, &world.leader_view, (&d1, &report), (arrived_ms, world.now_ms)) {
         world.tick();
     }
+    world.holds_proposals = false;
     (world.now_ms - arrived_ms, world.metadata.shard(shard.id).unwrap().primary == Some(d1))
 }
 
@@ -51,9 +52,6 @@ fn primary_that_cannot_call_its_replicas_is_replaced_before_it_drops_them() {
     assert_eq!(propose(&mut world, &shard, &[]), (1_250, false));
     world.run_ms(70_000);
     assert_eq!(primaries(&world, "d1"), 0, "balancing gives it no role back");
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
-    let named: Vec<_> = findings.iter().map(|finding| (finding.code.as_str(), &finding.nodes)).collect();
-    assert_eq!(named, [("nodes_cut_off", &vec![id("d1")])]);
     world.nodes.get_mut(&id("d1")).unwrap().trouble.suspected.clear();
     world.tick_until(|world| primaries(world, "d1") > 0);
 }
@@ -77,6 +75,8 @@ fn replicas_that_crashed_or_are_cut_off_are_dropped() {
             if has_crashed {
                 world.kill(replica.as_str());
                 break_link(&mut world, &id("d1"), replica);
+                // d4 shares the rack of d1, so it has no copy of the shard.
+                break_link(&mut world, &id("d4"), replica);
             } else {
                 cut_off(&mut world, replica);
             }
@@ -112,33 +112,25 @@ fn inconclusive_proposal_goes_ahead_after_a_bounded_time() {
 }
 
 #[test]
-fn drain_is_not_offered_for_the_only_copy_on_an_unreachable_node() {
-    let mut world = World::founded(4, 1);
-    NODES[..4].iter().for_each(|name| world.join(name, ""));
-    world.settle();
-    let report =
-        UnreachableNode { node: id("d1"), addr: "d1:1".to_owned(), detail: "no response".to_owned() };
-    world.nodes.values_mut().skip(1).for_each(|node| node.trouble.unreachable = vec![report.clone()]);
-    world.run_ms(4_000);
-    let findings = data_nodes::findings(&world.metadata, &world.leader_view);
-    let finding = findings.iter().find(|finding| finding.code == "nodes_unreachable").unwrap();
-    assert!(finding.advice.contains("can't be drained") && !finding.remedy.contains("drain"), "{finding:?}");
-    let refusal =
-        drain_plan::plan(&world.metadata, &world.leader_view, &id("d1"), world.now_ms).unwrap_err().detail;
-    assert!(refusal.contains("repair the network") && !refusal.contains("rack"), "{refusal}");
+fn late_heartbeat_behind_a_broken_link_causes_no_failover() {
+    let mut world = fenced();
+    break_link(&mut world, &id("d2"), &id("d1"));
+    world.run_ms(2_000);
+    world.kill("d1");
+    world.run_ms(2_000);
+    assert_eq!(world.decided, []);
+    break_link(&mut world, &id("d3"), &id("d1"));
+    world.tick();
+    assert_eq!(primaries(&world, "d1"), 0, "a new report still counts");
 }
 
 #[test]
-fn no_copy_is_placed_behind_a_broken_link_from_its_primary() {
-    let mut world = World::founded(12, 1);
-    NODES[..3].iter().for_each(|name| world.join(name, ""));
-    world.settle();
-    for (by, of) in [("d1", "d2"), ("d2", "d1")] {
-        let report = UnreachableNode { node: id(of), addr: format!("{of}:1"), detail: String::new() };
-        world.nodes.get_mut(&id(by)).unwrap().trouble.unreachable = vec![report];
+fn late_heartbeats_do_not_release_a_primary_that_alone_finds_its_replicas_silent() {
+    let mut world = fenced();
+    let shard = led_by_d1(&world);
+    for replica in &shard.replicas {
+        world.kill(replica.as_str());
+        break_link(&mut world, &id("d1"), replica);
     }
-    world.run_ms(3_000);
-    let plan = drain_plan::plan(&world.metadata, &world.leader_view, &id("d1"), world.now_ms).unwrap();
-    let drained = plan.moves.iter().filter(|step| step.from == Some(id("d1")));
-    assert_eq!(drained.map(|step| step.to.clone()).collect::<Vec<_>>(), vec![Some(id("d3")); 4]);
+    assert_eq!(propose(&mut world, &shard, &[]), (3_500, true));
 }

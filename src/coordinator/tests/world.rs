@@ -18,50 +18,52 @@ use crate::metadata::{
     view,
 };
 
-pub(super) const TICK_MS: u64 = 250;
+pub(crate) const TICK_MS: u64 = 250;
 
 /// A simulated data node.
 #[derive(Clone, Debug)]
-pub(super) struct DataNode {
-    pub(super) incarnation: Incarnation,
-    pub(super) runs: bool,
+pub(crate) struct DataNode {
+    pub(crate) incarnation: Incarnation,
+    pub(crate) runs: bool,
     /// If set, the node doesn't do its part of migrations.
-    pub(super) idles: bool,
-    pub(super) held: BTreeSet<ShardId>,
+    pub(crate) idles: bool,
+    pub(crate) held: BTreeSet<ShardId>,
     /// The position that its heartbeats report for each copy.
-    pub(super) position: u64,
+    pub(crate) position: u64,
     /// The faults that its heartbeats report.
-    pub(super) trouble: Trouble,
+    pub(crate) trouble: Trouble,
 }
 
-pub(super) struct World {
-    pub(super) metadata: Metadata,
-    pub(super) leader_view: LeaderView,
-    pub(super) nodes: BTreeMap<NodeId, DataNode>,
-    pub(super) now_ms: u64,
+pub(crate) struct World {
+    pub(crate) metadata: Metadata,
+    pub(crate) leader_view: LeaderView,
+    pub(crate) nodes: BTreeMap<NodeId, DataNode>,
+    pub(crate) now_ms: u64,
     /// The size of each shard's copies. The default is 10 bytes.
-    pub(super) sizes: BTreeMap<ShardId, u64>,
+    pub(crate) sizes: BTreeMap<ShardId, u64>,
     /// If set, heartbeats list no copies.
-    pub(super) reports_no_sizes: bool,
+    pub(crate) reports_no_sizes: bool,
+    /// Primaries' proposals of in-sync sets are not applied.
+    pub(crate) holds_proposals: bool,
     /// The reads and writes at each shard's primary, in thousandths per second.
-    pub(super) load: BTreeMap<ShardId, (u64, u64)>,
+    pub(crate) load: BTreeMap<ShardId, (u64, u64)>,
     index: u64,
     /// The changes that the leader decided, in order.
-    pub(super) decided: Vec<Change>,
+    pub(crate) decided: Vec<Change>,
     /// The rejected changes. There should be none, since `decide` and `apply` should agree.
-    pub(super) refused: Vec<String>,
+    pub(crate) refused: Vec<String>,
     /// The number of vectors in every copy.
-    pub(super) vectors: u64,
-    pub(super) splits: BTreeMap<NodeId, SplitReport>,
-    pub(super) memory: BTreeMap<NodeId, MemoryReport>,
+    pub(crate) vectors: u64,
+    pub(crate) splits: BTreeMap<NodeId, SplitReport>,
+    pub(crate) memory: BTreeMap<NodeId, MemoryReport>,
 }
 
-pub(super) fn id(name: &str) -> NodeId {
+pub(crate) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
 impl World {
-    pub(super) fn founded(num_shards: u32, replication_factor: u32) -> Self {
+    pub(crate) fn founded(num_shards: u32, replication_factor: u32) -> Self {
         let mut world = Self {
             metadata: Metadata::new(),
             leader_view: LeaderView::default(),
@@ -69,6 +71,7 @@ impl World {
             now_ms: 1_000_000,
             sizes: BTreeMap::new(),
             reports_no_sizes: false,
+            holds_proposals: false,
             load: BTreeMap::new(),
             index: 0,
             decided: Vec::new(),
@@ -90,17 +93,17 @@ impl World {
     }
 
     /// Simulates a leader change, which discards all soft state.
-    pub(super) fn lead(&mut self) {
+    pub(crate) fn lead(&mut self) {
         self.leader_view = LeaderView::default();
         let nodes = self.metadata.nodes().map(|row| (&row.id, row.incarnation));
         self.leader_view.liveness.begin_leading(self.now_ms, 4_000, 1_000, nodes);
     }
 
-    pub(super) fn apply(&mut self, command: Command) -> Answer {
+    pub(crate) fn apply(&mut self, command: Command) -> Answer {
         self.outcome(command).expect("the command as a whole is sound")
     }
 
-    pub(super) fn refuses(&mut self, command: Command) -> Rejection {
+    pub(crate) fn refuses(&mut self, command: Command) -> Rejection {
         self.outcome(command).expect_err("the command as a whole is refused")
     }
 
@@ -111,14 +114,14 @@ impl World {
     }
 
     /// Commits that the node's current incarnation is fenced by copies.
-    pub(super) fn fence(&mut self, name: &str) {
+    pub(crate) fn fence(&mut self, name: &str) {
         let fenced = vec![(id(name), self.nodes[&id(name)].incarnation)];
         let raise = Extension::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
         self.index += 1;
         apply_entry(&mut self.metadata, self.index, self.now_ms, &Entry::new("test", None, raise));
     }
 
-    pub(super) fn set_replication_factor(&mut self, factor: u32) {
+    pub(crate) fn set_replication_factor(&mut self, factor: u32) {
         let set = SettingsCommand::Set {
             without_quorum: None,
             min_in_sync: None,
@@ -130,13 +133,13 @@ impl World {
         self.extend(Extension::Settings(set));
     }
 
-    pub(super) fn extend(&mut self, extension: Extension) {
+    pub(crate) fn extend(&mut self, extension: Extension) {
         let entry = Entry::new("test", None, extension);
         self.index += 1;
         apply_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result.unwrap();
     }
 
-    pub(super) fn join(&mut self, name: &str, rack: &str) {
+    pub(crate) fn join(&mut self, name: &str, rack: &str) {
         let node = id(name);
         let answer = self.apply(Command::Register(Register {
             node: node.clone(),
@@ -166,7 +169,7 @@ impl World {
     }
 
     /// Restores a new cluster from `backup`, as after losing all control nodes. The running data nodes register with it.
-    pub(super) fn restore(&mut self, backup: &Metadata) {
+    pub(crate) fn restore(&mut self, backup: &Metadata) {
         self.metadata = backup.restored_as("again").unwrap().unwrap();
         self.index = self.metadata.revision().0;
         self.lead();
@@ -176,45 +179,45 @@ impl World {
         }
     }
 
-    pub(super) fn wish(&mut self, name: &str, wish: Wish) {
+    pub(crate) fn wish(&mut self, name: &str, wish: Wish) {
         self.apply(Command::SetIntent { node: id(name), if_match: None, wish });
     }
 
-    pub(super) fn set_policy(&mut self, change: impl FnOnce(&mut RebalancePolicy)) {
+    pub(crate) fn set_policy(&mut self, change: impl FnOnce(&mut RebalancePolicy)) {
         let mut policy = self.metadata.policy().clone();
         change(&mut policy);
         self.apply(Command::SetPolicy { policy, if_match: None });
     }
 
-    pub(super) fn weigh(&mut self, name: &str, capacity: Thousandths) {
+    pub(crate) fn weigh(&mut self, name: &str, capacity: Thousandths) {
         let patch = PatchNodeRequest { capacity: Some(capacity), ..PatchNodeRequest::default() };
         self.apply(Command::PatchNode { node: id(name), if_match: None, patch });
     }
 
-    pub(super) fn kill(&mut self, name: &str) {
+    pub(crate) fn kill(&mut self, name: &str) {
         self.nodes.get_mut(&id(name)).unwrap().runs = false;
     }
 
     /// Runs for `ms`.
-    pub(super) fn run_ms(&mut self, ms: u64) {
+    pub(crate) fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(TICK_MS) {
             self.tick();
         }
     }
 
     /// Advances by `ms` in one round, as if the running nodes had kept sending heartbeats.
-    pub(super) fn pass_ms(&mut self, ms: u64) {
+    pub(crate) fn pass_ms(&mut self, ms: u64) {
         self.now_ms += ms.saturating_sub(TICK_MS);
         self.tick();
     }
 
     /// Runs until nothing is decided for three seconds, and returns how long that took.
-    pub(super) fn settle(&mut self) -> u64 {
+    pub(crate) fn settle(&mut self) -> u64 {
         self.settle_within(3_000)
     }
 
     /// Runs until nothing is decided for `calm_ms`, and returns how long that took.
-    pub(super) fn settle_within(&mut self, calm_ms: u64) -> u64 {
+    pub(crate) fn settle_within(&mut self, calm_ms: u64) -> u64 {
         let began_ms = self.now_ms;
         let mut quiet_ms = 0;
         while quiet_ms < calm_ms {
@@ -225,7 +228,7 @@ impl World {
     }
 
     /// Runs until `holds` is true.
-    pub(super) fn tick_until(&mut self, holds: impl Fn(&Self) -> bool) {
+    pub(crate) fn tick_until(&mut self, holds: impl Fn(&Self) -> bool) {
         let began_ms = self.now_ms;
         while !holds(self) {
             assert!(self.now_ms < began_ms + 600_000, "it does not come to that: {:?}", self.decided.last());
@@ -234,15 +237,15 @@ impl World {
     }
 
     /// Runs one round, and returns the number of changes decided.
-    pub(super) fn tick(&mut self) -> usize {
+    pub(crate) fn tick(&mut self) -> usize {
         self.tick_in(Scope::Whole)
     }
 
-    pub(super) fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         Now { boot_ms: self.now_ms, wall_ms: self.now_ms }
     }
 
-    pub(super) fn tick_in(&mut self, scope: Scope) -> usize {
+    pub(crate) fn tick_in(&mut self, scope: Scope) -> usize {
         self.now_ms += TICK_MS;
         let names: Vec<NodeId> = self.nodes.keys().cloned().collect();
         for node in &names {
@@ -319,7 +322,7 @@ impl World {
                 reports.extend(self.migration_report(node, &shard));
             }
             if role == Role::Primary {
-                reports.extend(self.in_sync_report(&shard));
+                reports.extend(self.in_sync_report(&shard).filter(|_| !self.holds_proposals));
             }
         }
         if reports.is_empty() {
@@ -407,26 +410,26 @@ impl World {
         assert!(running.count() <= policy.max_migrations as usize);
     }
 
-    pub(super) fn copies(&self) -> Vec<u64> {
+    pub(crate) fn copies(&self) -> Vec<u64> {
         self.nodes.keys().map(|node| self.metadata.copies_of(node)).collect()
     }
 
-    pub(super) fn primaries(&self) -> Vec<u64> {
+    pub(crate) fn primaries(&self) -> Vec<u64> {
         self.nodes.keys().map(|node| self.metadata.primaries_of(node)).collect()
     }
 
     /// Asserts that every shard has all its copies in sync on live nodes.
-    pub(super) fn assert_whole(&self) {
+    pub(crate) fn assert_whole(&self) {
         let counts = self.metadata.shard_counts();
         assert_eq!(counts.active, counts.total, "{counts:?}");
         assert_eq!(self.refused, Vec::<String>::new());
     }
 
-    pub(super) fn ended(&self, phase: Phase) -> Vec<MigrationId> {
+    pub(crate) fn ended(&self, phase: Phase) -> Vec<MigrationId> {
         self.metadata.migrations().filter(|row| row.phase == phase).map(|row| row.id).collect()
     }
 
-    pub(super) fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.metadata.revision()
     }
 }

@@ -327,12 +327,13 @@ impl Lead {
     pub(super) fn joining(
         &self,
         assignment: &CurrentAssignment,
+        min_in_sync: u32,
         now_ms: u64,
         limits: &Limits,
     ) -> BTreeSet<NodeId> {
         // Over a lossy link, a replica delays every write until it is dropped again. It stays out unless it is needed.
         let full_copies = assignment.copies.values().filter(|member| member.role != Role::Learner).count();
-        let needs_copies = 2 * self.in_sync.set().len() <= full_copies;
+        let needs_copies = self.in_sync.set().len() < (full_copies / 2 + 1).max(min_in_sync as usize);
         let is_lossy = |node: &NodeId| self.peers.get(node).is_some_and(|peer| peer.is_lossy);
         let admits = |node: &NodeId| match assignment.copies.get(node).map(|member| member.role) {
             Some(Role::Replica) => needs_copies || !is_lossy(node),
