@@ -191,7 +191,7 @@ impl Suspects {
         self.0.suspected.subscribe()
     }
 
-    /// Returns the nodes that were suspects at any time since the last call.
+    /// Returns the nodes that were suspects, or failed a call, since this was last asked.
     pub(crate) fn take_recent(&self) -> BTreeSet<NodeId> {
         let mut recent = std::mem::take(&mut *unpoison(&self.0.recent));
         recent.extend(self.0.suspected.borrow().iter().cloned());
@@ -266,6 +266,9 @@ impl Suspects {
         change(link, now_ms);
         if link.evidence != evidence {
             self.publish(node, evidence, link.evidence);
+        }
+        if link.has_failed {
+            unpoison(&self.0.recent).insert(node.clone());
         }
         match &link.task {
             Some(task) if link.has_failed && !had_failed => task.notify_one(),

@@ -22,6 +22,8 @@ use super::store::ShardStore;
 const EVERY: Duration = Duration::from_secs(1);
 /// The timeout of a probe, in milliseconds. Even a busy node responds sooner.
 const TIMEOUT_MS: u64 = 1_500;
+/// A link with a wrong MTU loses only full packets. A probe of this size fills one, even with jumbo frames.
+const PADDING_BYTES: usize = 9_000;
 /// Linux's minimum retransmission timeout. A probe that lost a packet takes at least this long.
 const SLOW: Duration = Duration::from_millis(200);
 /// TCP repeats a lost SYN or SYN-ACK after 1 s (RFC 6298, section 2.1), so a handshake that lost one takes longer.
@@ -62,7 +64,8 @@ impl<S: ShardStore> Inner<S> {
     }
 
     async fn probe(&self, peer: &NodeAddr) -> Probe {
-        let (began, probe) = (Instant::now(), self.peers.probe(&peer.node, &peer.addr, TIMEOUT_MS));
+        let (began, probe) =
+            (Instant::now(), self.peers.probe(&peer.node, &peer.addr, PADDING_BYTES, TIMEOUT_MS));
         match self.copies.suspects().watch(peer, probe, has_responded).await {
             Ok(()) if began.elapsed() < SLOW => Probe::Prompt,
             Ok(()) => Probe::Slow,

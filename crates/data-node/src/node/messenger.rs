@@ -69,7 +69,7 @@ impl Messenger for Peers {
     }
 
     async fn probe(&self, to: &NodeAddr) -> bool {
-        match Peers::probe(self, &to.node, &to.addr, IDLE_MS).await {
+        match Peers::probe(self, &to.node, &to.addr, 0, IDLE_MS).await {
             // A node with other database options is misconfigured, but it has not failed.
             Ok(()) | Err(PeerError::NotReached(Cause::OtherLayout { .. })) => true,
             Err(error) => error.is_response(),

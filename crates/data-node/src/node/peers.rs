@@ -133,6 +133,9 @@ pub(super) struct Hello {
     /// The layout of its databases, such as "vectors of 64 dimensions"; `None` from older builds.
     #[serde(default)]
     pub(super) layout: Option<String>,
+    /// The request's body, if that is a string. It makes the response as large as the request.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) padding: String,
 }
 
 /// The hash of a layout. Nodes with different layouts accept no writes from each other, since their databases would refuse the
@@ -316,8 +319,17 @@ impl Peers {
     ///
     /// # Errors
     /// [`PeerError`].
-    pub(super) async fn probe(&self, to: &NodeId, addr: &str, timeout_ms: u64) -> Result<(), PeerError> {
-        match self.post::<Hello>(to, addr, "hello", &(), Timeouts::total(timeout_ms)).await {
+    pub(super) async fn probe(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        padding_bytes: usize,
+        timeout_ms: u64,
+    ) -> Result<(), PeerError> {
+        match self
+            .post::<Hello>(to, addr, "hello", &" ".repeat(padding_bytes), Timeouts::total(timeout_ms))
+            .await
+        {
             Ok(Hello { node, .. }) if node != *to => Err(PeerError::NotReached(Cause::Misdirected)),
             Ok(Hello { layout: Some(theirs), .. }) if *theirs != *self.layout => {
                 let ours = self.layout.clone();

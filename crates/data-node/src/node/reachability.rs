@@ -194,10 +194,10 @@ impl Reachability {
         self.state().links.iter().filter_map(report).collect()
     }
 
-    /// Returns the peers whose links lose packets.
+    /// Returns the peers whose links lose packets. Some calls may still pass on a link that needs a relay.
     pub(super) fn lossy(&self) -> BTreeSet<NodeId> {
         let state = self.state();
-        let lossy = state.links.iter().filter(|(_, link)| link.lossy_until.is_some());
+        let lossy = state.links.iter().filter(|(_, link)| link.lossy_until.is_some() || link.relay.is_some());
         lossy.map(|(node, _)| node.clone()).collect()
     }
 
@@ -217,7 +217,7 @@ impl Reachability {
     }
 
     /// Plans a round. `nodes` has the addresses of the data nodes that are not down, and `suspects` those that were
-    /// suspected at any time since the last round.
+    /// suspected or failed a call since the last round.
     pub(super) fn begin_round(
         &self,
         own: &NodeId,

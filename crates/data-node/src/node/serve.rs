@@ -55,7 +55,8 @@ impl<S: ShardStore> Inner<S> {
         match *words {
             ["hello"] => {
                 let layout = Some(self.peers.layout().to_owned());
-                to_json(&Hello { node: self.node_id.clone(), layout })
+                let padding = read(body).unwrap_or_default();
+                to_json(&Hello { node: self.node_id.clone(), layout, padding })
             }
             [CONFIRM_PATH] => {
                 let call: ConfirmCall = read(body)?;
