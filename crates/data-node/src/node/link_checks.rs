@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join_all, join3};
+use futures::future::{OptionFuture, join, join_all, join4};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::resolve::Resolver;
 use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus, UnreachableNode};
@@ -15,7 +15,8 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use super::Inner;
 use super::peer_error::{Cause, PeerError, has_responded};
-use super::reachability::{Check, Checked, HANDSHAKES, Probe};
+use super::peers::Peers;
+use super::reachability::{Check, Checked, HANDSHAKES, Probe, Reachability};
 use super::store::ShardStore;
 
 /// The interval of the rounds.
@@ -28,18 +29,26 @@ const PADDING_BYTES: usize = 9_000;
 const SLOW: Duration = Duration::from_millis(200);
 /// TCP repeats a lost SYN or SYN-ACK after 1 s (RFC 6298, section 2.1), so a handshake that lost one takes longer.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(900);
+/// The maximum number of races between a direct and a relayed probe in one measurement.
+const RACES: usize = 8;
+/// A lead by which a probe wins its race: one retransmission, less the time for the relay.
+const WINNING_LEAD: Duration = Duration::from_millis(150);
 
 impl<S: ShardStore> Inner<S> {
     /// Checks the links periodically. Triggers a heartbeat when their report changes.
     pub(super) async fn check_links(&self) -> Infallible {
         let (reachability, suspects) = (&self.for_agent.reachability, self.copies.suspects());
+        // On a shared connection, a probe would lose its race by waiting behind a transfer.
+        let racer = self.peers.for_clients(Reachability::default()).ok();
         let mut ticks = tokio::time::interval(EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let (before, suspected) = (reachability.unreachable(), suspects.take_recent());
             let checks = reachability.begin_round(&self.node_id, &self.live_nodes(), &suspected);
-            reachability.end_round(join_all(checks.into_iter().map(|check| self.check_link(check))).await);
+            reachability.end_round(
+                join_all(checks.into_iter().map(|check| self.check_link(check, racer.as_ref()))).await,
+            );
             suspects.set_lossy(reachability.lossy());
             let after = reachability.unreachable();
             if after != before {
@@ -55,12 +64,19 @@ impl<S: ShardStore> Inner<S> {
         alive.filter_map(|node| Some((node.id.clone(), node.addr()?.to_owned()))).collect()
     }
 
-    async fn check_link(&self, Check { peer, relays, measures_loss }: Check) -> Checked {
+    async fn check_link(
+        &self,
+        Check { peer, relays, measures_loss }: Check,
+        racer: Option<&Peers>,
+    ) -> Checked {
         let relayed = relays.iter().map(|relay| self.peers.probe_through(relay, &peer.node, TIMEOUT_MS));
         let lost = OptionFuture::from(measures_loss.then(|| lost_handshakes(&peer.addr)));
-        let (direct, relayed, lost) = join3(self.probe(&peer), join_all(relayed), lost).await;
+        let races = racer.zip(relays.first()).filter(|_| measures_loss);
+        let races = OptionFuture::from(races.map(|(racer, relay)| overtaken_probes(racer, &peer, relay)));
+        let (direct, relayed, lost, overtaken) =
+            join4(self.probe(&peer), join_all(relayed), lost, races).await;
         let relay = relays.into_iter().zip(relayed).find_map(|(relay, works)| works.then_some(relay));
-        Checked { peer, direct, relay, lost: lost.flatten() }
+        Checked { peer, direct, relay, lost: lost.flatten(), overtaken: overtaken.unwrap_or(0) }
     }
 
     async fn probe(&self, peer: &NodeAddr) -> Probe {
@@ -85,6 +101,28 @@ async fn lost_handshakes(addr: &str) -> Option<usize> {
     // If this process was paused or starved meanwhile, a timeout proves nothing.
     let is_valid = began.elapsed() < HANDSHAKE_TIMEOUT + SLOW;
     is_valid.then(|| results.iter().filter(|result| result.is_err()).count())
+}
+
+/// Races direct probes against relayed ones, and counts those that lose. A busy peer delays both. Unlike a handshake,
+/// this also sees beyond a proxy.
+async fn overtaken_probes(peers: &Peers, peer: &NodeAddr, relay: &NodeAddr) -> usize {
+    let (began, mut overtaken) = (Instant::now(), 0);
+    for _ in 0..RACES {
+        if began.elapsed() >= EVERY / 2 {
+            break;
+        }
+        let sent = Instant::now();
+        let direct =
+            async { (peers.probe(&peer.node, &peer.addr, 0, TIMEOUT_MS).await.is_ok(), sent.elapsed()) };
+        let relayed = async { (peers.probe_through(relay, &peer.node, TIMEOUT_MS).await, sent.elapsed()) };
+        let ((_, direct), (has_responded, relayed)) = join(direct, relayed).await;
+        if !has_responded || relayed >= direct + WINNING_LEAD {
+            // The other path has delays too, so they are not this link's.
+            return 0;
+        }
+        overtaken += usize::from(direct >= 2 * relayed + WINNING_LEAD);
+    }
+    overtaken
 }
 
 fn log_changes(before: &[UnreachableNode], after: &[UnreachableNode]) {

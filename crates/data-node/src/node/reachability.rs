@@ -9,7 +9,8 @@
 //!
 //! A link that failed or was slow is *watched* for [`WATCHED_ROUNDS`]:
 //!
-//! - Its packet loss is measured. A slow response alone proves nothing, since the peer may be busy.
+//! - Its packet loss is measured. A slow response alone proves nothing, since the peer may be busy. Lost
+//!   handshakes do, and so do responses that arrive much sooner through another node.
 //! - If it failed or loses packets, the peer is also probed through other nodes. If such a probe succeeds while the
 //!   direct one fails, the link is at fault and not the peer. Client requests then go through that node, the *relay*.
 //!
@@ -39,6 +40,8 @@ pub(super) const HANDSHAKES: usize = 16;
 /// A link is lossy once two measurements in a row lose this many. At 20 % loss in each direction, 96 % of the measurements
 /// do, and at 1 % loss, 0.4 % do. One is not enough, since a burst of clients may overflow the peer's accept queue.
 const LOSSY_HANDSHAKES: usize = 3;
+/// A link is also lossy once relayed probes have overtaken this many direct ones, in consecutive measurements.
+const LOSSY_OVERTAKEN: usize = 4;
 /// A lossy link has recovered after this many rounds without a loss.
 const CLEAN_ROUNDS: u64 = 5;
 /// The pause after a measurement without a loss, in rounds. A distant or busy peer is slow in every round.
@@ -72,6 +75,8 @@ pub(super) struct Checked {
     pub(super) relay: Option<NodeAddr>,
     /// How many of the [`HANDSHAKES`] timed out, if the loss was measured.
     pub(super) lost: Option<usize>,
+    /// How many direct probes of that measurement were overtaken by relayed ones.
+    pub(super) overtaken: usize,
 }
 
 /// A watched link. Times are numbers of rounds.
@@ -86,6 +91,8 @@ struct Link {
     measures_from: u64,
     /// The handshakes that the last measurement lost.
     lost: usize,
+    /// The probes that were overtaken since the last measurement without one.
+    overtaken: usize,
     lossy_until: Option<u64>,
     /// How often the direct probe has failed while a relayed one succeeded.
     bypassed: u32,
@@ -102,6 +109,7 @@ impl Link {
         let cause = match self.lossy_until {
             Some(_) => "the link loses packets",
             None if self.failures >= FAILURES => &self.cause,
+            None if self.bypassed > 1 && self.relay.is_some() => "the link fails repeatedly",
             None => return None,
         };
         let detour = self.relay.as_ref().map(|relay| format!("; requests go through {}", relay.node));
@@ -109,19 +117,23 @@ impl Link {
     }
 
     fn record(&mut self, checked: Checked, round: u64) {
-        self.record_loss(checked.lost, round);
+        self.record_loss(checked.lost, checked.overtaken, round);
         let is_lossy = self.lossy_until.is_some();
         if checked.direct != Probe::Prompt || is_lossy {
             self.watched_until = round + WATCHED_ROUNDS;
         }
         if let Probe::Failed(cause) = checked.direct {
             (self.failures, self.cause) = (self.failures.saturating_add(1), cause);
-            self.bypassed = self.bypassed.saturating_add(checked.relay.is_some().into());
+            // One long outage counts once, so the link is trusted again as soon as it is repaired.
+            let is_new = self.failures == 1 || self.relay.is_none();
+            self.bypassed = self.bypassed.saturating_add((is_new && checked.relay.is_some()).into());
         } else {
             self.failures = 0;
         }
         if self.failures > 0 || is_lossy {
             self.tries_relays_until = round + WATCHED_ROUNDS;
+        } else if round >= self.tries_relays_until {
+            self.bypassed = 0;
         }
         // A peer that comes back between the two probes of a round is bypassed once. If that repeats, the link is
         // unreliable, and one success doesn't bring the requests back to it.
@@ -129,12 +141,14 @@ impl Link {
         self.relay = checked.relay.filter(|_| needs_relay);
     }
 
-    fn record_loss(&mut self, lost: Option<usize>, round: u64) {
+    fn record_loss(&mut self, lost: Option<usize>, overtaken: usize, round: u64) {
         // A link that loses everything is broken, which the probes report.
         if let Some(lost) = lost.filter(|lost| *lost < HANDSHAKES) {
-            if lost == 0 {
+            self.overtaken = if overtaken == 0 { 0 } else { self.overtaken.saturating_add(overtaken) };
+            let is_proven = lost.min(self.lost) >= LOSSY_HANDSHAKES || self.overtaken >= LOSSY_OVERTAKEN;
+            if lost == 0 && overtaken == 0 {
                 self.measures_from = round + MEASURE_PAUSE_ROUNDS;
-            } else if self.lossy_until.is_some() || lost.min(self.lost) >= LOSSY_HANDSHAKES {
+            } else if self.lossy_until.is_some() || is_proven {
                 self.lossy_until = Some(round + CLEAN_ROUNDS);
             }
             self.lost = lost;
@@ -161,8 +175,14 @@ impl State {
     /// Plans the check of `peer`. `good` has the peers that may relay.
     fn check(&self, peer: &NodeAddr, good: &[&NodeAddr], suspects: &BTreeSet<NodeId>) -> Check {
         let link = self.link(peer);
+        // Handshakes with a paused process would fill its accept queue, so a failing peer gets none.
+        let is_due = |link: &Link| link.failures == 0 && self.round >= link.measures_from;
+        let measures_loss = link.is_some_and(|link| link.lossy_until.is_some() || is_due(link));
         let mut relays = Vec::new();
-        if suspects.contains(&peer.node) || link.is_some_and(|link| self.round < link.tries_relays_until) {
+        if measures_loss
+            || suspects.contains(&peer.node)
+            || link.is_some_and(|link| self.round < link.tries_relays_until)
+        {
             // The current relay stays while it works. The other candidates take turns.
             let current = link.and_then(|link| link.relay.as_ref()).filter(|relay| good.contains(relay));
             let first = usize::try_from(self.round).unwrap_or(0).checked_rem(good.len()).unwrap_or(0);
@@ -170,9 +190,6 @@ impl State {
             let others = others.filter(|other| *other != peer && Some(*other) != current);
             relays.extend(current.into_iter().chain(others).take(RELAYS_TRIED).cloned());
         }
-        // Handshakes with a paused process would fill its accept queue, so a failing peer gets none.
-        let is_due = |link: &Link| link.failures == 0 && self.round >= link.measures_from;
-        let measures_loss = link.is_some_and(|link| link.lossy_until.is_some() || is_due(link));
         Check { peer: peer.clone(), relays, measures_loss }
     }
 }

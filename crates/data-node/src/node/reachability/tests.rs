@@ -18,6 +18,8 @@ struct Network {
     broken: Vec<(usize, usize)>,
     /// The peers that respond slowly, and how many handshakes with each are lost.
     slow: BTreeMap<usize, usize>,
+    /// How many probes of a slow peer are overtaken in each measurement.
+    overtaken: usize,
 }
 
 impl Network {
@@ -40,7 +42,13 @@ impl Network {
             true => Probe::Prompt,
         };
         let relay = relays.into_iter().find(|relay| works(0, number(relay)) && works(number(relay), to));
-        Checked { peer, direct, relay, lost: measures_loss.then(|| self.slow.get(&to).copied().unwrap_or(0)) }
+        Checked {
+            peer,
+            direct,
+            relay,
+            overtaken: self.overtaken,
+            lost: measures_loss.then(|| self.slow.get(&to).copied().unwrap_or(0)),
+        }
     }
 
     fn relay_for(&self, to: usize) -> Option<usize> {
@@ -143,4 +151,22 @@ fn node_is_cut_off_only_if_it_misses_most_of_the_ring() {
         network.run(2);
         assert_eq!(network.reachability.reaches_only(), Some(BTreeSet::new()));
     }
+}
+
+#[test]
+fn loss_behind_a_proxy_shows_in_overtaken_probes() {
+    let network = Network { slow: [(1, 0)].into(), overtaken: 2, ..Network::of(3) };
+    network.run(2);
+    assert!(network.reports().is_empty());
+    network.run(1);
+    assert_eq!(network.reports(), ["d01: the link loses packets; requests go through d02"]);
+}
+
+#[test]
+fn repaired_link_is_trusted_at_once() {
+    let mut network = Network { broken: vec![(0, 1)], ..Network::of(3) };
+    network.run(30);
+    network.broken.clear();
+    network.run(1);
+    assert!(network.reports().is_empty() && network.reachability.lossy().is_empty());
 }
