@@ -348,7 +348,12 @@ impl Liveness {
                 .get(node)
                 .map(|lease| Contact { heard_ms: lease.heard_ms, poll_broke_ms: lease.poll_broke_ms })
         };
-        self.suspicions.observe(metadata, contact, (now_ms, self.heartbeat_interval_ms));
+        self.suspicions.observe(
+            metadata,
+            self.troubles.reach(),
+            contact,
+            (now_ms, self.heartbeat_interval_ms),
+        );
     }
 
     /// Records the size of an incarnation's disk.

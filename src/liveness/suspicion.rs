@@ -31,6 +31,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{SuspectedNode, Symptom};
 use serde::{Deserialize, Serialize};
 
+use super::reach::Reach;
 use crate::metadata::{Metadata, NodeRow};
 
 /// A heartbeat that arrives this soon after a sign may have been sent before the failure, and so doesn't refute the sign.
@@ -235,6 +236,7 @@ impl Suspicions {
     pub(super) fn observe(
         &mut self,
         metadata: &Metadata,
+        reach: &Reach,
         contact: impl Fn(&NodeId) -> Option<Contact>,
         time: (u64, u64),
     ) {
@@ -247,8 +249,9 @@ impl Suspicions {
         });
         let mut confirmed = BTreeMap::new();
         for (node, reports) in &self.reports {
-            if let Some(reporters) =
-                metadata.node(node).and_then(|row| confirm(row, reports, &contact, (self.quorum, time.1)))
+            if let Some(reporters) = metadata
+                .node(node)
+                .and_then(|row| confirm(row, reports, reach, &contact, (self.quorum, time.1)))
             {
                 self.nodes.entry(node.clone()).or_default();
                 confirmed.insert(node, reporters);
@@ -272,6 +275,7 @@ impl Suspicions {
 fn confirm(
     row: &NodeRow,
     reports: &BTreeMap<NodeId, Report>,
+    reach: &Reach,
     contact: impl Fn(&NodeId) -> Option<Contact>,
     (quorum, interval_ms): (Quorum, u64),
 ) -> Option<Vec<NodeId>> {
@@ -283,8 +287,9 @@ fn confirm(
         report.addr == row.addr && contact(by).is_some_and(|by| !is_late(by))
     };
     let reports: Vec<_> = reports.iter().filter(counts).collect();
-    // Otherwise, for as long as one link is broken, each late heartbeat at its ends would cause a failover.
-    if matches!(reports[..], [(_, only)] if only.is_about_link(own)) {
+    // Otherwise, for as long as one link is broken or flaps, each late heartbeat at its ends would cause a failover.
+    let has_bad_link = |by: &NodeId| reach.disputed().any(|link| link.by == *by && link.of == row.id);
+    if matches!(reports[..], [(by, only)] if only.is_about_link(own) || has_bad_link(by)) {
         return None;
     }
     let stands = |sign_ms: u64| own.heard_ms <= sign_ms.saturating_add(IN_FLIGHT_MS);

@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{
-    InSyncMember, InSyncProposal, NodeAddr, Report, SuspectedNode, Symptom,
+    InSyncMember, InSyncProposal, NodeAddr, Report, SuspectedNode, Symptom, UnreachableNode,
 };
 
 use super::suspicion::{NODES, fenced, primaries};
@@ -133,4 +133,18 @@ fn late_heartbeats_do_not_release_a_primary_that_alone_finds_its_replicas_silent
         break_link(&mut world, &id("d1"), replica);
     }
     assert_eq!(propose(&mut world, &shard, &[]), (3_500, true));
+}
+
+#[test]
+fn new_report_about_a_flapping_link_causes_no_failover() {
+    let mut world = fenced();
+    for (by, of) in [("d1", "d2"), ("d2", "d1")] {
+        let report = UnreachableNode { node: id(of), addr: format!("{of}:1"), detail: String::new() };
+        world.nodes.get_mut(&id(by)).unwrap().trouble.unreachable = vec![report];
+    }
+    world.run_ms(3_000);
+    break_link(&mut world, &id("d2"), &id("d1"));
+    world.kill("d1");
+    world.run_ms(2_000);
+    assert!(primaries(&world, "d1") > 0 && world.decided.is_empty(), "{:?}", world.decided);
 }
