@@ -97,8 +97,6 @@ tool_steps() {
     check "chaos with TLS" scripts/chaos.sh --built "$built" --seed "$((seed + 2))" --vector-nodes --secure --seconds 15
     check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
         --without-quorum serve --only outage,outage-kill-data --seconds 1
-    check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
-        --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
     check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12
 }
 
@@ -127,6 +125,9 @@ other_checks() {
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps
+    # These allow no failed request, so they have the machine to themselves.
+    check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
+        --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
     check overload cargo_test --test exclusive -- --skip upgrade::
     if [ "$RELEASES" = none ]; then
         check "rolling restart" cargo_test --test exclusive rolling_restart
