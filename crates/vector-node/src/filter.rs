@@ -4,7 +4,7 @@
 //! a term with a given path, whose value is in a set or in a range. [`Filter::matches`] evaluates a filter for one point. A shard's
 //! inverted index evaluates it for all points at once, and must give the same result.
 //!
-//! Nodes up to 0.1.9 have another rule for null on a dotted path ([`NullRule`]). A filter that depends on it
+//! Nodes up to 0.1.10 have another rule for null on a dotted path ([`NullRule`]). A filter that depends on it
 //! travels between nodes inside an array, which those nodes reject. They also reject `$id`.
 
 mod parse;

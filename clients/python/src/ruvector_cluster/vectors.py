@@ -101,7 +101,7 @@ class Vectors:
         The call may take minutes, so it has its own `deadline`, in seconds. It is not atomic: after any error some points may be
         deleted, and repeating the call is safe. If an attempt fails and a retry succeeds, the result counts only the retry's points.
 
-        With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.9 then causes Invalid.
+        With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.10 then causes Invalid.
         """
         members = filter_members(filter)
         if not filter:
