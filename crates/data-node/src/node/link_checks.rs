@@ -16,7 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 use super::Inner;
 use super::peer_error::{Cause, PeerError, has_responded};
 use super::peers::Peers;
-use super::reachability::{Check, Checked, HANDSHAKES, Probe, Reachability};
+use super::reachability::{Check, Checked, HANDSHAKES, Probe, Race, Reachability};
 use super::store::ShardStore;
 
 /// The interval of the rounds.
@@ -72,11 +72,10 @@ impl<S: ShardStore> Inner<S> {
         let relayed = relays.iter().map(|relay| self.peers.probe_through(relay, &peer.node, TIMEOUT_MS));
         let lost = OptionFuture::from(measures_loss.then(|| lost_handshakes(&peer.addr)));
         let races = racer.zip(relays.first()).filter(|_| measures_loss);
-        let races = OptionFuture::from(races.map(|(racer, relay)| overtaken_probes(racer, &peer, relay)));
-        let (direct, relayed, lost, overtaken) =
-            join4(self.probe(&peer), join_all(relayed), lost, races).await;
+        let races = OptionFuture::from(races.map(|(racer, relay)| race_probes(racer, &peer, relay)));
+        let (direct, relayed, lost, races) = join4(self.probe(&peer), join_all(relayed), lost, races).await;
         let relay = relays.into_iter().zip(relayed).find_map(|(relay, works)| works.then_some(relay));
-        Checked { peer, direct, relay, lost: lost.flatten(), overtaken: overtaken.unwrap_or(0) }
+        Checked { peer, direct, relay, lost: lost.flatten(), races: races.unwrap_or_default() }
     }
 
     async fn probe(&self, peer: &NodeAddr) -> Probe {
@@ -103,26 +102,25 @@ async fn lost_handshakes(addr: &str) -> Option<usize> {
     is_valid.then(|| results.iter().filter(|result| result.is_err()).count())
 }
 
-/// Races direct probes against relayed ones, and counts those that lose. A busy peer delays both. Unlike a handshake,
-/// this also sees beyond a proxy.
-async fn overtaken_probes(peers: &Peers, peer: &NodeAddr, relay: &NodeAddr) -> usize {
-    let (began, mut overtaken) = (Instant::now(), 0);
-    for _ in 0..RACES {
-        if began.elapsed() >= EVERY / 2 {
-            break;
-        }
+/// Races direct probes against relayed ones. A busy peer delays both. Unlike a handshake, this also sees beyond a
+/// proxy.
+async fn race_probes(peers: &Peers, peer: &NodeAddr, relay: &NodeAddr) -> Vec<Race> {
+    let (began, mut races) = (Instant::now(), Vec::new());
+    while races.len() < RACES && began.elapsed() < EVERY / 2 {
         let sent = Instant::now();
         let direct =
             async { (peers.probe(&peer.node, &peer.addr, 0, TIMEOUT_MS).await.is_ok(), sent.elapsed()) };
         let relayed = async { (peers.probe_through(relay, &peer.node, TIMEOUT_MS).await, sent.elapsed()) };
-        let ((_, direct), (has_responded, relayed)) = join(direct, relayed).await;
-        if !has_responded || relayed >= direct + WINNING_LEAD {
-            // The other path has delays too, so they are not this link's.
-            return 0;
-        }
-        overtaken += usize::from(direct >= 2 * relayed + WINNING_LEAD);
+        let ((_, direct), (true, relayed)) = join(direct, relayed).await else { break };
+        races.push(if direct >= 2 * relayed + WINNING_LEAD {
+            Race::Lost
+        } else if relayed >= direct + WINNING_LEAD {
+            Race::Won
+        } else {
+            Race::Level
+        });
     }
-    overtaken
+    races
 }
 
 fn log_changes(before: &[UnreachableNode], after: &[UnreachableNode]) {

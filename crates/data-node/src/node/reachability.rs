@@ -40,11 +40,14 @@ pub(super) const HANDSHAKES: usize = 16;
 /// A link is lossy once two measurements in a row lose this many. At 20 % loss in each direction, 96 % of the measurements
 /// do, and at 1 % loss, 0.4 % do. One is not enough, since a burst of clients may overflow the peer's accept queue.
 const LOSSY_HANDSHAKES: usize = 3;
-/// A link is also lossy once relayed probes have overtaken this many direct ones, in consecutive measurements.
-const LOSSY_OVERTAKEN: usize = 4;
+/// Races are a sequential test (Wald, 1945): each adds its [`Race::weight`] to a score, until that reaches a bound.
+/// Four lost races reach the upper bound, even with a few level ones between them.
+const LOSSY_SCORE: i32 = 20;
+/// At 30 % loss in each direction, half of the races are lost, so about 1 test in 10,000 ends at this bound.
+const CLEAN_SCORE: i32 = -16;
 /// A lossy link has recovered after this many rounds without a loss.
 const CLEAN_ROUNDS: u64 = 5;
-/// The pause after a measurement without a loss, in rounds. A distant or busy peer is slow in every round.
+/// The pause after the measurements have cleared a link, in rounds. A distant or busy peer is slow in every round.
 const MEASURE_PAUSE_ROUNDS: u64 = 5;
 
 /// What a round does for one peer, besides probing it directly.
@@ -66,6 +69,27 @@ pub(super) enum Probe {
     Failed(String),
 }
 
+/// The result of a race between a direct and a relayed probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Race {
+    /// The direct probe was so much slower that it must have lost a packet.
+    Lost,
+    Level,
+    /// The relayed probe was much slower. So something besides this link causes delays.
+    Won,
+}
+
+impl Race {
+    /// The score rises on average if more than one race in seven is lost.
+    fn weight(&self) -> i32 {
+        match self {
+            Self::Lost => 6,
+            Self::Level => -1,
+            Self::Won => -3,
+        }
+    }
+}
+
 /// The result of a [`Check`].
 #[derive(Clone, Debug)]
 pub(super) struct Checked {
@@ -75,8 +99,8 @@ pub(super) struct Checked {
     pub(super) relay: Option<NodeAddr>,
     /// How many of the [`HANDSHAKES`] timed out, if the loss was measured.
     pub(super) lost: Option<usize>,
-    /// How many direct probes of that measurement were overtaken by relayed ones.
-    pub(super) overtaken: usize,
+    /// The races of that measurement. There are none if no relay responded.
+    pub(super) races: Vec<Race>,
 }
 
 /// A watched link. Times are numbers of rounds.
@@ -91,8 +115,8 @@ struct Link {
     measures_from: u64,
     /// The handshakes that the last measurement lost.
     lost: usize,
-    /// The probes that were overtaken since the last measurement without one.
-    overtaken: usize,
+    /// The sum of the races' weights since the link was last cleared.
+    score: i32,
     lossy_until: Option<u64>,
     /// How often the direct probe has failed while a relayed one succeeded.
     bypassed: u32,
@@ -117,13 +141,15 @@ impl Link {
     }
 
     fn record(&mut self, checked: Checked, round: u64) {
-        self.record_loss(checked.lost, checked.overtaken, round);
+        self.record_loss(checked.lost, &checked.races, round);
         let is_lossy = self.lossy_until.is_some();
         if checked.direct != Probe::Prompt || is_lossy {
             self.watched_until = round + WATCHED_ROUNDS;
         }
         if let Probe::Failed(cause) = checked.direct {
             (self.failures, self.cause) = (self.failures.saturating_add(1), cause);
+            // The link may have changed since it was cleared.
+            self.measures_from = round;
             // One long outage counts once, so the link is trusted again as soon as it is repaired.
             let is_new = self.failures == 1 || self.relay.is_none();
             self.bypassed = self.bypassed.saturating_add((is_new && checked.relay.is_some()).into());
@@ -141,15 +167,19 @@ impl Link {
         self.relay = checked.relay.filter(|_| needs_relay);
     }
 
-    fn record_loss(&mut self, lost: Option<usize>, overtaken: usize, round: u64) {
+    fn record_loss(&mut self, lost: Option<usize>, races: &[Race], round: u64) {
         // A link that loses everything is broken, which the probes report.
         if let Some(lost) = lost.filter(|lost| *lost < HANDSHAKES) {
-            self.overtaken = if overtaken == 0 { 0 } else { self.overtaken.saturating_add(overtaken) };
-            let is_proven = lost.min(self.lost) >= LOSSY_HANDSHAKES || self.overtaken >= LOSSY_OVERTAKEN;
-            if lost == 0 && overtaken == 0 {
-                self.measures_from = round + MEASURE_PAUSE_ROUNDS;
-            } else if self.lossy_until.is_some() || is_proven {
+            // Without races, two measurements without a lost handshake clear the link.
+            let weight =
+                if races.is_empty() { CLEAN_SCORE / 2 } else { races.iter().map(Race::weight).sum() };
+            self.score = (self.score + weight).clamp(CLEAN_SCORE, LOSSY_SCORE);
+            let is_proven = lost.min(self.lost) >= LOSSY_HANDSHAKES || self.score == LOSSY_SCORE;
+            let has_loss = lost > 0 || races.contains(&Race::Lost);
+            if has_loss && (self.lossy_until.is_some() || is_proven) {
                 self.lossy_until = Some(round + CLEAN_ROUNDS);
+            } else if !has_loss && self.score == CLEAN_SCORE {
+                (self.score, self.measures_from) = (0, round + MEASURE_PAUSE_ROUNDS);
             }
             self.lost = lost;
         }

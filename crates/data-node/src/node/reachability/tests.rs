@@ -18,8 +18,8 @@ struct Network {
     broken: Vec<(usize, usize)>,
     /// The peers that respond slowly, and how many handshakes with each are lost.
     slow: BTreeMap<usize, usize>,
-    /// How many probes of a slow peer are overtaken in each measurement.
-    overtaken: usize,
+    /// The results of the races in each measurement.
+    races: Vec<Race>,
 }
 
 impl Network {
@@ -46,7 +46,7 @@ impl Network {
             peer,
             direct,
             relay,
-            overtaken: self.overtaken,
+            races: self.races.clone(),
             lost: measures_loss.then(|| self.slow.get(&to).copied().unwrap_or(0)),
         }
     }
@@ -155,11 +155,35 @@ fn node_is_cut_off_only_if_it_misses_most_of_the_ring() {
 
 #[test]
 fn loss_behind_a_proxy_shows_in_overtaken_probes() {
-    let network = Network { slow: [(1, 0)].into(), overtaken: 2, ..Network::of(3) };
+    let network = Network { slow: [(1, 0)].into(), races: vec![Race::Lost; 2], ..Network::of(3) };
     network.run(2);
     assert!(network.reports().is_empty());
     network.run(1);
     assert_eq!(network.reports(), ["d01: the link loses packets; requests go through d02"]);
+}
+
+#[test]
+fn inconclusive_races_do_not_delay_the_detection_of_loss() {
+    use Race::{Level, Lost, Won};
+    let mut network = Network { slow: [(1, 0)].into(), ..Network::of(3) };
+    network.run(1);
+    // A first probe has to connect, a busy relay is late, and a lossy link wins some races.
+    for races in [&[Won][..], &[Lost, Level, Lost], &[Level, Level], &[Lost, Won], &[Lost, Lost]] {
+        assert!(network.reports().is_empty());
+        network.races = races.to_vec();
+        network.run(1);
+    }
+    assert_eq!(network.reports(), ["d01: the link loses packets; requests go through d02"]);
+}
+
+#[test]
+fn busy_peer_that_loses_some_races_is_not_reported() {
+    for others in [vec![Race::Level; 7], vec![Race::Won; 2]] {
+        let races = [vec![Race::Lost], others].concat();
+        let network = Network { slow: [(1, 0)].into(), races, ..Network::of(3) };
+        network.run(100);
+        assert!(network.reports().is_empty());
+    }
 }
 
 #[test]
