@@ -38,6 +38,10 @@ pub(super) use threads::{SearchThreads, StoreThreads};
 pub(super) const PERMIT_WAIT: Duration = Duration::from_secs(1);
 /// Running searches per core. While one waits for other nodes, another can run.
 const SEARCHES_PER_CORE: usize = 2;
+/// A search that has run for this long no longer counts among those, so that short searches can overtake it.
+const LONG_SEARCH: Duration = Duration::from_millis(100);
+/// Long searches per core. They share the cores, so with many more, all would miss their deadlines.
+const LONG_SEARCHES_PER_CORE: usize = 8;
 /// Running or queued searches per core.
 const HELD_SEARCHES_PER_CORE: usize = 64;
 /// The limit on concurrent reads, and separately on concurrent writes. Most of them wait for a disk or a primary.
@@ -89,14 +93,45 @@ impl Permits {
     }
 }
 
+/// The permits of the searches that are running.
+pub(super) struct Running {
+    pub(super) short: Permits,
+    long: Permits,
+}
+
+impl Running {
+    fn new(cores: usize) -> Self {
+        Self {
+            short: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
+            long: Permits::new(LONG_SEARCHES_PER_CORE * cores, "searches"),
+        }
+    }
+
+    /// Runs a search under a `permit` for a short one. If it lasts, it passes that on, and counts as long. It may
+    /// have much work, or wait for a primary.
+    pub(super) async fn run<T>(&self, permit: Permit, search: impl Future<Output = T>) -> T {
+        let holding = async {
+            tokio::time::sleep(LONG_SEARCH).await;
+            let _long = self.long.free.acquire().await;
+            drop(permit);
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            found = search => found,
+            never = holding => never,
+        }
+    }
+}
+
 /// All limits of a node.
 pub(super) struct Limits {
     pub(super) searches: Permits,
-    /// Held while shards are being searched, but not while the search waits for a primary.
-    pub(super) running_searches: Permits,
+    /// Held while shards are being searched, but not between two attempts.
+    pub(super) running_searches: Running,
     pub(super) reads: Permits,
     pub(super) stale_searches: Permits,
-    pub(super) running_stale_searches: Permits,
+    pub(super) running_stale_searches: Running,
     pub(super) stale_reads: Permits,
     pub(super) writes: Permits,
     /// One permit for each key being written.
@@ -111,10 +146,10 @@ impl Limits {
     pub(super) fn new(cores: usize) -> Self {
         Self {
             searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
-            running_searches: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
+            running_searches: Running::new(cores),
             reads: Permits::new(HELD_REQUESTS, "reads"),
             stale_searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
-            running_stale_searches: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
+            running_stale_searches: Running::new(cores),
             stale_reads: Permits::new(HELD_REQUESTS, "reads"),
             writes: Permits::new(HELD_REQUESTS, "writes"),
             keys: Permits::new(HELD_KEYS as usize, "writes"),

@@ -169,12 +169,11 @@ impl<S: ShardStore> Gateway<S> {
         let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
         let mut pending = self.map(&attempts).await.map(|map| routes.plan(&map, options.shards(&map)))?;
         while !pending.is_empty() && !attempts.is_over() {
-            let Ok(permit) = timeout_at(attempts.deadline, running.take_waiting()).await else { break };
+            let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
             let permit = permit?;
             let asked = self.by_node(&pending, options, &mut routes, &mut attempts)?;
             let calls = asked.values().map(|shards| self.search_node(shards, &query, options, &attempts));
-            let answers = join_all(calls).await;
-            drop(permit);
+            let answers = running.run(permit, join_all(calls)).await;
             for (NodeShards { at, shards, .. }, answer) in asked.values().zip(answers) {
                 let ids = shards.iter().map(|(shard, _)| *shard);
                 match answer {

@@ -201,3 +201,15 @@ async fn panic_in_a_search_frees_its_core() {
     assert_eq!(job(&threads.search(), || panic!("a damaged file")).await, None::<()>);
     assert_eq!(job(&threads.search(), || 8).await, Some(8));
 }
+
+#[tokio::test(start_paused = true)]
+async fn long_searches_let_short_ones_start_up_to_a_limit() {
+    let (running, mut searches) = (Arc::new(Running::new(1)), tokio::task::JoinSet::new());
+    for _ in 0..LONG_SEARCHES_PER_CORE + SEARCHES_PER_CORE {
+        let (permit, running) = (running.short.take_waiting().await.unwrap(), running.clone());
+        searches.spawn(async move { running.run(permit, std::future::pending::<()>()).await });
+    }
+    running.short.take_waiting().await.unwrap_err();
+    searches.shutdown().await;
+    assert_eq!(running.run(running.short.take().unwrap(), async { 7 }).await, 7);
+}

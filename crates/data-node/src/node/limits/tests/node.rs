@@ -198,7 +198,7 @@ async fn excess_searches_are_rejected_and_block_nothing() {
     let mut searches: Vec<_> = searches.collect();
     let (mut refused, mut rest) = (0, Vec::new());
     // Searches that hold a permit keep waiting for the database. All others are eventually rejected.
-    while searches.len() + rest.len() > SEARCHES_PER_CORE * cores {
+    while searches.len() + rest.len() > (SEARCHES_PER_CORE + LONG_SEARCHES_PER_CORE) * cores {
         for search in std::mem::take(&mut searches) {
             if search.is_finished() {
                 assert_eq!(search.await.unwrap().unwrap_err(), RequestError::Overloaded("searches"));
