@@ -3,17 +3,20 @@
 //! A primary can't tell whether its replicas have failed, or whether it is cut off from them. If it is cut off and drops
 //! them, no copy that other nodes reach can take over. So the leader holds such a proposal until the reports of all nodes
 //! show which side is at fault (`liveness/suspicion.rs`). If it is the primary, a failover ends its epoch, and the state
-//! machine rejects the proposal. Otherwise, or if the reports stay inconclusive, the proposal goes ahead.
+//! machine rejects the proposal. If the network has split so that no single node is at fault, the side with the shard's
+//! majority takes over. Otherwise, or if the reports stay inconclusive, the proposal goes ahead.
 //!
 //! The leader only delays the proposal, as the network could. So this needs no rule in the log, and nothing of the
 //! data nodes.
+
+use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Report;
 
 use crate::leader_view::{Fitness, LeaderView};
 use crate::liveness::Suspicions;
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, ShardRow};
 
 /// A primary that drops an unresponsive replica sends a heartbeat about it, which arrives within this time of the proposal.
 const REPORT_LAG_MS: u64 = 600;
@@ -62,4 +65,22 @@ pub(crate) fn must_wait(
             None => waited_ms < REPORT_LAG_MS || !leader_view.nodes.contains_key(node),
         }
     })
+}
+
+/// Returns the in-sync copies among `unreached`, the nodes that the shard's primary can't reach, if they could serve
+/// without it: they are a majority, and reach each other.
+pub(super) fn majority_among<'a>(
+    leader_view: &LeaderView,
+    shard: &'a ShardRow,
+    unreached: &BTreeSet<NodeId>,
+) -> Option<Vec<&'a NodeId>> {
+    let suspicions = leader_view.liveness.suspicions();
+    let is_fit = |node: &&NodeId| {
+        !suspicions.is_suspected(node) && leader_view.fitness(node, shard.id) != Fitness::Unfit
+    };
+    let copies: Vec<_> =
+        shard.in_sync.iter().filter(|node| unreached.contains(*node)).filter(is_fit).collect();
+    let reaches_all = |by: &&NodeId| copies.iter().all(|of| suspicions.reported_since_ms(by, of).is_none());
+    let is_majority = 2 * copies.len() > shard.full_copies().count() && copies.iter().all(reaches_all);
+    is_majority.then_some(copies)
 }

@@ -1,5 +1,6 @@
 //! Decides which data nodes to declare down or alive. Such a declaration is a *verdict*. Also decides which replicas replace the
-//! primaries on down nodes, and on nodes that the leader suspects (`src/liveness/suspicion.rs`).
+//! primaries on down nodes, on nodes that the leader suspects (`src/liveness/suspicion.rs`), and those that can't reach their
+//! shard's majority (`minority.rs`).
 //!
 //! A node is declared down only once its lease has expired. A suspected node's primaries are replaced without that wait.
 
@@ -9,6 +10,7 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
+use super::minority::majority_among;
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, Metadata, ShardRow};
 use crate::migration::Answering;
@@ -53,11 +55,25 @@ impl Verdicts {
         for node in
             metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node) || is_suspected(node))
         {
-            let led = metadata.shards_of(node).filter_map(|id| metadata.shard(id));
             // A primary that is only suspected may still work, so it is not replaced by a copy that is suspected too.
             let may_take_over =
                 |to: &NodeId| answering.is_alive(to) && (counts_as_down(node) || !is_suspected(to));
-            for shard in led.filter(|shard| shard.primary.as_ref() == Some(node) && !shard.lost) {
+            for shard in led_by(metadata, node) {
+                changes.extend(failover(metadata, may_take_over, leader_view, shard, &mut primaries));
+            }
+        }
+        for (node, unreached) in leader_view.liveness.suspicions().broken_links() {
+            // One node is no majority. The primaries of failed nodes were replaced above.
+            if unreached.len() < 2
+                || counts_as_down(node)
+                || is_suspected(node)
+                || !metadata.is_fenced_by_copies(node)
+            {
+                continue;
+            }
+            for shard in led_by(metadata, node).filter(|shard| !shard.founding) {
+                let Some(majority) = majority_among(leader_view, shard, unreached) else { continue };
+                let may_take_over = |to: &NodeId| answering.is_alive(to) && majority.contains(&to);
                 changes.extend(failover(metadata, may_take_over, leader_view, shard, &mut primaries));
             }
         }
@@ -67,6 +83,11 @@ impl Verdicts {
     pub(super) fn answering<'a>(&'a self, metadata: &'a Metadata) -> Answering<'a> {
         Answering { metadata, going_down: &self.going_down, returning: &self.returning }
     }
+}
+
+fn led_by<'a>(metadata: &'a Metadata, node: &'a NodeId) -> impl Iterator<Item = &'a ShardRow> {
+    let shards = metadata.shards_of(node).filter_map(|id| metadata.shard(id));
+    shards.filter(move |shard| shard.primary.as_ref() == Some(node) && !shard.lost)
 }
 
 /// Picks the new primary among the in-sync copies that may take over. Prefers a copy that is not suspected, then a fit one, then

@@ -158,9 +158,8 @@ impl LeaderView {
 
     /// Returns the nodes whose link with the shard's primary is broken, although neither end is unreachable.
     pub(crate) fn apart_from_primary<'a>(&'a self, shard: &'a ShardRow) -> impl Iterator<Item = &'a NodeId> {
-        let links = self.liveness.troubles().reach().disputed();
-        let ends = links.flat_map(|link| [(&link.by, &link.of), (&link.of, &link.by)]);
-        ends.filter(|(end, _)| shard.primary.as_ref() == Some(*end)).map(|(_, other)| other)
+        let ends = self.liveness.troubles().reach().disputed_ends();
+        shard.primary.iter().filter_map(|primary| ends.get(primary)).flatten()
     }
 
     /// Returns the nodes that have probably failed, with their addresses. A node that is cut off may still be reachable.
@@ -191,7 +190,7 @@ impl LeaderView {
     pub(crate) fn ailing(&self, metadata: &Metadata) -> BTreeSet<ShardId> {
         let troubles = self.liveness.troubles();
         let nodes = troubles.reach().nodes().map(|(node, _)| node).chain(self.liveness.suspicions().nodes());
-        let ends = troubles.reach().disputed().flat_map(|link| [&link.by, &link.of]);
+        let ends = troubles.reach().disputed_ends().keys();
         let cut_off = nodes.chain(ends).flat_map(|node| metadata.shards_of(node));
         let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
         cut_off.chain(failing).collect()

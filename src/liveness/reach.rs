@@ -39,7 +39,7 @@ const CONFIRMED_INTERVALS: u64 = 2;
 /// Heartbeat intervals without a report after which a node is trusted again.
 pub(super) const FORGOTTEN_INTERVALS: u64 = 10;
 
-/// The maximum number of reports retained per node, and of disputed reports. They are only for display.
+/// The maximum number of reports retained per node. They are only for display.
 const MAX_REPORTS: usize = 16;
 
 /// One data node's report that it can't reach another.
@@ -87,7 +87,11 @@ pub(super) struct LastContact {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Reach {
     nodes: BTreeMap<NodeId, Unreached>,
+    /// Ascending by the reported node, and then by the reporter.
     disputed: Vec<Disputed>,
+    /// The other ends of each node's persistent disputed links, in either direction.
+    #[serde(default)]
+    ends: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 /// An inconclusive report.
@@ -113,6 +117,16 @@ impl Reach {
     /// faulty.
     pub(crate) fn disputed(&self) -> impl Iterator<Item = &Complaint> {
         self.disputed.iter().filter(|disputed| disputed.goes_on).map(|disputed| &disputed.complaint)
+    }
+
+    /// Returns whether [`Reach::disputed`] has the report of `by` about `of`.
+    pub(super) fn is_disputed(&self, by: &NodeId, of: &NodeId) -> bool {
+        find(&self.disputed, by, of).is_some_and(|disputed| disputed.goes_on)
+    }
+
+    /// Returns the nodes at the ends of those links, each with the nodes at the other ends.
+    pub(crate) fn disputed_ends(&self) -> &BTreeMap<NodeId, BTreeSet<NodeId>> {
+        &self.ends
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -166,17 +180,30 @@ impl Reach {
             known.complaints = complaints;
         }
         self.nodes.values_mut().for_each(|known| known.age_ms = now_ms.saturating_sub(known.since_ms));
-        disputed.truncate(MAX_REPORTS);
-        let known = std::mem::take(&mut self.disputed);
-        let dated = disputed.into_iter().map(|complaint| {
-            let is_same = |known: &&Disputed| {
-                (&known.complaint.by, &known.complaint.of) == (&complaint.by, &complaint.of)
-            };
-            let since_ms = known.iter().find(is_same).map_or(now_ms, |known| known.since_ms);
-            Disputed { complaint, since_ms, goes_on: now_ms >= since_ms.saturating_add(confirmed_ms) }
-        });
-        self.disputed = dated.collect();
+        self.set_disputed(disputed, now_ms, confirmed_ms);
     }
+
+    /// Replaces the inconclusive reports. Those that have lasted for `confirmed_ms` count as persistent.
+    fn set_disputed(&mut self, mut complaints: Vec<Complaint>, now_ms: u64, confirmed_ms: u64) {
+        complaints.sort();
+        let known = std::mem::take(&mut self.disputed);
+        self.ends.clear();
+        for complaint in complaints {
+            let Complaint { by, of, .. } = &complaint;
+            let since_ms = find(&known, by, of).map_or(now_ms, |known| known.since_ms);
+            let goes_on = now_ms >= since_ms.saturating_add(confirmed_ms);
+            if goes_on {
+                self.ends.entry(by.clone()).or_default().insert(of.clone());
+                self.ends.entry(of.clone()).or_default().insert(by.clone());
+            }
+            self.disputed.push(Disputed { complaint, since_ms, goes_on });
+        }
+    }
+}
+
+fn find<'a>(sorted: &'a [Disputed], by: &NodeId, of: &NodeId) -> Option<&'a Disputed> {
+    let at = sorted.binary_search_by(|one| (&one.complaint.of, &one.complaint.by).cmp(&(of, by)));
+    sorted.get(at.ok()?)
 }
 
 /// The reports that involve one node: who reports it (`by`), and whom it reports (`of`).

@@ -19,7 +19,8 @@
 //! Two reports of silence are not enough, because an overloaded node is slow for all its peers at once.
 //!
 //! A report may also mean that the reporter is at fault. A reporter is *cut off* if at least two of the nodes that it reports
-//! keep sending heartbeats, and have fewer broken links than it has. It can't replicate, so it is suspected too.
+//! keep sending heartbeats, and have fewer broken links than it has. It can't replicate, so it is suspected too. If both
+//! ends have as many broken links, neither is suspected, and `coordinator/minority.rs` decides for each shard.
 //!
 //! If a node lost primary roles because it was suspected, a *cooldown* starts when the node has recovered. During the cooldown,
 //! the node gets a primary role only if that repairs a shard. The cooldown doubles, up to a limit, each time the node loses roles
@@ -148,6 +149,9 @@ pub(crate) struct Suspicions {
     /// By reported node, then by reporter.
     reports: BTreeMap<NodeId, BTreeMap<NodeId, Report>>,
     nodes: BTreeMap<NodeId, Suspicion>,
+    /// See [`Suspicions::broken_links`].
+    #[serde(default)]
+    broken_links: BTreeMap<NodeId, BTreeSet<NodeId>>,
     quorum: Quorum,
 }
 
@@ -186,6 +190,11 @@ impl Suspicions {
     /// Returns since when `by` has been reporting `of`.
     pub(crate) fn reported_since_ms(&self, by: &NodeId, of: &NodeId) -> Option<u64> {
         Some(self.reports.get(of)?.get(by)?.broken_since_ms)
+    }
+
+    /// Returns the working nodes that each node has been reporting for so long that it is known which are cut off.
+    pub(crate) fn broken_links(&self) -> &BTreeMap<NodeId, BTreeSet<NodeId>> {
+        &self.broken_links
     }
 
     /// Returns how long after a report the leader knows whether either node is cut off. A second report has to arrive,
@@ -258,7 +267,14 @@ impl Suspicions {
             }
         }
         let working = |node: &NodeId| contact(node).filter(|_| !confirmed.contains_key(node));
-        let mut cut_off = cut_off(metadata, &self.reports, working);
+        let links = links_between(metadata, &self.reports, working);
+        self.broken_links.clear();
+        for &(by, of, report, contact) in &links {
+            if contact.heard_ms >= report.broken_since_ms.saturating_add(2 * REPORT_SPREAD_MS) {
+                self.broken_links.entry(by.clone()).or_default().insert(of.clone());
+            }
+        }
+        let mut cut_off = cut_off(metadata, links);
         for node in cut_off.keys() {
             self.nodes.entry((*node).clone()).or_default();
         }
@@ -288,8 +304,7 @@ fn confirm(
     };
     let reports: Vec<_> = reports.iter().filter(counts).collect();
     // Otherwise, for as long as one link is broken or flaps, each late heartbeat at its ends would cause a failover.
-    let has_bad_link = |by: &NodeId| reach.disputed().any(|link| link.by == *by && link.of == row.id);
-    if matches!(reports[..], [(by, only)] if only.is_about_link(own) || has_bad_link(by)) {
+    if matches!(reports[..], [(by, only)] if only.is_about_link(own) || reach.is_disputed(by, &row.id)) {
         return None;
     }
     let stands = |sign_ms: u64| own.heard_ms <= sign_ms.saturating_add(IN_FLIGHT_MS);
@@ -302,24 +317,32 @@ fn confirm(
     (has_second_sign && !reports.is_empty()).then(|| reports.into_iter().map(|(by, _)| by.clone()).collect())
 }
 
-/// Returns the nodes that are cut off, each with the nodes that show it. `working` returns the contact of a node that has
-/// not failed, as far as the leader knows.
-fn cut_off<'a>(
+/// A reporter, the reported node, the report, and the reported node's contact.
+type Link<'a> = (&'a NodeId, &'a NodeId, &'a Report, Contact);
+
+/// Returns the reports between working nodes. `working` returns the contact of a node that has not failed, as far as the
+/// leader knows.
+fn links_between<'a>(
     metadata: &Metadata,
     reports: &'a BTreeMap<NodeId, BTreeMap<NodeId, Report>>,
     working: impl Fn(&NodeId) -> Option<Contact>,
-) -> BTreeMap<&'a NodeId, Vec<NodeId>> {
+) -> Vec<Link<'a>> {
+    let all =
+        reports.iter().flat_map(|(of, reports)| reports.iter().map(move |(by, report)| (by, of, report)));
+    let current = all.filter(|(by, of, report)| {
+        working(by).is_some() && metadata.node(of).is_some_and(|row| row.addr == report.addr)
+    });
+    current.filter_map(|(by, of, report)| Some((by, of, report, working(of)?))).collect()
+}
+
+/// Returns the nodes that are cut off, each with the nodes that show it.
+fn cut_off<'a>(metadata: &Metadata, links: Vec<Link<'a>>) -> BTreeMap<&'a NodeId, Vec<NodeId>> {
     let (mut broken, mut lasting) = (BTreeMap::<&NodeId, BTreeSet<&NodeId>>::new(), Vec::new());
-    for (of, reports) in reports {
-        let is_current = |report: &Report| metadata.node(of).is_some_and(|row| row.addr == report.addr);
-        for (by, report) in reports.iter().filter(|(by, report)| is_current(report) && working(by).is_some())
-        {
-            let Some(contact) = working(of) else { continue };
-            broken.entry(by).or_default().insert(of);
-            broken.entry(of).or_default().insert(by);
-            if report.is_about_link(contact) {
-                lasting.push((by, of));
-            }
+    for (by, of, report, contact) in links {
+        broken.entry(by).or_default().insert(of);
+        broken.entry(of).or_default().insert(by);
+        if report.is_about_link(contact) {
+            lasting.push((by, of));
         }
     }
     let mut found = BTreeMap::<&NodeId, Vec<NodeId>>::new();

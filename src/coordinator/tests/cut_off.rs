@@ -57,6 +57,25 @@ fn primary_that_cannot_call_its_replicas_is_replaced_before_it_drops_them() {
 }
 
 #[test]
+fn majority_of_a_shard_takes_over_if_both_sides_have_as_many_broken_links() {
+    for are_replicas_connected in [true, false] {
+        let mut world = fenced();
+        let shard = led_by_d1(&world);
+        for (near, far) in
+            ["d1", "d4"].map(id).iter().flat_map(|near| shard.replicas.iter().map(move |far| (near, far)))
+        {
+            break_link(&mut world, near, far);
+            break_link(&mut world, far, near);
+        }
+        if !are_replicas_connected {
+            break_link(&mut world, &shard.replicas[0], &shard.replicas[1]);
+        }
+        assert_eq!(propose(&mut world, &shard, &[]).1, !are_replicas_connected);
+        assert_eq!(world.metadata.shard(shard.id).unwrap().in_sync, shard.in_sync, "no copy was dropped");
+    }
+}
+
+#[test]
 fn proposal_that_keeps_a_majority_is_not_held() {
     let mut world = fenced();
     let shard = led_by_d1(&world);

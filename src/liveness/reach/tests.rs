@@ -146,3 +146,16 @@ fn new_incarnation_clears_the_reports() {
     reach.observe(Vec::new(), heard, (12_500, INTERVAL_MS));
     assert!(reach.is_empty());
 }
+
+#[test]
+fn every_link_of_a_split_between_zones_is_known() {
+    let pairs = (0..5).flat_map(|near| (5..10).flat_map(move |far| [(near, far), (far, near)]));
+    let complaint = |(by, of)| Complaint { by: id(by), of: id(of), detail: String::new() };
+    let mut reach = Reach::default();
+    for now_ms in [0, CONFIRMED_INTERVALS * INTERVAL_MS] {
+        reach.observe(pairs.clone().map(complaint).collect(), |_| None, (now_ms, INTERVAL_MS));
+        assert!(pairs.clone().all(|(by, of)| reach.is_disputed(&id(by), &id(of)) == (now_ms > 0)));
+    }
+    assert_eq!(reach.disputed_ends()[&id(9)], (0..5).map(id).collect());
+    assert!(!reach.is_disputed(&id(0), &id(1)));
+}
