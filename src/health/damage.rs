@@ -109,7 +109,10 @@ fn repaired(state: &Metadata, now_ms: u64) -> Option<Finding> {
     let copies = recent(state, now_ms).filter_map(|row| {
         let DamageCounts { repaired_rows, repaired_files, .. } = row.counts;
         let (rows, files) = (counted(repaired_rows, "row"), counted(repaired_files, "file"));
-        let text = format!("shard {} on {} ({rows}, {files})", row.shard, row.node);
+        let text = match row.shard {
+            Some(shard) => format!("shard {shard} on {} ({rows}, {files})", row.node),
+            None => format!("the data directory of {} ({files})", row.node),
+        };
         (repaired_rows > 0 || repaired_files > 0).then_some((&row.node, text))
     });
     let (nodes, texts): (BTreeSet<&NodeId>, Vec<String>) = copies.unzip();

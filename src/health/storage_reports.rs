@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{BlockedCompaction, CopyIntegrity, IntegrityReport, VerifyRequest};
+use ruvector_cluster_protocol::wire::{
+    BlockedCompaction, CopyIntegrity, IntegrityReport, NodeFiles, VerifyRequest,
+};
 
 use crate::metadata::Metadata;
 use crate::metadata::integrity::{UnresolvedRows, VerificationResult, VerificationRow};
@@ -25,6 +27,10 @@ impl StorageReport {
         self.integrity.as_ref().map_or(&[], |integrity| &integrity.copies)
     }
 
+    pub(crate) fn node_files(&self) -> Option<&NodeFiles> {
+        self.integrity.as_ref()?.node_files.as_ref()
+    }
+
     /// Drops unknown shards, and whatever exceeds the protocol's limits.
     pub(crate) fn bounded(mut self, state: &Metadata) -> Self {
         let Some(integrity) = &mut self.integrity else { return self };
@@ -37,6 +43,9 @@ impl StorageReport {
             for text in lists.into_iter().flatten().chain([&mut copy.detail]).chain(&mut copy.kept) {
                 text.truncate(text.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
             }
+        }
+        if let Some(NodeFiles { detail, .. }) = &mut integrity.node_files {
+            detail.truncate(detail.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
         }
         // Unlike the truncated values, a clone has no spare capacity.
         Self { integrity: Some(integrity.clone()), ..self }

@@ -55,10 +55,11 @@ impl DamageCounts {
 }
 
 /// What an incarnation of a data node has found in one copy so far.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DamageRecord {
-    pub(crate) shard: ShardId,
+    /// `None` for the node's own files.
+    pub(crate) shard: Option<ShardId>,
     pub(crate) counts: DamageCounts,
     pub(crate) lost_rows: u64,
     pub(crate) differing_rows: u64,
@@ -74,7 +75,7 @@ pub(crate) struct DamageRecord {
 #[serde(deny_unknown_fields)]
 pub(crate) struct DamageRow {
     pub(crate) node: NodeId,
-    pub(crate) shard: ShardId,
+    pub(crate) shard: Option<ShardId>,
     pub(super) incarnation: Incarnation,
     pub(crate) counts: DamageCounts,
     pub(super) lost_rows: u64,

@@ -7,8 +7,10 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+use ruvector_cluster_protocol::wire::NodeFiles;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 /// The start of a file with a checksum. Eight hexadecimal digits follow.
 const CHECKSUM_FIELD: &str = "{\n  \"checksum\": \"";
@@ -62,7 +64,7 @@ pub(crate) fn write_with_spare(file: &Path, value: &impl Serialize) -> io::Resul
 pub(crate) fn read_with_spare<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
     let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
     let error = match read_json(file) {
-        Err(error) if is_missing(&error) || error.kind() == io::ErrorKind::InvalidData => error,
+        Err(error) if is_missing(&error) || is_damaged(&error) => error,
         // A file that can't be accessed may be intact, and must not be replaced.
         read => return read.map(Some),
     };
@@ -77,16 +79,39 @@ pub(crate) fn read_with_spare<T: DeserializeOwned>(file: &Path) -> io::Result<Op
     }
 }
 
-/// Writes `file` and its spare, unless both hold `value`. A failure is only logged, so that a node can start
-/// on a full disk.
-pub(crate) fn restore_with_spare(file: &Path, value: &impl Serialize) {
-    let expected = encode_json(value).ok();
-    let is_intact = |path: &Path| fs::read_to_string(path).ok() == expected;
-    if !(is_intact(file) && is_intact(&spare_of(file)))
-        && let Err(error) = write_with_spare(file, value)
-    {
-        tracing::warn!(file = %file.display(), %error, "cannot restore the file or its spare copy");
+/// Writes `file` and its spare, unless both hold `value`, and counts damage in `findings`. A failure is only
+/// logged, so that a node can start on a full disk.
+pub(crate) fn restore_with_spare(file: &Path, value: &impl Serialize, findings: &mut NodeFiles) {
+    let (expected, spare) = (encode_json(value).ok(), spare_of(file));
+    if [file, &spare].iter().all(|path| fs::read_to_string(path).ok() == expected) {
+        return;
     }
+    let damage = [file, &spare].into_iter().find_map(|path| {
+        let error = read_json::<IgnoredAny>(path).err()?;
+        // Released builds write no spare.
+        let is_lost = path == file && error.kind() == io::ErrorKind::NotFound;
+        (is_lost || is_damaged(&error)).then(|| format!("{}: {error}", path.display()))
+    });
+    // Damage that could not be repaired is found again.
+    if let Some(detail) = damage.filter(|_| findings.found_files == findings.repaired_files) {
+        tracing::error!(detail, "found a damaged file, which the node will replace; check the disk");
+        (findings.found_files, findings.detail) = (findings.found_files + 1, detail);
+    }
+    match write_with_spare(file, value) {
+        Ok(()) => findings.repaired_files = findings.found_files,
+        Err(error) => {
+            tracing::warn!(file = %file.display(), %error, "cannot restore the file or its spare copy");
+        }
+    }
+}
+
+/// Whether reading a JSON file has failed because of its content, or of a bad sector.
+fn is_damaged(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData || is_eio(error)
+}
+
+pub(crate) fn is_eio(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 /// Makes the entries of `path`'s directory durable.

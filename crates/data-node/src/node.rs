@@ -53,6 +53,7 @@ mod reachability;
 mod readiness;
 mod request_error;
 mod row;
+mod sectors;
 mod serve;
 mod shutdown;
 mod store;
@@ -95,6 +96,7 @@ pub use opening::OpenError;
 use peers::Peers;
 pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
 pub use row::{Row, Space, Stamp, StoreFault};
+pub use sectors::read_around_bad_sectors;
 use shutdown::ServerState;
 pub use store::{ShardStore, View};
 

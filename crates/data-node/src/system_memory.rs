@@ -65,7 +65,14 @@ pub(crate) fn measure() -> Option<MemoryReport> {
 
 /// Whether the process is about to run out of memory.
 pub(crate) fn is_low() -> bool {
-    measure().is_some_and(is_nearly_exhausted)
+    is_low_after(0)
+}
+
+/// Whether it would be, after allocating `bytes`.
+pub(crate) fn is_low_after(bytes: u64) -> bool {
+    let after =
+        |now: MemoryReport| MemoryReport::new(now.available_bytes.saturating_sub(bytes), now.total_bytes);
+    measure().map(after).is_some_and(is_nearly_exhausted)
 }
 
 fn is_nearly_exhausted(memory: MemoryReport) -> bool {

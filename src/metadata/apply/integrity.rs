@@ -85,7 +85,7 @@ impl Tx<'_> {
         if new == DamageCounts::default() && (were_lost, differed) == (lost_rows, differing_rows) {
             return;
         }
-        let about = || About { node: Some(node), shard: Some(shard), migration: None };
+        let about = || About { node: Some(node), shard, migration: None };
         if new.found_rows > 0 || new.found_files > 0 {
             let detail = format!("rows: {}, files: {}; {}", new.found_rows, new.found_files, record.detail);
             self.event("damage_found", about(), detail);
@@ -114,7 +114,8 @@ impl Tx<'_> {
         }
         let (counts, at_ms) = (record.counts.combine(counted, u64::max), self.now_ms());
         let IntegrityRow { verifications, damage, total } = self.integrity_mut();
-        let running = verifications.iter_mut().filter(|row| row.result.is_none() && row.covers(shard));
+        let covers = |row: &VerificationRow| shard.is_none_or(|shard| row.covers(shard));
+        let running = verifications.iter_mut().filter(|row| row.result.is_none() && covers(row));
         for sum in running.map(|row| &mut row.counts).chain([total]) {
             *sum = sum.combine(new, u64::saturating_add);
         }

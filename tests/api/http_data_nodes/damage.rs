@@ -85,3 +85,13 @@ async fn health_says_how_much_space_a_compaction_needs() {
     world.report_copy(1, json!({})).await;
     assert!(!world.get("/v1/health").await.to_string().contains("compaction_blocked"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_to_the_files_of_a_node_reaches_health_and_events() {
+    let world = World::start().await.open().await;
+    let files = json!({"found_files": 1, "repaired_files": 1, "detail": "identity.json: wrong checksum"});
+    world.report_copy(1, json!({"integrity": {"node_files": files}})).await;
+    world.until("/v1/events?kind=damage_repaired", |page| page["events"] != json!([])).await;
+    assert_says(&world.run("events --kind damage_found"), "identity.json: wrong checksum");
+    assert_says(&world.reason("damage_repaired").await["detail"], "the data directory of a (1 file)");
+}

@@ -124,6 +124,8 @@ pub(super) struct Content {
     pub(super) listing: Listing,
     /// As in [`Record::Sum`].
     sum: u64,
+    /// As in [`Base::superseded`].
+    superseded: Position,
     is_unchecked: bool,
     bytes: u64,
     vectors: u64,
@@ -139,6 +141,7 @@ impl Content {
     pub(super) fn start(&mut self, base: Base) {
         self.state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
         self.cuts = base.cuts;
+        self.superseded = self.superseded.max(base.superseded.unwrap_or_default());
         if base.unchecked {
             self.stop_checking();
         }
@@ -171,6 +174,7 @@ impl Content {
             stored_rows: self.stored_rows(),
             cuts: self.cuts.clone(),
             sum: Some(self.sum),
+            superseded: Some(self.superseded),
             unchecked: self.is_unchecked,
             manifest: Some(self.listing.manifest()),
         }
@@ -297,6 +301,9 @@ impl Content {
             self.vectors -= 1;
             self.sum = self.sum.wrapping_sub(expected::term(key, old.position));
             self.clear_stage(key);
+        }
+        if old.in_rows {
+            self.superseded = self.superseded.max(old.position);
         }
     }
 
@@ -455,6 +462,9 @@ impl Content {
         }
         for key in keys {
             self.pending_deletes.remove(key);
+        }
+        if self.fresh.is_empty() && self.pending_deletes.is_empty() && !self.has_damage() {
+            self.superseded = Position::default();
         }
     }
 

@@ -1,8 +1,12 @@
-//! Defines the error by which a database reports that its disk returned wrong data.
+//! Defines the error by which a database reports that its disk returned wrong data. Some databases panic
+//! instead, so the node calls them through [`Guarded`].
 
-use super::row::StoreFault;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::row::{Row, StoreFault};
+use super::store::ShardStore;
 use crate::copies::Failing;
-use crate::replica::Key;
+use crate::replica::{Key, Value};
 
 /// Stored data is damaged. Return this as the [`StoreFault`] of any call of a
 /// [`ShardStore`](super::ShardStore). The node then repairs the data instead of retrying the call, whatever
@@ -51,3 +55,33 @@ pub(super) fn is_damage(error: &StoreFault) -> bool {
 pub(super) fn system_fault(error: &StoreFault) -> Option<Failing> {
     if is_damage(error) { None } else { Failing::told_by(&error.to_string()) }
 }
+
+const PANICKED: &str = "the database panicked";
+
+/// Runs a call of a database, and takes a panic for a damaged file.
+pub(super) fn guard_file<T>(call: impl FnOnce() -> Result<T, StoreFault>) -> Result<T, StoreFault> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(Damage::file(PANICKED).into()))
+}
+
+/// A panic may have broken a database whose files are intact. So a read that panics is no proof of [`Damage`]:
+/// its row is fetched from another copy, but never left behind.
+fn guard_read<T>(call: impl FnOnce() -> Result<T, StoreFault>) -> Result<T, StoreFault> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(PANICKED.into()))
+}
+
+/// The calls of a [`ShardStore`], with an error instead of a panic.
+pub(super) trait Guarded: ShardStore {
+    fn try_get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
+        guard_read(|| self.get(key))
+    }
+
+    fn try_get_adjacent(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, StoreFault> {
+        guard_read(|| self.get_adjacent(keys))
+    }
+
+    fn try_write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
+        guard_file(|| self.write(put, remove))
+    }
+}
+
+impl<S: ShardStore> Guarded for S {}

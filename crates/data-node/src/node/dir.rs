@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::metrics::DiskSpace;
+use ruvector_cluster_protocol::wire::NodeFiles;
 
 use crate::copies::DiskAge;
 use crate::files::{read_with_spare, restore_with_spare, write_with_spare};
@@ -60,6 +61,7 @@ pub struct DataDir {
     age: Mutex<DiskAge>,
     /// Held while a file is written.
     writing: Mutex<()>,
+    findings: Mutex<NodeFiles>,
     _lock: Lock,
 }
 
@@ -143,13 +145,33 @@ impl DataDir {
         fs::create_dir_all(path.join("shards")).map_err(io)?;
         File::open(path).and_then(|dir| dir.sync_all()).map_err(io)?;
         let age = open_age(&path.join(AGE_FILE))?;
-        Ok(Self {
+        let dir = Self {
             path: path.to_owned(),
             stored: Mutex::new(stored),
             age: Mutex::new(age),
             writing: Mutex::default(),
+            findings: Mutex::default(),
             _lock: lock,
-        })
+        };
+        dir.verify_files();
+        Ok(dir)
+    }
+
+    /// Writes the identity, the age and their spares again, if they are damaged or missing. Blocks.
+    pub(super) fn verify_files(&self) {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (stored, age, mut findings) = (self.stored().clone(), self.age(), self.findings());
+        restore_with_spare(&self.path.join(IDENTITY_FILE), &stored, &mut findings);
+        // A node that has never registered has no such file.
+        if age != DiskAge::default() {
+            restore_with_spare(&self.path.join(AGE_FILE), &age, &mut findings);
+        }
+        *self.findings.lock().unwrap_or_else(PoisonError::into_inner) = findings;
+    }
+
+    /// Returns the damage that [`DataDir::verify_files`] has found.
+    pub(super) fn findings(&self) -> NodeFiles {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the directory's path.
@@ -289,13 +311,12 @@ fn open_identity(dir: &Path, node: &NodeId, layout: &str) -> Result<Stored, Data
         write_with_spare(&file, &stored).map_err(failed)?;
         tracing::info!(path = %dir.display(), format = FORMAT, "upgraded the data directory; older builds can no longer open it");
     }
-    restore_with_spare(&file, &stored);
     Ok(stored)
 }
 
 fn open_age(file: &Path) -> Result<DiskAge, DataDirError> {
     match read_with_spare::<DiskAge>(file) {
-        Ok(age) => Ok(age.inspect(|age| restore_with_spare(file, age)).unwrap_or_default()),
+        Ok(age) => Ok(age.unwrap_or_default()),
         // The lowest age is always safe: the copies count as rolled back until they have caught up.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::error!(file = %file.display(), %error, "the file is damaged, so this node's copies count as rolled back");

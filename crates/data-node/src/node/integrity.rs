@@ -116,13 +116,15 @@ impl<S: ShardStore> Integrity<S> {
         (report.verifying, report.copies) = (self.progress(), self.findings());
         report.copies.sort_by_key(|copy| (copy.damaged_rows == 0, !copy.is_unresolved()));
         report.copies.truncate(IntegrityReport::MAX_COPIES);
+        report.node_files =
+            Some(self.copies.node_store().dir.findings()).filter(|files| files.found_files > 0);
         report.scrubbed_copies = self.scrubbed_copies.load(Ordering::Relaxed);
         report.scrubbed_bytes = self.scrubbed_bytes.load(Ordering::Relaxed);
         report
     }
 
     pub(super) fn add_metrics(&self, scrape: &mut Scrape) {
-        let copies = self.findings();
+        let (copies, own) = (self.findings(), self.copies.node_store().dir.findings());
         let sum = |field: fn(&CopyIntegrity) -> u64| copies.iter().map(field).sum::<u64>();
         let states = [
             ("waiting", sum(|copy| copy.damaged_rows)),
@@ -131,11 +133,13 @@ impl<S: ShardStore> Integrity<S> {
         ];
         let states = states.map(|(state, rows)| ([state], rows as f64));
         scrape.gauges("node_damaged_rows", "Rows that are not repaired, by state", ["state"], states);
+        let found_files = own.found_files + sum(|copy| copy.found_files);
+        let repaired_files = own.repaired_files + sum(|copy| copy.repaired_files);
         for (name, help, count) in [
             ("node_damaged_rows_found", "Rows that were found damaged", sum(|copy| copy.found_rows)),
             ("node_damaged_rows_repaired", "Rows that were repaired", sum(|copy| copy.repaired_rows)),
-            ("node_damaged_files_found", "Files that were found damaged", sum(|copy| copy.found_files)),
-            ("node_damaged_files_repaired", "Files that were replaced", sum(|copy| copy.repaired_files)),
+            ("node_damaged_files_found", "Files that were found damaged", found_files),
+            ("node_damaged_files_repaired", "Files that were replaced", repaired_files),
             ("node_scrubbed_copies", "Completed scrubs", self.scrubbed_copies.load(Ordering::Relaxed)),
             ("node_scrubbed_bytes", "Size of the scrubbed rows", self.scrubbed_bytes.load(Ordering::Relaxed)),
         ] {

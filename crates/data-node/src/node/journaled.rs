@@ -218,6 +218,7 @@ impl<S: ShardStore> Kept<S> {
         } else if copy.needs_compaction(idle) && self.has_space_for(copy) {
             waits = !self.compact_database(copy)?;
         }
+        copy.release_kept();
         let is_behind = copy.tend(idle)?;
         if !is_behind && copy.is_manifest_due(idle) {
             self.rotate_journal(copy)?;

@@ -35,7 +35,7 @@ pub(super) type NodeCopies<S> = Copies<Directory<S>>;
 
 /// The data directory, and the options for its databases.
 pub(super) struct Directory<S: ShardStore> {
-    dir: Arc<DataDir>,
+    pub(super) dir: Arc<DataDir>,
     options: S::Options,
     pub(super) repairs: Arc<SharedRepairs>,
     of: PhantomData<fn() -> S>,

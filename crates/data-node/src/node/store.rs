@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::content::{Content, Held};
-use super::damage::Damage;
+use super::damage::{Damage, Guarded};
 use super::row::{Row, Space, Stamp, StoreFault};
 use crate::replica::{Key, Value};
 
@@ -237,13 +237,19 @@ impl<'a, S: ShardStore> View<'a, S> {
         self.outdated.iter()
     }
 
+    /// Returns the keys whose rows are lost, in ascending order. They count as outdated, and have no value.
+    pub fn lost_keys(&self) -> &[Key] {
+        // A search that could need any other damaged row doesn't start.
+        &self.damaged
+    }
+
     /// Iterates over all current rows in key order, for databases without an index. Rows are read lazily.
     ///
     /// # Errors
     /// If a row can't be read.
     pub fn rows(&self) -> impl Iterator<Item = Result<Row, StoreFault>> {
         let keys = read(self.content).keys();
-        let row = |key: &Key| read(self.content).row(key, |key| self.store.get(key));
+        let row = |key: &Key| read(self.content).row(key, |key| self.store.try_get(key));
         keys.into_iter().filter_map(move |key| row(&key).transpose())
     }
 

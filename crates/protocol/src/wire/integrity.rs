@@ -14,6 +14,9 @@ pub struct IntegrityReport {
     /// Up to 32 copies that are or were damaged. Those that are still damaged come first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyIntegrity>,
+    /// The damage in the files that belong to no copy, if there was any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_files: Option<NodeFiles>,
     /// Counts the completed scrubs of single copies.
     pub scrubbed_copies: u64,
     /// Counts the bytes of keys and values that scrubs have read.
@@ -26,6 +29,20 @@ pub struct IntegrityReport {
 impl IntegrityReport {
     /// The maximum length of `copies`.
     pub const MAX_COPIES: usize = 32;
+}
+
+/// The damage in a data node's own files, such as its identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeFiles {
+    /// Counts the files that were found damaged or missing.
+    pub found_files: u64,
+    /// Counts the damaged files that were replaced.
+    pub repaired_files: u64,
+    /// The latest finding, with the file's path. The leader keeps 512 bytes.
+    pub detail: String,
 }
 
 /// The damage in one copy.

@@ -17,7 +17,6 @@ mod index;
 mod record;
 mod replay;
 mod rewrite;
-mod sectors;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -29,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use ruvector_cluster_data_node::node::{Damage, Row, Stamp, StoreFault};
+use ruvector_cluster_data_node::node::{Damage, Row, Stamp, StoreFault, read_around_bad_sectors};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::Position;
 
@@ -37,7 +36,6 @@ use index::{Index, Location};
 use record::{HEADER_BYTES, Head, Header, Salt};
 pub(super) use record::{Kind, Record};
 use rewrite::Rewrite;
-pub(super) use sectors::read_at;
 use window::Window;
 
 /// The bytes of one system call of a large write, and of one step of a verification.
@@ -116,7 +114,7 @@ impl Committed {
 
     fn read(&self, key: &str, at: Location) -> Result<Value, StoreFault> {
         let mut bytes = vec![0; at.record_bytes(key)];
-        match read_at(&self.file, &mut bytes, at.offset) {
+        match read_around_bad_sectors(&self.file, &mut bytes, at.offset) {
             Err(error) if is_damage(&error) => return Err(Damage::row(key, error).into()),
             read => read?,
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{CopyIntegrity, VerifyRequest};
+use ruvector_cluster_protocol::wire::{CopyIntegrity, NodeFiles, VerifyRequest};
 use ruvector_cluster_raft::{Leadership, ProposeError};
 
 use crate::api::app::App;
@@ -76,7 +76,8 @@ pub(crate) async fn record_damage(app: Arc<App>) {
 /// `committed` has the last report with damage that this process has committed for each node.
 async fn round(app: &App, fence: Leadership, committed: &mut ByNode) -> Result<(), ProposeError> {
     let state = app.published();
-    let has_damage = app.damage.lock().values().any(|report| !report.copies().is_empty());
+    let has_damage =
+        app.damage.lock().values().any(|report| !report.copies().is_empty() || report.node_files().is_some());
     let has_work = has_damage || state.running_verifications().next().is_some();
     if !has_work || state.command_version() < KNOWS_INTEGRITY {
         return Ok(());
@@ -87,7 +88,10 @@ async fn round(app: &App, fence: Leadership, committed: &mut ByNode) -> Result<(
         let incarnation = report.incarnation;
         let known = committed.get(node).filter(|known| known.incarnation == incarnation);
         let is_new = |copy: &&CopyIntegrity| known.is_none_or(|known| !known.copies().contains(copy));
-        let copies: Vec<_> = report.copies().iter().filter(is_new).map(to_record).collect();
+        let mut copies: Vec<_> = report.copies().iter().filter(is_new).map(to_record).collect();
+        let files =
+            report.node_files().filter(|files| known.is_none_or(|known| known.node_files() != Some(files)));
+        copies.extend(files.map(record_of_files));
         if !copies.is_empty() {
             let command = IntegrityChange::Record { node: node.clone(), incarnation, copies };
             let entry = Entry::new(format!("node:{node}"), None, command);
@@ -110,7 +114,7 @@ fn to_record(copy: &CopyIntegrity) -> DamageRecord {
     // An event retains no more than this.
     let short = |text: String| text[..text.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES)].to_owned();
     DamageRecord {
-        shard: copy.shard,
+        shard: Some(copy.shard),
         counts: DamageCounts { found_rows, repaired_rows, found_files, repaired_files },
         lost_rows: copy.lost_rows,
         differing_rows: copy.differing_rows,
@@ -118,4 +122,10 @@ fn to_record(copy: &CopyIntegrity) -> DamageRecord {
         lost_ids: short(ids(copy.lost_rows, &copy.lost_ids)),
         differing_ids: short(ids(copy.differing_rows, &copy.differing_ids)),
     }
+}
+
+fn record_of_files(files: &NodeFiles) -> DamageRecord {
+    let NodeFiles { found_files, repaired_files, .. } = *files;
+    let counts = DamageCounts { found_files, repaired_files, ..DamageCounts::default() };
+    DamageRecord { counts, detail: files.detail.clone(), ..DamageRecord::default() }
 }

@@ -189,15 +189,31 @@ impl Content {
         writes.all(|write| self.entries.get(&write.key).is_none_or(|row| row.position >= write.position))
     }
 
-    /// Whether the database has a row after `newest`, the journal's highest stamp, that no pending change
-    /// explains.
+    /// Takes any of the database's `rows` that has a pending change for superseded. Released journals have no
+    /// bound for their stamps.
+    pub(in crate::node) fn accept_pending(&mut self, rows: &BTreeMap<Key, Stamp>) {
+        let stamps = self.fresh.iter().chain(&self.pending_deletes).filter_map(|key| rows.get(key));
+        self.superseded = stamps.map(|row| row.position).fold(self.superseded, Ord::max);
+    }
+
+    /// Whether the database has a row that the journal can't explain. `newest` is the journal's highest stamp.
     pub(in crate::node) fn is_behind(&self, rows: &BTreeMap<Key, Stamp>, newest: Position) -> bool {
-        rows.values().filter(|row| row.position > newest).any(|Stamp { key, position, .. }| {
-            let is_pending = self.fresh.contains(key)
-                || self.pending_deletes.contains(key)
-                || self.damaged.contains_key(key);
-            !is_pending && self.entries.get(key).is_none_or(|entry| entry.position != *position)
+        let later = rows.values().filter(|row| row.position > newest.max(self.superseded));
+        later.filter(|row| self.stage(&row.key).is_none()).any(|Stamp { key, position, .. }| {
+            self.entries.get(key).is_none_or(|entry| entry.position != *position)
         })
+    }
+
+    /// Adds the rows of `keys` as damaged, if `expected` lists a later version than this content has.
+    pub(in crate::node) fn add_missing<'a>(&mut self, expected: &Self, keys: impl Iterator<Item = &'a Key>) {
+        for (key, entry) in keys.filter_map(|key| expected.entry(key)) {
+            let Entry { position, bytes, checksum, .. } = *entry;
+            let is_older = |own: &Entry| own.held == Held::InDatabase && own.position < position;
+            if self.entries.get(key).is_none_or(is_older) {
+                let stage = expected.stage(key).or(Some(Stage::Found));
+                self.put_listed(key.clone(), Listed { position, bytes, checksum, stage });
+            }
+        }
     }
 
     /// Compares the entries with the `rows` of a database that was just opened. Schedules the removal of
@@ -207,10 +223,12 @@ impl Content {
         for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.held != Held::Tombstone) {
             let stored = rows.remove(key).map(|row| row.position);
             entry.in_rows |= stored.is_some();
-            if entry.held == Held::InDatabase && stored != Some(entry.position) {
-                missing.push(entry.version(key));
+            if stored != Some(entry.position) {
+                self.superseded = self.superseded.max(stored.unwrap_or_default());
+                missing.extend((entry.held == Held::InDatabase).then(|| entry.version(key)));
             }
         }
+        self.superseded = rows.values().map(|row| row.position).fold(self.superseded, Ord::max);
         self.pending_deletes = rows.into_keys().collect();
         missing
     }

@@ -58,6 +58,9 @@ pub(in crate::node) struct Base {
     pub(in crate::node) sum: Option<u64>,
     #[serde(default)]
     pub(in crate::node) manifest: Option<Manifest>,
+    /// No row in the database that a later change has replaced has a higher stamp.
+    #[serde(default)]
+    pub(in crate::node) superseded: Option<Position>,
     /// The database changes the bytes of values, so they have no checksums.
     #[serde(default)]
     pub(in crate::node) unchecked: bool,

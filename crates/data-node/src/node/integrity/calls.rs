@@ -33,6 +33,9 @@ pub(in crate::node) struct RowsCall {
 pub(in crate::node) struct Rows {
     /// The copy's last position before the read.
     pub(super) at: Option<Position>,
+    /// The number of cuts that it had made after the read.
+    #[serde(default)]
+    pub(super) cuts: Option<usize>,
     pub(super) rows: Vec<Write>,
 }
 
@@ -67,9 +70,9 @@ fn digest_of(versions: &Versions) -> Digest {
 impl<S: ShardStore> Integrity<S> {
     /// Returns `None` if this node has no full copy.
     pub(in crate::node) async fn answer_rows(&self, shard: ShardId, call: RowsCall) -> Option<Rows> {
-        let (at, rows) =
-            self.copies.store(shard)?.run(move |kept| kept.read_for_repair(&call.keys)).await??;
-        Some(Rows { at: Some(at), rows })
+        let store = self.copies.store(shard)?;
+        let (at, rows) = store.run(move |kept| kept.read_for_repair(&call.keys)).await??;
+        Some(Rows { at: Some(at), cuts: store.inner().inspect(|content| content.cuts.len()), rows })
     }
 
     /// Returns `None` if this node has no full copy.
@@ -112,6 +115,7 @@ impl<S: ShardStore> Integrity<S> {
                     call.keys.into_iter().take(MAX_SINGLE_READS).map(|key| self.read(from, shard, key));
                 Some(Rows {
                     at: None,
+                    cuts: None,
                     rows: join_all(reads).await.into_iter().map_while(|row| row).collect(),
                 })
             }

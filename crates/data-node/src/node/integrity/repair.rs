@@ -126,7 +126,9 @@ impl<S: ShardStore> Integrity<S> {
         while !wanted.is_empty() {
             let fetched =
                 self.fetch(source, shard, wanted).await.filter(|fetched| !fetched.rows.is_empty())?;
-            let is_level = fetched.at == store.inner().inspect(|content| content.state.tail.last());
+            // A copy that has made another cut lacks the keys of the split-off shard, at the same position.
+            let own = store.inner().inspect(|content| (content.state.tail.last(), content.cuts.len()));
+            let is_level = fetched.at.zip(fetched.cuts) == own;
             let mut good = Vec::new();
             for (version, row) in wanted.split_off(..fetched.rows.len())?.iter().zip(fetched.rows) {
                 if version.matches(&row) {

@@ -125,6 +125,8 @@ impl<S: ShardStore> Integrity<S> {
     /// Scrubs a copy, and tries to repair it. Returns whether all of it was read and compared.
     async fn scrub(&self, shard: ShardId, throttle: Throttle) -> bool {
         let Some(store) = self.copies.store(shard) else { return false };
+        let dir = self.copies.node_store().dir.clone();
+        tokio::task::spawn_blocking(move || dir.verify_files()).await.ok();
         let scrubbed = async {
             throttle.step(&store, Kept::verify_files).await?;
             let mut at = None;

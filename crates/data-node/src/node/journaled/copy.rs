@@ -30,7 +30,7 @@ use crate::replica::{Key, Value};
 
 use super::journal::{self, AppendError, Journal};
 use crate::node::content::{Base, Content, Held, Record};
-use crate::node::damage::{Damage, is_damage, system_fault};
+use crate::node::damage::{Damage, Guarded, guard_file, is_damage, system_fault};
 use crate::node::limits::check_spare_descriptors;
 use crate::node::row::{Row, StoreFault};
 use crate::node::store::{ShardStore, View};
@@ -85,6 +85,8 @@ pub(super) struct Copy<S> {
     /// False for a database that keeps nothing at its path.
     has_database_file: bool,
     has_unlisted_rows: AtomicBool,
+    /// Damaged databases may have been kept for the operator, by this process or an earlier one.
+    may_keep_databases: AtomicBool,
     /// The names of the manifests to remove once no journal refers to them.
     old_manifests: Mutex<Vec<String>>,
     /// How often in a row the database was reopened, and still returned no row.
@@ -145,6 +147,7 @@ impl<S: ShardStore> Copy<S> {
             is_replaced: AtomicBool::new(false),
             needs_rewrite: AtomicBool::new(false),
             has_unlisted_rows: AtomicBool::new(false),
+            may_keep_databases: AtomicBool::new(true),
             old_manifests: Mutex::default(),
             futile_reopens: AtomicUsize::new(0),
             findings: Mutex::default(),
@@ -294,11 +297,11 @@ impl<S: ShardStore> Copy<S> {
             (Chunk { after: after.cloned(), upto, at, writes: Vec::new(), total_bytes }, entries)
         };
         let stored = entries.iter().filter(|(_, entry)| entry.held == Held::InDatabase);
-        let values = store.get_adjacent(&stored.map(|(key, _)| &**key).collect::<Vec<_>>());
+        let values = store.try_get_adjacent(&stored.map(|(key, _)| &**key).collect::<Vec<_>>());
         // After a failure, the rows are read one by one, to find out which are damaged.
         let mut values = values.unwrap_or_default().into_iter();
         for (key, entry) in entries {
-            let row = entry.row(&key, |key| values.next().map_or_else(|| store.get(key), Ok));
+            let row = entry.row(&key, |key| values.next().map_or_else(|| store.try_get(key), Ok));
             chunk.writes.push(self.checked(key, &entry, row)?);
         }
         Ok(chunk)
@@ -361,7 +364,7 @@ impl<S: ShardStore> Copy<S> {
         let Some((_, entry)) = content.entry(key) else {
             return Ok(Write { position: Position::default(), key: key.clone(), value: None });
         };
-        let (row, entry) = (entry.row(key, |key| store.get(key)), entry.clone());
+        let (row, entry) = (entry.row(key, |key| store.try_get(key)), entry.clone());
         drop(content);
         self.checked(key.clone(), &entry, row)
     }

@@ -25,9 +25,9 @@ pub(super) fn keep_copy(dir: &Path) -> io::Result<()> {
     link_all(dir, "", &kept)
 }
 
-/// Keeps the files of a database in `dir`.
-pub(super) fn keep_database(dir: &Path, name: &str) -> io::Result<()> {
-    link_all(dir, name, &dir_of(dir).join("rows"))
+/// Keeps the files of a database in `from`, for the copy in `dir`.
+pub(super) fn keep_database(from: &Path, name: &str, dir: &Path) -> io::Result<()> {
+    link_all(from, name, &dir_of(dir).join("rows"))
 }
 
 /// Removes the kept databases after all rows were repaired, unless rows were lost earlier.

@@ -232,6 +232,11 @@ impl<S: ShardStore> Division<S> {
 
     pub(super) fn release(self) {
         if self.is_cut {
+            for half in [&self.from, &self.into].into_iter().filter_map(|store| store.copy().ok()) {
+                if let Err(error) = self.whole.keep_for(&half) {
+                    tracing::warn!(dir = %self.from.dir.display(), %error, "cannot keep the damaged database");
+                }
+            }
             return self.whole.remove_unused();
         }
         self.whole.stop_tracking();

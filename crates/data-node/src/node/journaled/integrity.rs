@@ -137,9 +137,7 @@ impl<S: ShardStore> Kept<S> {
         copy.log(vec![Record::Repair(rows)])?;
         copy.findings().repaired_rows += count;
         tracing::info!(dir = %self.dir.display(), rows = count, ?first, "repaired damaged rows from another copy");
-        if !unpoison(copy.content.read()).has_damage() {
-            evidence::release_databases(&self.dir);
-        }
+        copy.release_kept();
         Ok(())
     }
 

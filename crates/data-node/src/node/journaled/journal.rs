@@ -11,7 +11,7 @@
 //! Caveat: damage to the very last frame can't be distinguished from a torn write.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -21,6 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::files::sync_parent;
+use crate::node::read_around_bad_sectors;
 use crate::replica::encoding::to_json;
 
 /// The fsync durations of all journals in this process, in seconds.
@@ -144,9 +145,8 @@ impl Journal {
 
     /// Opens the journal at `path` and reads its records. Truncates a torn last frame.
     pub(super) fn open<T: DeserializeOwned>(path: &Path) -> Result<(Self, Vec<T>), JournalError> {
-        let mut file = OpenOptions::new().read(true).write(true).open(path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
+        let file = OpenOptions::new().read(true).write(true).open(path)?;
+        let bytes = read_all(&file)?;
         let damaged = |offset, why: String| JournalError::Damaged { path: path.to_owned(), offset, why };
         let (mut records, mut at, mut base) = (Vec::new(), 0, 0);
         while let Some(payload) = frame_at(&bytes, at) {
@@ -252,6 +252,12 @@ impl Journal {
     pub(super) fn len(&self) -> u64 {
         self.len
     }
+}
+
+/// Reads a journal's file, with zeros for its bad sectors.
+pub(super) fn read_all(file: &File) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
+    read_around_bad_sectors(file, &mut bytes, 0).map(|()| bytes)
 }
 
 /// Reads the first `len` bytes of a file, bypassing the page cache. Returns `None` if the file is shorter or

@@ -73,6 +73,10 @@ impl<S: ShardStore> Kept<S> {
         if was_full {
             self.check_space()?;
         }
+        if copy.is_journal_cut() {
+            // An append would hide a truncation behind a hole, or acknowledge a write to a deleted file.
+            self.check_files()?;
+        }
         if copy.is_journal_full() {
             // A longer journal would take too long to replay on the next open.
             let _maintenance = self.lock_maintenance();

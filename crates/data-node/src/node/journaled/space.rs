@@ -13,6 +13,7 @@ use super::Kept;
 use super::copy::Copy;
 use super::recovery::MIN_SPACE_BYTES;
 use crate::copies::Idle;
+use crate::node::damage::guard_file;
 use crate::node::{Damage, ShardStore, Space};
 use crate::replica::store::StoreError;
 
@@ -82,7 +83,7 @@ impl<S: ShardStore> Kept<S> {
         if !may_run || now_ms < self.reclaim_after_ms.load(Ordering::SeqCst) {
             return Ok(false);
         }
-        match store.reclaim() {
+        match guard_file(|| store.reclaim()) {
             Ok(true) => return Ok(true),
             // The journal may hold the outdated values too.
             Ok(false) => self.rotate_journal(copy)?,

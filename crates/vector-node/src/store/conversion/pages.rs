@@ -17,9 +17,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
+use ruvector_cluster_data_node::node::read_around_bad_sectors;
 use twox_hash::XxHash3_128;
-
-use crate::store::row_file::read_at;
 
 const MAGIC: &[u8; 9] = b"redb\x1A\x0A\xA9\x0D\x0A";
 const PAGE_BYTES: u64 = 4_096;
@@ -99,7 +98,7 @@ fn children(page: &[u8]) -> Option<Vec<Link>> {
 /// Whether there is a file at `path` that starts like a redb file.
 pub(super) fn has_magic(path: &Path) -> io::Result<bool> {
     let mut start = [0; MAGIC.len()];
-    match File::open(path).and_then(|file| read_at(&file, &mut start, 0)) {
+    match File::open(path).and_then(|file| read_around_bad_sectors(&file, &mut start, 0)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
             Ok(false)
         }
@@ -133,7 +132,7 @@ impl Pages {
     /// Reads the part of `range` that the file has.
     fn read(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; range.end.min(self.file_bytes).saturating_sub(range.start) as usize];
-        read_at(&self.file, &mut bytes, range.start)?;
+        read_around_bad_sectors(&self.file, &mut bytes, range.start)?;
         Ok(bytes)
     }
 

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 
-use super::read_at;
+use ruvector_cluster_data_node::node::read_around_bad_sectors;
 
 /// Small enough for the bytes to stay in the CPU's cache until they are verified.
 const READ_AHEAD_BYTES: usize = 128 << 10;
@@ -27,7 +27,7 @@ impl<'a> Window<'a> {
         if offset < self.start || offset + count as u64 > self.start + self.buffer.len() as u64 {
             self.start = offset;
             self.buffer.resize(count.max(READ_AHEAD_BYTES).min(rest), 0);
-            read_at(self.file, &mut self.buffer, offset)?;
+            read_around_bad_sectors(self.file, &mut self.buffer, offset)?;
         }
         Ok(&self.buffer[(offset - self.start) as usize..][..count])
     }

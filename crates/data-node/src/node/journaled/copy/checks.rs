@@ -85,7 +85,7 @@ impl<S: ShardStore> Copy<S> {
     pub(super) fn intact_value(&self, store: &S, key: &Key) -> Result<Option<Value>, StoreError> {
         let entry = unpoison(self.content.read()).entry(key).map(|(_, entry)| entry.clone());
         let Some(entry) = entry.filter(|entry| entry.held == Held::InDatabase) else { return Ok(None) };
-        let read = store.get(key);
+        let read = store.try_get(key);
         let doubt = read.as_ref().err().filter(|error| !is_damage(error)).map(damaged);
         let value = self.checked(key.clone(), &entry, entry.row(key, |_| read))?.value;
         doubt.map_or(Ok(()), Err)?;
@@ -126,12 +126,28 @@ impl<S: ShardStore> Copy<S> {
             && SystemClock.boot_ms() >= self.backoff_until_ms.load(Ordering::SeqCst)
     }
 
-    /// Keeps the files of a damaged database that is about to be replaced, if some rows are not repaired yet.
-    pub(super) fn keep_if_needed(&self) -> io::Result<()> {
-        let name = unpoison(self.database.read()).name.clone();
-        let is_needed =
-            self.needs_rewrite.load(Ordering::SeqCst) && unpoison(self.content.read()).has_damage();
-        if is_needed { evidence::keep_database(&self.dir, &name) } else { Ok(()) }
+    /// Keeps the files of a damaged database for its `successor`, if that has rows which are not repaired yet.
+    pub(in crate::node::journaled) fn keep_for(&self, successor: &Self) -> io::Result<()> {
+        if self.needs_rewrite.load(Ordering::SeqCst) && unpoison(successor.content.read()).has_damage() {
+            let name = unpoison(self.database.read()).name.clone();
+            evidence::keep_database(&self.dir, &name, &successor.dir)?;
+            successor.may_keep_databases.store(true, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Removes the kept databases once no row is damaged, whether the rows were repaired, written or deleted.
+    pub(in crate::node::journaled) fn release_kept(&self) {
+        let content = unpoison(self.content.read());
+        let is_whole = content.state.full && !content.has_damage();
+        drop(content);
+        if is_whole && self.may_keep_databases.swap(false, Ordering::SeqCst) {
+            evidence::release_databases(&self.dir);
+        }
+    }
+
+    pub(in crate::node::journaled) fn is_journal_cut(&self) -> bool {
+        !self.needs_new_journal() && unpoison(self.journal.lock()).is_cut(&self.dir.join("journal"))
     }
 
     /// Looks for deleted and truncated files without reading them. Returns the journal or the manifest, if it
@@ -140,9 +156,8 @@ impl<S: ShardStore> Copy<S> {
         if self.has_database_file && matches!(self.database_path().try_exists(), Ok(false)) {
             self.note_damaged_database("the database was deleted");
         }
-        let journal = self.dir.join("journal");
-        if !self.needs_new_journal() && unpoison(self.journal.lock()).is_cut(&journal) {
-            return Some(journal);
+        if self.is_journal_cut() {
+            return Some(self.dir.join("journal"));
         }
         self.manifest_file().filter(|_| self.is_manifest_cut()).map(|file| self.dir.join(file.name))
     }
@@ -186,7 +201,7 @@ impl<S: ShardStore> Copy<S> {
             (open.name.clone(), open.store()?)
         };
         let cursor = at.filter(|(of, _)| *of == name).map_or(0, |(_, cursor)| cursor);
-        match store.verify(cursor) {
+        match guard_file(|| store.verify(cursor)) {
             Ok(next) => Ok(next.map(|next| (name, next))),
             Err(error) if system_fault(&error).is_some() => Err(self.database_failed(error)),
             Err(error) => {

@@ -133,6 +133,8 @@ impl<S: ShardStore> Copy<S> {
             let content = unpoison(self.content.read());
             (content.stored(), content.pending_deletes(usize::MAX))
         };
+        let mut bytes_left = if S::holds_values_in_memory(options) { self.size().bytes } else { 0 };
+        check_memory(bytes_left)?;
         let new = S::open(path, options).map_err(unopened)?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut stored = stored.into_iter().peekable();
@@ -142,8 +144,10 @@ impl<S: ShardStore> Copy<S> {
                 rows.push(Row { key, position, value });
             }
             if rows.len() >= S::ROWS_PER_WRITE || bytes >= PART_BYTES || stored.peek().is_none() {
-                new.write(&rows, &[]).map_err(unopened)?;
+                new.try_write(&rows, &[]).map_err(unopened)?;
                 self.read_back(&new, &rows);
+                bytes_left = bytes_left.saturating_sub(bytes as u64);
+                check_memory(bytes_left)?;
                 (rows, bytes) = (Vec::new(), 0);
             }
             // A damaged database may take no more writes, so its replacement has to finish.
@@ -164,7 +168,7 @@ impl<S: ShardStore> Copy<S> {
             remove_database(&self.dir.join(&name));
             return Ok(());
         }
-        if let Err(error) = self.keep_if_needed().and_then(|()| self.save_manifest()) {
+        if let Err(error) = self.keep_for(self).and_then(|()| self.save_manifest()) {
             drop(store);
             remove_database(&self.dir.join(&name));
             return Err(error.into());
@@ -225,6 +229,15 @@ impl<S: ShardStore> Copy<S> {
         *held = Some(Retired { path, store });
         false
     }
+}
+
+/// Fails if a second database may not take `bytes` more. A node that ran out of memory over a damaged database
+/// would do so again after each start, and take its other shards with it.
+fn check_memory(bytes: u64) -> io::Result<()> {
+    if bytes > 0 && crate::system_memory::is_low_after(bytes) {
+        return Err(io::Error::other(format!("the new database needs {bytes} more bytes of free memory")));
+    }
+    Ok(())
 }
 
 /// Removes the databases in `dir` that the journal doesn't refer to, which a crash during compaction left behind. Keeps files

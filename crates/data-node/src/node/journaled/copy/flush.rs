@@ -22,7 +22,7 @@ impl<S: ShardStore> Copy<S> {
         let _changing = unpoison(self.database_changes.write());
         let store = self.database()?;
         let (taken, refused) =
-            match store.write(&fresh, &pending_deletes).map_err(|error| self.database_failed(error)) {
+            match store.try_write(&fresh, &pending_deletes).map_err(|error| self.database_failed(error)) {
                 Ok(()) => (fresh, Vec::new()),
                 // The rows stay in the journal until the database is replaced.
                 Err(StoreError::Damaged(why)) if self.needs_rewrite.load(Ordering::SeqCst) => {
@@ -51,7 +51,7 @@ impl<S: ShardStore> Copy<S> {
     /// Finds out whether the database returns the rows just written in another form, for example because it
     /// reorders JSON.
     pub(super) fn read_back(&self, store: &S, rows: &[Row]) {
-        let differs = |row: &Row| matches!(store.get(&row.key), Ok(Some(stored)) if stored != row.value);
+        let differs = |row: &Row| matches!(store.try_get(&row.key), Ok(Some(stored)) if stored != row.value);
         if !S::VERIFIES_ROWS && rows.iter().any(differs) {
             unpoison(self.content.write()).stop_checking();
         }
@@ -69,7 +69,7 @@ impl<S: ShardStore> Copy<S> {
         why: &str,
     ) -> Result<(Vec<Row>, Vec<Row>), StoreError> {
         let write = |put: &[Row], remove: &[Key]| {
-            store.write(put, remove).map_err(|error| self.database_failed(error))
+            store.try_write(put, remove).map_err(|error| self.database_failed(error))
         };
         write(&[], pending_deletes)?;
         let (mut taken, mut refused) = (Vec::new(), Vec::new());
@@ -86,7 +86,7 @@ impl<S: ShardStore> Copy<S> {
             let stored = content
                 .keys_in_database()
                 .find(|key| content.stage(key).is_none())
-                .map(|key| content.row(key, |key| store.get(key)))
+                .map(|key| content.row(key, |key| store.try_get(key)))
                 .transpose();
             drop(content);
             if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {

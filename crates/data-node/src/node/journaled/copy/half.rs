@@ -16,6 +16,7 @@ use super::{
 use crate::files::sync_parent;
 use crate::node::ShardStore;
 use crate::node::content::{Content, Stage};
+use crate::node::damage::Guarded;
 use crate::node::journaled::journal::Journal;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
@@ -73,7 +74,7 @@ impl<S: ShardStore> Copy<S> {
         let stage = unpoison(self.content.read()).stage(&key);
         if write.value.is_none()
             && stage == Some(Stage::Found)
-            && let Err(error) = store.get(&key)
+            && let Err(error) = store.try_get(&key)
             && !is_damage(&error)
         {
             // The error may be transient, so the row is not left behind before a repair was tried.
@@ -122,9 +123,6 @@ impl<S: ShardStore> Copy<S> {
         self.remove_retired();
         unpoison(self.old_manifests.lock()).extend(self.manifest_file().map(|file| file.name));
         self.remove_old_manifests();
-        if let Err(error) = self.keep_if_needed() {
-            tracing::warn!(dir = %self.dir.display(), %error, "cannot keep the damaged database");
-        }
         let path = self.dir.join(&unpoison(self.database.read()).name);
         drop(self);
         remove_database(&path);

@@ -5,7 +5,6 @@
 //! Otherwise the copy is salvaged.
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ruvector_cluster_protocol::ids::Epoch;
 
@@ -104,8 +103,12 @@ impl<S: ShardStore> Copy<S> {
             .flat_map(Record::writes)
             .map(|write| write.position)
             .fold(base.tail.last(), Ord::max);
+        let is_released = base.superseded.is_none();
         content.start(base);
         records.into_iter().for_each(|record| content.apply(record));
+        if is_released {
+            content.accept_pending(&stamps);
+        }
 
         let (found, has_damage) = (stamps.len() as u64, store.damage_at_open().is_some());
         let expected = if has_manifest { content.stored_rows() } else { min_rows };
@@ -143,7 +146,7 @@ impl<S: ShardStore> Copy<S> {
     }
 }
 
-/// Opens a database and lists its rows. Some databases panic on a damaged file.
+/// Opens a database and lists its rows.
 pub(super) fn open_database<S: ShardStore>(
     path: &Path,
     options: &S::Options,
@@ -153,9 +156,7 @@ pub(super) fn open_database<S: ShardStore>(
         let stamps = store.stamps()?.into_iter().map(|stamp| (stamp.key.clone(), stamp)).collect();
         Ok((store, stamps))
     };
-    let opened = catch_unwind(AssertUnwindSafe(open))
-        .unwrap_or_else(|_| Err(Damage::file("the database panicked").into()));
-    opened.map_err(|error| OpenError::Database(path.to_owned(), error))
+    guard_file(open).map_err(|error| OpenError::Database(path.to_owned(), error))
 }
 
 /// Returns the rows that `manifest` lists, or `None` if it is damaged. Their keys share the memory of those
@@ -185,12 +186,12 @@ pub(super) fn add_unlisted<S: ShardStore>(
         if content.entry(key).is_some() {
             continue;
         }
-        let value = match store.get(key) {
+        let value = match store.try_get(key) {
             Err(error) if system_fault(&error).is_some() => return Err(error),
-            read => read.or_else(|_| store.get(key)).ok().flatten(),
+            read => read.or_else(|_| store.try_get(key)).ok().flatten(),
         };
         is_unstable |=
-            !S::VERIFIES_ROWS && value.is_some() && store.get(key).is_ok_and(|again| again != value);
+            !S::VERIFIES_ROWS && value.is_some() && store.try_get(key).is_ok_and(|again| again != value);
         let checksum = value.map(|value| checksum(key, *position, &value));
         let (bytes, stage) = (key.len() as u64 + bytes, checksum.is_none().then_some(Stage::Found));
         // The stamp may be unreadable too. Without one, the row's placeholder would be a delete.

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use super::{Copy, StoreError, unpoison};
-use crate::node::damage::{Damage, system_fault};
+use crate::node::damage::{Damage, Guarded, system_fault};
 use crate::node::store::ShardStore;
 use ruvector_cluster_protocol::causes::with_causes;
 
@@ -41,7 +41,7 @@ impl<S: ShardStore> Copy<S> {
         let step = usize::try_from(content.vectors()).unwrap_or(usize::MAX) / PROBED_ROWS;
         for key in content.keys_in_database().step_by(step.max(1)).take(PROBED_ROWS) {
             // A database that recognizes damage works, and reopening it would not help.
-            let Some(error) = store.get(key).err().filter(|error| !error.is::<Damage>()) else {
+            let Some(error) = store.try_get(key).err().filter(|error| !error.is::<Damage>()) else {
                 return Ok(());
             };
             errors.push(error);

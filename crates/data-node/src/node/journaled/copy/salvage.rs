@@ -2,7 +2,8 @@
 //!
 //! The result may lack any write, so it is not full, and it [reports itself as lost](StoreState::salvaged). A
 //! fill then compares it with an in-sync copy. If there is none, an operator can make it the primary, with
-//! the rows that it has.
+//! the rows that it has. It lists those that a damaged database has lost, so that they don't replicate as
+//! deletes, and other copies can still supply them.
 
 use super::manifest::Label;
 use super::open::{Stamps, add_unlisted, load, open_database};
@@ -13,12 +14,13 @@ impl<S: ShardStore> Copy<S> {
     /// Builds a copy from what is readable in `dir`. Returns `cause` if that is nothing.
     pub(super) fn salvage(dir: &Path, options: &S::Options, cause: OpenError) -> Result<Self, OpenError> {
         evidence::keep_copy(dir)?;
-        let bytes = match std::fs::read(dir.join("journal")) {
+        let bytes = match std::fs::File::open(dir.join("journal")).and_then(|file| journal::read_all(&file)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
         let records: Vec<Record> = journal::intact_records::<Vec<_>>(&bytes).into_iter().flatten().collect();
-        list_ids(dir, &records)?;
+        let expected = expected_rows(dir, &records)?;
+        expected.iter().try_for_each(|expected| evidence::list_expected(dir, &expected.keys()))?;
         let of_journal = match records.first() {
             // The later bases of released builds name no database.
             Some(Record::Base(base)) if !base.database.is_empty() => {
@@ -46,6 +48,16 @@ impl<S: ShardStore> Copy<S> {
         if content.vectors() == 0 {
             return Err(cause);
         }
+        if let Some(expected) = &expected {
+            // An intact database lacks only rows that were deleted, in records that the journal has lost.
+            if matches!(cause, OpenError::RowsMissing { .. })
+                || opened.as_ref().is_none_or(|(store, _)| store.damage_at_open().is_some())
+            {
+                content.add_missing(expected, expected.keys_in_database());
+            } else {
+                content.add_missing(expected, expected.damaged_after(None).map(|(key, _)| key));
+            }
+        }
         let (store, _) = match opened {
             Some(opened) => opened,
             None => {
@@ -65,12 +77,12 @@ impl<S: ShardStore> Copy<S> {
     }
 }
 
-/// Keeps the ids that the copy should have, if its manifest is readable.
-fn list_ids(dir: &Path, records: &[Record]) -> io::Result<()> {
-    let Some(Record::Base(Base { manifest: Some(manifest), .. })) = records.first() else { return Ok(()) };
-    let Some(mut listed) = load(dir, manifest, &Stamps::new())? else { return Ok(()) };
+/// Returns the rows that the copy should have, if its manifest is readable.
+fn expected_rows(dir: &Path, records: &[Record]) -> io::Result<Option<Content>> {
+    let Some(Record::Base(Base { manifest: Some(manifest), .. })) = records.first() else { return Ok(None) };
+    let Some(mut listed) = load(dir, manifest, &Stamps::new())? else { return Ok(None) };
     records.iter().for_each(|record| apply_newer(&mut listed, record));
-    evidence::list_expected(dir, &listed.keys())
+    Ok(Some(listed))
 }
 
 /// Applies the changes of `record` that are newer than the rows. The records before and after it may be

@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 
 use super::*;
 use crate::node::Row;
-use crate::node::content::{Base, Stage};
+use crate::node::content::{Base, Listed, Stage};
 use crate::node::journaled::halves::Division;
 use crate::replica::{Limits, Replica};
 
@@ -157,7 +157,10 @@ fn split_carries_a_damaged_row_into_its_half() {
     division.release();
     let half = if Cuts::default().next_moves("b") { open_upper() } else { open(dir.path()) };
     half.get("b").unwrap_err();
+    let kept = || ["7.damaged", "9.damaged"].iter().filter(|name| dir.path().join(name).exists()).count();
+    assert_eq!(kept(), 1);
     half.restore(vec![write(1, 2, "b", Some(2))]).unwrap();
+    assert_eq!(kept(), 0);
     assert_eq!(half.get("b").unwrap(), Some(value(2)));
 }
 
@@ -185,14 +188,104 @@ fn damaged_journal_or_manifest_of_a_stopped_copy_loses_no_flushed_row() {
 
 #[test]
 fn journal_that_is_behind_its_database_is_noticed() {
+    // The last write that the journal still has must not replace the later one in the database.
+    for (key, earlier) in [("d", Some(5)), ("a", Some(5)), ("a", None)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = flushed(dir.path());
+        store.append(&[write(1, 5, key, earlier)]).unwrap();
+        let older = fs::read(file(dir.path(), "journal")).unwrap();
+        store.append(&[write(1, 6, "a", Some(6))]).unwrap();
+        store.tend(Idle::Yes).unwrap();
+        fs::write(file(dir.path(), "journal"), older).unwrap();
+        let store = open(dir.path());
+        assert!(is_salvaged(&store) && store.get("a").unwrap() == Some(value(6)), "{key} {earlier:?}");
+    }
+}
+
+#[test]
+fn discarded_write_in_the_database_is_no_sign_of_lost_records() {
+    for older in [write(1, 1, "a", Some(1)), write(0, 0, "a", None)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = flushed(dir.path());
+        store.append(&[write(1, 5, "a", Some(5))]).unwrap();
+        store.close().unwrap();
+        let (common, writes) = (at(1, 4), vec![older.clone()]);
+        store.align(&Alignment { expect: at(1, 5), common, tail: Vec::new(), writes, last: common }).unwrap();
+        for _new_journal in 0..3 {
+            let store = open(dir.path());
+            assert!(!is_salvaged(&store) && store.get("a").unwrap() == older.value);
+            store.copy().unwrap().rebase().unwrap();
+        }
+    }
+}
+
+#[test]
+fn rows_of_a_lost_database_do_not_replicate_as_deletes() {
+    let harms: [fn(&Path); 2] = [HARMS[0], |path| fs::write(path, "{}").unwrap()];
+    for harm in harms {
+        let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        flushed(dir.path()).append(&[write(1, 5, "d", Some(5)), write(1, 6, "c", None)]).unwrap();
+        harm(&file(dir.path(), "database"));
+        assert!(is_salvaged(&open(dir.path())));
+        let chunk = open(dir.path()).read_chunk(None, None, u64::MAX).unwrap();
+        let behind = flushed(other.path());
+        behind.begin_fill(chunk.at).unwrap();
+        behind.fill_range(Epoch(2), chunk.at, &chunk).unwrap();
+        behind.end_fill().unwrap();
+        let values = ["a", "b", "c", "d"].map(|key| behind.get(key).unwrap());
+        assert_eq!(values, [Some(1), Some(2), None, Some(5)].map(|x| x.map(value)));
+    }
+}
+
+#[test]
+fn write_after_the_journal_was_cut_or_deleted_survives_a_kill() {
+    for harm in &HARMS[..2] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = flushed(dir.path());
+        harm(&file(dir.path(), "journal"));
+        let append = StoreAction::Append(vec![write(1, 5, "d", Some(5))]);
+        assert_eq!(store.carry_out_all(&[append]), [StoreResult::Done]);
+        assert!(everything(&open(dir.path())) == everything(&store));
+    }
+}
+
+#[test]
+fn kept_database_is_removed_once_its_damaged_row_is_written_or_deleted() {
+    for new in [Some(5), None] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = flushed(dir.path());
+        corrupt(&store, "b");
+        store.get("b").unwrap_err();
+        store.tend(Idle::Yes).unwrap();
+        assert!(dir.path().join("7.damaged/rows").exists());
+        store.append(&[write(1, 5, "b", new)]).unwrap();
+        store.tend(Idle::Yes).unwrap();
+        assert!(!dir.path().join("7.damaged").exists());
+    }
+}
+
+#[test]
+fn database_is_not_replaced_without_memory_for_a_second_one() {
     let dir = tempfile::tempdir().unwrap();
     let store = flushed(dir.path());
-    let older = fs::read(file(dir.path(), "journal")).unwrap();
-    store.append(&[write(1, 5, "a", Some(5))]).unwrap();
-    store.tend(Idle::Yes).unwrap();
-    fs::write(file(dir.path(), "journal"), older).unwrap();
-    let store = open(dir.path());
-    assert!(is_salvaged(&store) && store.get("a").unwrap() == Some(value(5)));
+    let (copy, database) = (store.copy().unwrap(), file(dir.path(), "database"));
+    let huge = Listed { position: at(1, 1), bytes: 1 << 50, checksum: None, stage: Some(Stage::Found) };
+    copy.content.write().unwrap().put_listed("a".into(), huge);
+    assert!(with_causes(&store.compact(&copy).unwrap_err()).contains("bytes of free memory"));
+    assert!(database.exists() && store.get("b").unwrap() == Some(value(2)));
+}
+
+#[test]
+fn read_that_panics_costs_only_its_row_until_the_repair() {
+    let (dir, mut gate) = (tempfile::tempdir().unwrap(), Gate::default());
+    drop(flushed(dir.path()));
+    gate.panics = true;
+    *gate.corrupt.lock().unwrap() = Some("b");
+    let store = open_with(dir.path(), &gate);
+    assert_eq!(store.integrity().damaged_ids, ["b"]);
+    assert!(store.get("b").is_err() && store.get("a").unwrap() == Some(value(1)));
+    store.restore(vec![write(1, 2, "b", Some(2))]).unwrap();
+    assert_eq!(store.get("b").unwrap(), Some(value(2)));
 }
 
 #[test]
@@ -217,7 +310,7 @@ fn copy_of_a_released_build_gets_a_manifest() {
     let name = |path: PathBuf| path.file_name().unwrap().to_string_lossy().into_owned();
     let base =
         flushed(dir.path()).inspect(|content| content.base(&name(file(dir.path(), "database")))).unwrap();
-    let released = [[Record::Base(Base { sum: None, manifest: None, ..base })]];
+    let released = [[Record::Base(Base { sum: None, manifest: None, superseded: None, ..base })]];
     journal::Journal::replace(&file(dir.path(), "journal"), &released).unwrap();
     corrupt(&open(dir.path()), "b");
     assert_eq!(open(dir.path()).integrity().damaged_ids, ["b"]);

@@ -21,6 +21,8 @@ pub(super) struct Gate {
     is_wanted: Arc<AtomicBool>,
     /// Rows whose key has this prefix can't be read.
     pub(super) corrupt: Arc<Mutex<Option<&'static str>>>,
+    /// Reading such a row panics.
+    pub(super) panics: bool,
 }
 
 impl Gate {
@@ -103,6 +105,7 @@ impl ShardStore for Plain {
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
         if self.gate.corrupt.lock().unwrap().is_some_and(|prefix| key.starts_with(prefix)) {
+            assert!(!self.gate.panics, "invalid page");
             return Err("checksum mismatch".into());
         }
         Ok(self.rows.lock().unwrap().get(key).map(|(_, value)| value.clone().into()))
@@ -118,6 +121,10 @@ impl ShardStore for Plain {
             held.extend(put.iter().map(|row| (row.key.to_string(), (row.position, normalized(&row.value)))));
             held.retain(|key, _| !remove.iter().any(|gone| **gone == **key));
         })
+    }
+
+    fn holds_values_in_memory(_: &Gate) -> bool {
+        true
     }
 
     fn search(view: &View<'_, Self>, (): &()) -> Result<Seen, StoreFault> {

@@ -29,7 +29,7 @@ struct Node {
     /// The node responds to other nodes with 502.
     is_cut_off: Arc<AtomicBool>,
     _tasks: JoinSet<()>,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 async fn serve(listener: TcpListener, node: DataNode<Plain>, is_cut_off: Arc<AtomicBool>) {
@@ -76,7 +76,7 @@ impl Node {
         tasks.spawn(serve(listener, node.clone(), is_cut_off.clone()));
         tasks.spawn(async { task.run(CancellationToken::new(), std::future::pending()).await.unwrap() });
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
-        Self { node, is_cut_off, _tasks: tasks, _dir: dir }
+        Self { node, is_cut_off, _tasks: tasks, dir }
     }
 
     fn store(&self) -> Arc<Kept<Plain>> {
@@ -189,4 +189,20 @@ async fn scrub_replaces_a_row_that_the_majority_contradicts() {
     let report = nodes[0].verify().await;
     assert_eq!((report.copies[0].repaired_rows, report.verifying[0].incomplete), (1, 0));
     assert_eq!(store.get("b").unwrap(), Some("b".into()));
+}
+
+#[tokio::test]
+async fn scrub_repairs_and_reports_the_files_of_the_node() {
+    let node = cluster(1).await.remove(0);
+    assert_eq!(node.verify().await.node_files, None);
+    for (count, name) in (1..).zip(["identity.json", "identity.spare"]) {
+        let path = node.dir.path().join(name);
+        let intact = std::fs::read(&path).unwrap();
+        std::fs::write(&path, &intact[..20]).unwrap();
+        // The node forgets a request that is no longer listed.
+        node.node.inner.for_agent.on_verify(&[]);
+        let files = node.verify().await.node_files.unwrap();
+        assert_eq!((files.found_files, files.repaired_files), (count, count));
+        assert!(files.detail.contains(name) && std::fs::read(&path).unwrap() == intact);
+    }
 }

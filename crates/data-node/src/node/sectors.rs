@@ -4,23 +4,22 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use rustix::io::Errno;
+use crate::files::is_eio;
 
 const PAGE_BYTES: u64 = 4_096;
 
-/// Fills `buffer` from `offset`. A page that fails twice, while the start or the end of the file is readable,
-/// is returned as zeros, so the checksums find the damage.
-pub(in crate::store) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+/// Fills `buffer` from `offset` of a file that has checksums. A page that fails twice, while the start or the
+/// end of the file is readable, is returned as zeros, so that the checksums find the damage.
+///
+/// # Errors
+/// If the file is too short, or the read fails in any other way.
+pub fn read_around_bad_sectors(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     match file.read_exact_at(buffer, offset) {
         Err(error) if is_eio(&error) => {
             read_by_page(|part, at| file.read_exact_at(part, at), file.metadata()?.len(), buffer, offset)
         }
         read => read,
     }
-}
-
-fn is_eio(error: &io::Error) -> bool {
-    Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 fn read_by_page(
@@ -45,6 +44,8 @@ fn read_by_page(
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
 
     #[test]
