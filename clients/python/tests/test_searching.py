@@ -152,6 +152,12 @@ class Points(DataNodes):
         self.assertEqual(vectors.scroll_page(cursor="1"), Page((), "2"))
         self.assertEqual(asyncio.run(scrolled()), ["a", "b", "c"])
 
+    def test_scroll_warns_of_lost_points(self) -> None:
+        vectors = self.on(new_node(lambda _: Reply(200, {"points": [], "next_cursor": None, "lost": ["a"]})))
+        self.assertEqual(vectors.scroll_page().lost, ("a",))
+        with self.assertWarnsRegex(RuntimeWarning, r"\['a'\]"):
+            self.assertEqual(list(vectors.scroll()), [])
+
     def test_delete_by_filter_outlasts_the_deadline_of_the_client(self) -> None:
         def slow(_: Asked) -> Reply:
             clock.advance(600)

@@ -74,7 +74,7 @@ impl Command {
 }
 
 /// Runs `work`, but fails on SIGINT or SIGTERM. The caller can then clean up, and report how far it got.
-async fn until_signal(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+async fn until_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let signalled = CancellationToken::new();
     signals::watch(signalled.clone()).context("cannot install the signal handlers")?;
     tokio::select! {

@@ -33,8 +33,8 @@ struct Parsed {
     root: Condition,
     /// The paths of all conditions.
     paths: BTreeSet<String>,
-    /// See [`Filter::doubtful_ids`].
-    doubtful_ids: BTreeSet<&'static str>,
+    /// See [`Filter::doubtful_paths`].
+    doubtful_paths: BTreeMap<String, &'static str>,
     /// Whether it has a [`Condition::Lacks`].
     has_lacks: bool,
 }
@@ -84,10 +84,15 @@ impl Filter {
         parse::parse(json, NullRule::AnyObjectLacks).map(Arc::new).map(Self)
     }
 
-    /// Returns the fields, such as `id`, that the client may have mistaken for the point's id, and whose
-    /// conditions hold for every point without that field.
-    pub(crate) fn doubtful_ids(&self) -> &BTreeSet<&'static str> {
-        &self.0.doubtful_ids
+    /// Returns the paths, such as `id`, that mean something else in other databases, and whose conditions hold
+    /// for every point without that field. Each comes with a hint.
+    pub(crate) fn doubtful_paths(&self) -> &BTreeMap<String, &'static str> {
+        &self.0.doubtful_paths
+    }
+
+    /// Whether a point with this id matches, or `None` if that depends on its metadata.
+    pub(crate) fn matches_id(&self, id: &str) -> Option<bool> {
+        self.root().holds_for_id(id)
     }
 
     pub(crate) fn root(&self) -> &Condition {
@@ -108,6 +113,25 @@ impl Filter {
 }
 
 impl Condition {
+    fn holds_for_id(&self, id: &str) -> Option<bool> {
+        // One part with the `decisive` result decides, even if others are unknown.
+        let combine = |parts: &[Self], decisive: bool| {
+            let results: Vec<_> = parts.iter().map(|part| part.holds_for_id(id)).collect();
+            if results.contains(&Some(decisive)) {
+                Some(decisive)
+            } else {
+                (!results.contains(&None)).then_some(!decisive)
+            }
+        };
+        match self {
+            Self::All(parts) => combine(parts, false),
+            Self::Any(parts) => combine(parts, true),
+            Self::Not(part) => part.holds_for_id(id).map(|holds| !holds),
+            Self::In(..) | Self::Within(..) | Self::Lacks(_) => None,
+            Self::IdIn(_) | Self::IdWithin(_) => Some(self.holds(&Candidate { id, ..Candidate::default() })),
+        }
+    }
+
     fn holds(&self, point: &Candidate<'_>) -> bool {
         let at = |path: &String| point.values.get(path.as_str()).into_iter().flatten();
         match self {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import warnings
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Iterator, Mapping, Optional, Sequence
@@ -109,11 +110,15 @@ class Lookups:
     def page(self, members: list[bytes], cursor: Optional[str]) -> Page:
         position = [] if cursor is None else members_of({"cursor": cursor})
         response = self._caller.call(self._call("/v1/scroll", [*members, *position], is_slow=True))
-        return Page(_points(response), response.read_part("next_cursor", Optional[str]))
+        has_lost = isinstance(response.data, dict) and "lost" in response.data
+        lost = response.read_part("lost", tuple[str, ...]) if has_lost else ()
+        return Page(_points(response), response.read_part("next_cursor", Optional[str]), lost)
 
     def scroll(self, members: list[bytes], cursor: Optional[str]) -> Iterator[Point]:
         while True:
             page = self.page(members, cursor)
+            if page.lost:
+                warnings.warn(f"the scroll skips points that no copy has intact: {list(page.lost[:8])}", RuntimeWarning, stacklevel=2)
             yield from page.points
             if page.next_cursor is None:
                 return

@@ -70,7 +70,8 @@ pub(super) async fn receive<S: Store>(
         _ => node.receive(&parts, body.into_data_stream()).await?,
     };
     // Other nodes send plain JSON.
-    let is_from_client = parts.method == Method::POST && !path.starts_with(PEER_PATH);
+    let has_json = parts.method == Method::POST || (parts.method == Method::DELETE && !received.is_empty());
+    let is_from_client = has_json && !path.starts_with(PEER_PATH);
     let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
     let is_forwarded_query = path.starts_with(PEER_PATH) && path.ends_with("/search");
     let _parsed = if is_read || path == "/v1/delete" || is_forwarded_query {
@@ -162,8 +163,9 @@ fn is_json(headers: &HeaderMap) -> bool {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8], rule: Rule) -> Result<(T, Vec<String>), ApiError> {
-    let (mut ignored, mut refusal) = (Vec::new(), None);
+    let (mut ignored, mut refusal, mut has_wrapper) = (Vec::new(), None, false);
     let name = |path: Path<'_>| {
+        has_wrapper |= narrowing::is_wrapper(&path);
         if refusal.is_none() {
             refusal =
                 rule(&path).map(|hint| narrowing::unsupported(&format!("field `{}`", name_of(&path)), hint));
@@ -187,6 +189,7 @@ fn parse<T: DeserializeOwned>(body: &[u8], rule: Rule) -> Result<(T, Vec<String>
         let hint = if is_at_non_finite(body, &error) { " (JSON has no NaN or Infinity)" } else { "" };
         ApiError::malformed(format!("{why}: {}{hint}; nothing was done", in_json_terms(&error)))
     })?;
+    let refusal = refusal.or_else(|| has_wrapper.then(|| narrowing::of_wrapped(rule, body))?);
     refusal.map_or(Ok((request, ignored)), Err)
 }
 

@@ -9,9 +9,10 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use ruvector_cluster_data_node::node::{DataNode, GatewayError, RequestError};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_protocol::ids::Epoch;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -90,10 +91,12 @@ pub(super) async fn one<S: Store>(
     if body.trim_ascii_start().starts_with(b"{") {
         let take = move |DeleteOptions { dry_run }| Ok(effect.and(dry_run));
         (effect, _) = parse_with(narrowing::of_change, body, take).await?;
+    } else {
+        effect = effect.and_form(&body)?;
     }
     let epoch = requested_epoch(&headers)?;
     let epoch = match effect {
-        Effect::Real => service.node.try_delete(vec![Key::from(id)], epoch).await?,
+        Effect::Real => delete_ids(&service.node, vec![Key::from(id)], epoch).await?,
         Effect::DryRun => None,
     };
     Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
@@ -113,7 +116,7 @@ pub(super) async fn many<S: Store>(
             reject_unknown(&ignored, "`filter` or `all`, and `dry_run`")?;
             let (mut shards, mut deleted) = (service.primaries(), 0);
             if let Some(filter) = &filter {
-                reject_mistaken_id(&shards, filter).await?;
+                reject_mistaken_paths(&shards, filter).await?;
             }
             if effect == Effect::DryRun {
                 deleted = usize::try_from(shards.count(filter).await?).unwrap_or(usize::MAX);
@@ -127,16 +130,28 @@ pub(super) async fn many<S: Store>(
     Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted }, ignored, effect))))
 }
 
+/// Deletes without a condition. If an outcome is unknown for a known reason, the error names that.
+async fn delete_ids<S: Store>(
+    node: &DataNode<S>,
+    ids: Vec<Key>,
+    epoch: Option<Epoch>,
+) -> Result<Option<Epoch>, ApiError> {
+    node.try_write_batch(ids.into_iter().map(|id| (id, None)).collect(), epoch).await.map_err(|failed| {
+        let reason = failed.why_unknown.map(|why| format!("; {why}")).unwrap_or_default();
+        ApiError::from(failed.error).reworded(|error| format!("{error}{reason}"))
+    })
+}
+
 /// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client
-/// means the points' ids, but the condition would hold for every point.
-async fn reject_mistaken_id<S: Store>(shards: &Shards<'_, S>, filter: &Filter) -> Result<(), ApiError> {
-    for field in filter.doubtful_ids() {
-        let exists = RawValue::from_string(format!(r#"{{"{field}":{{"$exists":true}}}}"#));
-        let exists = parse_filter(Some(exists.expect("the names of ids need no escaping")))?;
+/// means something else, and the condition would hold for every point.
+async fn reject_mistaken_paths<S: Store>(shards: &Shards<'_, S>, filter: &Filter) -> Result<(), ApiError> {
+    for (path, hint) in filter.doubtful_paths() {
+        let exists = serde_json::value::to_raw_value(&serde_json::json!({ path: { "$exists": true } }));
+        let exists = parse_filter(Some(exists.expect("a JSON value can be serialized")))?;
         if shards.count(exists).await? == 0 && shards.count(None).await? > 0 {
             return Err(ApiError::invalid(format!(
-                "no point has a metadata field `{field}`, so the condition on it holds for every point: \
-                 to select points by their ids, use `$id`; nothing was deleted"
+                "no point has a metadata field `{path}`, so the condition on it holds for every point: {hint}; \
+                 nothing was deleted"
             )));
         }
     }
@@ -153,14 +168,16 @@ async fn delete_matching<S: Store>(
     let (mut after, mut rechecks) = (None, 0);
     loop {
         let (page, last) = shards.scroll(after.clone(), DELETES_AT_A_TIME, filter, With::default()).await?;
-        // Whether an unreadable point matches a filter is unknown.
-        let page: Vec<Write> =
-            page.into_values().filter(|point| filter.is_none() || point.value.is_some()).collect();
+        // Only its id can show that a lost point matches.
+        let matches = |point: &Write| {
+            point.value.is_some() || filter.is_none_or(|filter| filter.matches_id(&point.key) == Some(true))
+        };
+        let page: Vec<Write> = page.into_values().filter(matches).collect();
         let mut kept = 0;
         for points in page.chunks(DELETES_PER_SHARD * shards.count_of_shards()) {
             let ids: Vec<Key> = points.iter().map(|point| point.key.clone()).collect();
             if filter.is_none() {
-                shards.node.try_delete(ids, None).await?;
+                delete_ids(shards.node, ids, None).await?;
                 *deleted += points.len();
                 continue;
             }

@@ -7,7 +7,9 @@
 use axum::extract::{FromRequestParts, Query};
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
+use serde::Deserialize;
 use serde_ignored::Path;
+use serde_json::value::RawValue;
 
 use super::ApiError;
 
@@ -72,6 +74,29 @@ impl Effect {
     pub(super) fn and(self, dry_run: Option<bool>) -> Self {
         if dry_run == Some(true) { Self::DryRun } else { self }
     }
+
+    /// Adds the options of a body such as `curl -d dry_run=true` sends. Any other text has none.
+    pub(super) fn and_form(self, body: &[u8]) -> Result<Self, ApiError> {
+        String::from_utf8_lossy(body).trim().split('&').try_fold(self, |effect, field| {
+            let (name, value) = field.split_once('=').unwrap_or((field, ""));
+            effect.and_parameter(name, value)
+        })
+    }
+
+    fn and_parameter(self, name: &str, value: &str) -> Result<Self, ApiError> {
+        if name == "dry_run" {
+            let dry_run = value.to_ascii_lowercase().parse().map_err(|_| {
+                let why = "the query parameter `dry_run` must be `true` or `false`; nothing was done";
+                ApiError::malformed(why.to_owned())
+            })?;
+            return Ok(self.and(Some(dry_run)));
+        }
+        // Some clients flatten objects, as in `filter[year]=2020`.
+        match Kind::of(name.split(['[', '.']).next().unwrap_or_default()) {
+            Some(kind) => Err(unsupported(&format!("query parameter `{name:.64}`"), kind.hint())),
+            None => Ok(self),
+        }
+    }
 }
 
 /// Reads the query and the headers of a request that changes data.
@@ -84,21 +109,7 @@ impl<S: Sync> FromRequestParts<S> for Effect {
         }
         let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(&head.uri)
             .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
-        let mut effect = Self::Real;
-        for (name, value) in parameters {
-            // Some clients flatten objects, as in `filter[year]=2020`.
-            let root = name.split(['[', '.']).next().unwrap_or_default();
-            if name == "dry_run" {
-                let dry_run = value.to_ascii_lowercase().parse().map_err(|_| {
-                    let why = "the query parameter `dry_run` must be `true` or `false`; nothing was done";
-                    ApiError::malformed(why.to_owned())
-                })?;
-                effect = effect.and(Some(dry_run));
-            } else if let Some(hint) = Kind::of(root).map(Kind::hint) {
-                return Err(unsupported(&format!("query parameter `{name:.64}`"), hint));
-            }
-        }
-        Ok(effect)
+        parameters.iter().try_fold(Self::Real, |effect, (name, value)| effect.and_parameter(name, value))
     }
 }
 
@@ -123,6 +134,40 @@ pub(super) fn of_change(field: &Path<'_>) -> Option<&'static str> {
     };
     Kind::of(key).filter(narrows).map(Kind::hint)
 }
+
+/// The fields in which other clients wrap their options.
+const WRAPPERS: [&str; 4] = ["options", "opts", "params", "parameters"];
+
+/// Whether `field` is such a wrapper at the top of a body.
+pub(super) fn is_wrapper(field: &Path<'_>) -> bool {
+    matches!(field, Path::Map { parent: Path::Root, key } if WRAPPERS.contains(&key.as_str()))
+}
+
+/// Applies `rule` to the options inside the wrappers of `body`.
+pub(super) fn of_wrapped(rule: Rule, body: &[u8]) -> Option<ApiError> {
+    #[derive(Deserialize)]
+    struct Wrappers<'a> {
+        #[serde(borrow, alias = "opts")]
+        options: Option<&'a RawValue>,
+        #[serde(borrow, alias = "parameters")]
+        params: Option<&'a RawValue>,
+    }
+    let Wrappers { options, params } = serde_json::from_slice(body).ok()?;
+    let mut refusal = None;
+    for wrapper in options.into_iter().chain(params) {
+        let check = |field: Path<'_>| {
+            if let (Path::Map { key, .. }, Some(hint)) = (&field, rule(&field)) {
+                refusal.get_or_insert_with(|| unsupported(&format!("the option `{key:.64}`"), hint));
+            }
+        };
+        // A wrapper that is no object has no options.
+        serde_ignored::deserialize::<_, _, NoFields>(wrapper, check).ok();
+    }
+    refusal
+}
+
+#[derive(Deserialize)]
+struct NoFields {}
 
 pub(super) fn unsupported(what: &str, hint: &str) -> ApiError {
     ApiError::invalid(format!("{what} is not supported here: {hint}; nothing was done"))

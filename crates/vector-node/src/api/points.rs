@@ -149,6 +149,9 @@ struct ScrollBody {
 struct ScrollResponse {
     points: Vec<PointJson>,
     next_cursor: Option<String>,
+    /// The ids in this page whose points no copy has intact.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Key>,
 }
 
 pub(super) async fn scroll<S: Store>(
@@ -171,10 +174,13 @@ pub(super) async fn scroll<S: Store>(
     shards
         .reservation
         .respond(move || {
+            let (intact, lost): (Vec<_>, Vec<_>) =
+                values.into_values().partition(|point| point.value.is_some());
             let points =
-                values.iter().map(|(id, point)| PointJson::new(id.to_string(), point.value.as_ref(), with));
+                intact.iter().map(|point| PointJson::new(point.key.to_string(), point.value.as_ref(), with));
+            let lost = lost.into_iter().map(|point| point.key).collect();
             let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
-            Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor })
+            Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor, lost })
         })
         .await
 }

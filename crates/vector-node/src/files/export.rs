@@ -16,6 +16,8 @@ use super::{UsageError, until_signal};
 
 /// With 384 dimensions, a page of this many points is about half of the node's limit of 16 MiB.
 const PAGE_POINTS: usize = 2_000;
+/// How many ids of lost points a message lists.
+const NAMED_IDS: usize = 8;
 /// The extensions of data formats, archives and compressors that an export is not. Unknown ones are allowed,
 /// since backups have names such as `points.monday` or `points.tmp`.
 const OTHER_FORMATS: &str = "npy npz fvecs ivecs bvecs fbin ibin u8bin i8bin bin vec faiss safetensors pt pth \
@@ -31,6 +33,9 @@ pub(crate) struct Options {
     /// Export only the points whose metadata match this filter, such as '{"tenant": "a"}'.
     #[arg(long, value_name = "JSON", value_parser = parse_filter)]
     filter: Option<Box<RawValue>>,
+    /// Export the intact points even if some are lost. By default, that fails, and leaves an existing file as it is.
+    #[arg(long)]
+    skip_lost: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -56,6 +61,8 @@ struct Page<'a> {
     #[serde(borrow)]
     points: Vec<Line<'a>>,
     next_cursor: Option<String>,
+    #[serde(default)]
+    lost: Vec<String>,
 }
 
 /// A point, both in a page and in the file.
@@ -95,19 +102,32 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let mut progress = Progress::start("exported");
     let copied =
         until_signal(copy_points(&client, options.filter.as_deref(), &mut output, &mut progress)).await;
-    copied.with_context(failed)?;
+    let lost = copied.with_context(failed)?;
+    if let Some(lost) = describe_lost(&lost) {
+        // An earlier export may be the last copy of these points.
+        if !options.skip_lost {
+            bail!("{}: {lost}; write them again, delete them, or pass --skip-lost", failed());
+        }
+        print_line(&format!("warning: {lost}"));
+    }
     output.commit().with_context(failed)?;
     progress.finish();
     Ok(())
 }
 
+fn describe_lost(ids: &[String]) -> Option<String> {
+    let (count, first) = (ids.len(), &ids[..ids.len().min(NAMED_IDS)]);
+    (count > 0).then(|| format!("no copy has some points intact ({count} in all, first {first:?})"))
+}
+
+/// Returns the ids of the lost points.
 async fn copy_points(
     client: &Client,
     filter: Option<&RawValue>,
     output: &mut Output,
     progress: &mut Progress,
-) -> anyhow::Result<()> {
-    let mut request = ScrollRequest { limit: PAGE_POINTS, filter, cursor: None };
+) -> anyhow::Result<Vec<String>> {
+    let (mut request, mut lost) = (ScrollRequest { limit: PAGE_POINTS, filter, cursor: None }, Vec::new());
     loop {
         let body = match client.post("/v1/scroll", serde_json::to_vec(&request)?).await {
             Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail })
@@ -127,9 +147,10 @@ async fn copy_points(
         }
         output.append(&lines)?;
         progress.advance(page.points.len(), None);
+        lost.extend(page.lost);
         request.cursor = page.next_cursor;
         if request.cursor.is_none() {
-            return Ok(());
+            return Ok(lost);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Parses the JSON form of a filter, within fixed limits. An error names the place in the filter, such as `filter.$or[1].year`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
@@ -21,8 +21,22 @@ const MAX_VALUES: usize = 10_000;
 const SHOWN_CHARS: usize = 64;
 /// An array under one of these names gets its own error message.
 const QDRANT_CLAUSES: [&str; 3] = ["must", "should", "must_not"];
-/// Other databases' names for the id. Here, they are ordinary fields of the metadata.
-const ID_NAMES: [&str; 2] = ["id", "_id"];
+
+/// Returns a hint if `path` has a special meaning in other databases. Here, it is an ordinary field of the metadata.
+fn hint_for(path: &str) -> Option<&'static str> {
+    // Longer numbers are more likely keys, such as years.
+    let is_position = |key: &str| matches!(key.len(), 1 | 2) && key.bytes().all(|byte| byte.is_ascii_digit());
+    match path.split_once('.') {
+        None if matches!(path, "id" | "_id") => Some("to select points by their ids, use `$id`"),
+        Some(("metadata" | "payload", _)) => {
+            Some("paths start inside the metadata, so leave out the first part")
+        }
+        Some((_, rest)) if rest.split('.').any(is_position) => {
+            Some("a path can't name a position in an array")
+        }
+        None | Some(_) => None,
+    }
+}
 
 pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, String> {
     if json.get().len() > MAX_BYTES {
@@ -30,15 +44,15 @@ pub(super) fn parse(json: Box<RawValue>, null_rule: NullRule) -> Result<Parsed, 
     }
     let mut parser = Parser { null_rule, ..Parser::default() };
     let root = parser.filter(&json, "filter", 0)?;
-    let Parser { paths, doubtful_ids, has_lacks, .. } = parser;
-    Ok(Parsed { json, root, paths, doubtful_ids, has_lacks })
+    let Parser { paths, doubtful_paths, has_lacks, .. } = parser;
+    Ok(Parsed { json, root, paths, doubtful_paths, has_lacks })
 }
 
 #[derive(Default)]
 struct Parser {
     null_rule: NullRule,
     paths: BTreeSet<String>,
-    doubtful_ids: BTreeSet<&'static str>,
+    doubtful_paths: BTreeMap<String, &'static str>,
     has_lacks: bool,
     conditions: usize,
     values: usize,
@@ -94,8 +108,8 @@ impl Parser {
         let condition = self.operators(json, place, |parser, name, operand, place| {
             parser.operator(path, name, operand, place)
         })?;
-        let id_name = ID_NAMES.into_iter().find(|name| *name == path);
-        self.doubtful_ids.extend(id_name.filter(|_| condition.holds(&Candidate::default())));
+        let hint = hint_for(path).filter(|_| condition.holds(&Candidate::default()));
+        self.doubtful_paths.extend(hint.map(|hint| (path.to_owned(), hint)));
         Ok(condition)
     }
 

@@ -2,8 +2,8 @@
 //! database. The crate `ruvector-cluster-data-node` holds the *fresh* rows, which are not flushed yet, and knows which of the
 //! table's rows are outdated.
 //!
-//! A row that can't be decoded is logged. It matches no filter. Searches and counts skip it. A get, or a scroll (a paged
-//! listing) without a filter, lists it without a value.
+//! Searches and counts skip a row that is lost or can't be decoded. A scroll (a paged listing) lists it without a value,
+//! unless its id rules out a match with the filter.
 //!
 //! A query calls [`View::keep_searching`] before each search and each point that it reads, never while it
 //! holds the table's lock. Once the request has ended, the query returns early, and its reply is discarded.
@@ -132,7 +132,9 @@ impl<S: ShardStore> Content<'_, S> {
         let slots = slots | undecided;
         let flushed = table.ids_after(after).filter(|(_, slot)| slots.contains(*slot)).map(|(id, _)| id);
         let fresh = self.view.fresh().iter().map(|row| &row.key).filter(|id| Some(*id) > after);
-        let ids: BTreeSet<&Key> = flushed.take(limit).chain(fresh.take(limit)).collect();
+        let lost = self.view.lost_keys().iter().filter(|id| Some(*id) > after && may_match(filter, id));
+        let ids: BTreeSet<&Key> =
+            flushed.take(limit).chain(fresh.take(limit)).chain(lost.take(limit)).collect();
         ids.into_iter().take(limit).cloned().collect()
     }
 
@@ -154,7 +156,7 @@ impl<S: ShardStore> Content<'_, S> {
             let size = self.size_bytes(&key, payload.with);
             if defers && (bytes + size >= max_bytes || !deferred.is_empty()) {
                 // The first deferred point is checked, so that no round is spent only on points that don't match.
-                if filter.is_some() && deferred.is_empty() {
+                if filter.is_some() && deferred.is_empty() && !self.is_lost(&key) {
                     self.check(&[key], filter, |id, _| deferred.push((id.clone(), size)))?;
                 } else {
                     deferred.push((key, size));
@@ -164,7 +166,7 @@ impl<S: ShardStore> Content<'_, S> {
             let position = self.view.stamp(&key).unwrap_or_default();
             let value = match self.point(&key)? {
                 Stored::Absent => continue,
-                Stored::Unreadable if filter.is_some() => continue,
+                Stored::Unreadable if !may_match(filter, &key) => continue,
                 Stored::Unreadable => None,
                 Stored::Point(value) => {
                     let (components, text) = value::parts(&value)?;
@@ -194,12 +196,17 @@ impl<S: ShardStore> Content<'_, S> {
         (whole as usize).saturating_sub(if with.vector { 0 } else { dimensions * 4 })
     }
 
+    fn is_lost(&self, id: &Key) -> bool {
+        self.view.lost_keys().binary_search(id).is_ok()
+    }
+
     /// Reads the current state of a point.
     fn point(&self, id: &Key) -> Result<Stored, StoreFault> {
         let fresh = self.view.fresh();
         let value = match fresh.binary_search_by(|row| row.key.cmp(id)) {
             Ok(at) => Ok(Some(fresh[at].value.clone())),
             Err(_) if self.view.is_current(id) => self.points.get(id),
+            Err(_) if self.is_lost(id) => return Ok(Stored::Unreadable),
             Err(_) => Ok(None),
         };
         let error = match value {
@@ -215,4 +222,9 @@ impl<S: ShardStore> Content<'_, S> {
         }
         Ok(Stored::Unreadable)
     }
+}
+
+/// Whether a point with unknown metadata may match.
+fn may_match(filter: Option<&Filter>, id: &str) -> bool {
+    filter.is_none_or(|filter| filter.matches_id(id) != Some(false))
 }

@@ -102,6 +102,9 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
         for name in ["dryRun", "namespace", "partitionName", "shard_key", "where_document", "limit"] {
             cluster.assert_rejected(&format!("{path}?{name}=1"), &body, 422, name).await;
             cluster.assert_rejected(path, &with(name, true), 422, name).await;
+            let mut wrapped = body.clone();
+            wrapped["options"] = json!({"wait": true, name: true});
+            cluster.assert_rejected(path, &wrapped, 422, name).await;
         }
     }
     let scoped = json!({"points": [{"id": "a", "vector": point(0).vector, "tenant": "b"}]});
@@ -111,6 +114,9 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
     for (request, status) in [
         (delete("?dry_run=true"), 204),
         (delete("").json(&json!({"dry_run": true})), 204),
+        (delete("").body("\u{feff}{\"dry_run\": true}"), 204),
+        (delete("").body("wait=1&dry_run=true"), 204),
+        (delete("").body("namespace=a"), 422),
         (delete("?filter[n]=1"), 422),
         (delete("").json(&json!({"namespace": "a"})), 422),
         (delete("").header("if-match", "*"), 422),
@@ -120,6 +126,8 @@ async fn dry_runs_and_narrowed_requests_change_nothing() {
     assert_eq!(cluster.query("d1", "/v1/scroll", &json!({})).await, before);
     let harmless = "/v1/delete?wait=true&trace_id=7&dry_run=false";
     assert_eq!(cluster.query("d1", harmless, &json!({"all": true})).await, json!({"deleted": 5}));
+    let wrapped = json!({"ids": ["a"], "options": {"wait": true}});
+    assert_eq!(cluster.query("d1", harmless, &wrapped).await, json!({"deleted": 1, "ignored": ["options"]}));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,8 +137,10 @@ async fn filter_on_a_missing_id_field_does_not_delete_everything() {
     let deleted = async |body| cluster.query("d2", "/v1/delete", &body).await["deleted"].clone();
     assert_eq!(deleted(all_but_first("id")).await, 0, "an empty cluster has nothing to lose");
     cluster.write("d1", (0..5).map(point).collect()).await;
-    for field in ["id", "_id"] {
-        cluster.assert_rejected("/v1/delete", &all_but_first(field), 422, "`$id`").await;
+    for (field, hint) in
+        [("id", "`$id`"), ("_id", "`$id`"), ("tags.0", "position"), ("metadata.\"", "inside")]
+    {
+        cluster.assert_rejected("/v1/delete", &all_but_first(field), 422, hint).await;
     }
     assert_eq!(deleted(json!({"filter": {"id": {"$ne": 1, "$exists": true}}})).await, 0);
     assert_eq!(deleted(all_but_first("$id")).await, 4);

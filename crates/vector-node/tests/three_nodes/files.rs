@@ -5,7 +5,9 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
-use super::Cluster;
+use serde_json::json;
+
+use super::{Cluster, IdPoint, NODES, point};
 
 /// Runs `vector-node` in the cluster's directory, against the node `d1`. Checks the exit code, and returns stdout and stderr.
 async fn run(cluster: &Cluster, args: &[&str], stdin: Stdio, code: i32) -> (String, String) {
@@ -45,4 +47,48 @@ async fn export_returns_the_imported_text_and_failures_name_their_cause() {
 
     let (_, stderr) = run(&cluster, &["import", "-"], Stdio::null(), 0).await;
     assert!(stderr.contains("warning: stdin contains no points"), "{stderr}");
+}
+
+/// Changes `text` in the databases of all stopped nodes.
+fn damage(cluster: &Cluster, text: &[u8]) {
+    let entries = |dir: std::path::PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files =
+        NODES.iter().flat_map(|node| entries(cluster.dir.path().join(node).join("shards"))).flat_map(entries);
+    for file in files.filter(|file| file.file_name().unwrap().to_string_lossy().starts_with("database-")) {
+        let mut bytes = fs::read(&file).unwrap();
+        while let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+            bytes[at] ^= 1;
+        }
+        fs::write(file, bytes).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_points_are_named_by_scrolls_and_exports_until_they_are_deleted() {
+    let mut cluster = Cluster::start().await;
+    let doomed = |n| IdPoint { metadata: Some([("note".to_owned(), json!("needle"))].into()), ..point(n) };
+    cluster.write("d1", (0..2).map(doomed).chain((2..9).map(point)).collect()).await;
+    run(&cluster, &["export", "out.jsonl"], Stdio::null(), 0).await;
+    cluster.nodes.values_mut().for_each(super::Process::stop);
+    damage(&cluster, b"needle");
+    NODES.into_iter().for_each(|node| cluster.restart(node));
+    let is_ready = async || reqwest::get(cluster.url("d1", "/readyz")).await.is_ok_and(|r| r.status() == 200);
+    while !is_ready().await {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+
+    let lost = async |body| cluster.query("d1", "/v1/scroll", &body).await["lost"].take();
+    assert_eq!(lost(json!({})).await, json!([point(0).id, point(1).id]));
+    assert_eq!(lost(json!({"filter": {"n": 7, "$id": {"$ne": point(0).id}}})).await, json!([point(1).id]));
+    let exported = || fs::read_to_string(cluster.dir.path().join("out.jsonl")).unwrap().lines().count();
+    let (_, stderr) = run(&cluster, &["export", "out.jsonl"], Stdio::null(), 1).await;
+    assert!(stderr.contains(&point(1).id) && stderr.contains("--skip-lost") && exported() == 9, "{stderr}");
+    run(&cluster, &["export", "out.jsonl", "--skip-lost"], Stdio::null(), 0).await;
+    assert_eq!(exported(), 7);
+
+    let deleted = async |body| cluster.query("d1", "/v1/delete", &body).await["deleted"].take();
+    assert_eq!(deleted(json!({"filter": {"n": {"$exists": false}}})).await, 0, "their metadata are unknown");
+    assert_eq!(deleted(json!({"filter": {"$id": point(0).id}})).await, 1);
+    assert_eq!(deleted(json!({"all": true})).await, 8);
+    assert_eq!(lost(json!({})).await, json!(null));
 }

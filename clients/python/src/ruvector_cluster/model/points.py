@@ -71,6 +71,8 @@ class Page:
     points: tuple[Point, ...]
     #: The `cursor` of the next page, or None after the last page.
     next_cursor: Optional[str]
+    #: The ids in this page whose points no copy has intact. With a filter, these points may match.
+    lost: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
