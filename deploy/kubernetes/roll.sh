@@ -3,6 +3,7 @@
 #   deploy/kubernetes/roll.sh NAMESPACE [STATEFULSET...]
 # A pod is evicted only after all others in its StatefulSet have been ready for minReadySeconds. An eviction
 # respects the disruption budget, so a concurrent `kubectl drain` can't take a second pod down.
+# A ready data node is evicted only while the cluster is healthy, unless IGNORE_HEALTH=1.
 # Fails after TIMEOUT_S (1800) seconds without an eviction. It is safe to interrupt, and to run again.
 set -euo pipefail
 case ${1:--} in -*) echo "usage: $0 NAMESPACE [STATEFULSET...]" >&2 && exit 2 ;; esac
@@ -10,6 +11,8 @@ namespace=$1
 shift
 [ $# -gt 0 ] || set -- ruvector-cluster vector-node
 timeout_s=${TIMEOUT_S:-1800}
+# The control nodes come first. A single name may be that of the data nodes.
+control_set=${CONTROL_SET:-$([ $# -gt 1 ] && echo "$1" || echo ruvector-cluster)}
 
 set_fields='{.metadata.generation},{.status.observedGeneration},{.status.updateRevision},'
 set_fields+='{.spec.replicas},{.spec.minReadySeconds}'
@@ -48,6 +51,15 @@ observe() {
         fi
     done
     next=${broken:-$outdated}
+    # A data node stays ready while a replica is out of sync. Stopping another could take that shard below min_in_sync.
+    if [ -z "$awaited$broken" ] && [ -n "$next" ] && [ "$1" != "$control_set" ] && ! is_healthy; then
+        awaited=" a healthy cluster"
+    fi
+}
+
+is_healthy() {
+    [ "${IGNORE_HEALTH:-}" = 1 ] ||
+        kube exec "$control_set-0" -- ruvector-cluster health --security-dir /run/secrets/ruvector-cluster >/dev/null
 }
 
 evict() {

@@ -13,6 +13,7 @@ kubectl() {
         "get statefulset") echo "2,$OBSERVED,$WANTED,3,30" ;;
         "get pods") for ((s = SECONDS; ; s--)); do [ ! -e pods-$s ] || break; done; cat pods-$s ;;
         "create --raw") cat >/dev/null; ((SECONDS >= BUDGET_FROM_S)) && echo "$SECONDS $5" >>evictions ;;
+        "exec ruvector-cluster-0") ((SECONDS >= HEALTHY_FROM_S)) ;;
         *) return 1 ;;
     esac
 }
@@ -29,7 +30,7 @@ class Roll(Case):
         for second, pods in timeline.items():
             self.write(f"pods-{second}", "".join(f"set-{n},{pod}\n" for n, pod in enumerate(pods) if pod))
         self.write("evictions", "")
-        env = {"PATH": "/usr/bin:/bin", "TIMEOUT_S": "80", "BUDGET_FROM_S": "0"}
+        env = {"PATH": "/usr/bin:/bin", "TIMEOUT_S": "80", "BUDGET_FROM_S": "0", "HEALTHY_FROM_S": "0"}
         env |= {"OBSERVED": "2", "WANTED": "new", **settings}
         command = ["bash", "-c", MOCKS, DEPLOY / "kubernetes/roll.sh"]
         done = subprocess.run(command, cwd=self.dir, env=env, capture_output=True, text=True, timeout=120)
@@ -58,6 +59,13 @@ class Roll(Case):
     def test_a_broken_outdated_pod_goes_first_if_the_others_are_ready(self):
         self.assertEqual(self.roll({0: [OLD_DOWN, OLD_DOWN, OLD]}), (1, {}))
         self.assertEqual(self.roll({0: [OLD_DOWN, OLD, OLD], 32: [NEW_DOWN, OLD, OLD]}), (1, {30: 0}))
+
+    def test_a_ready_data_node_is_evicted_only_from_a_healthy_cluster(self):
+        self.assertEqual(self.roll({0: [OLD, NEW, NEW]}, HEALTHY_FROM_S="99"), (1, {}))
+        self.assertIn("still waiting for a healthy cluster", self.errors)
+        for exception in [{"IGNORE_HEALTH": "1"}, {"CONTROL_SET": "set"}]:
+            self.assertEqual(self.roll({0: [OLD, NEW, NEW], 32: [NEW] * 3}, HEALTHY_FROM_S="99", **exception), (0, {30: 0}))
+        self.assertEqual(self.roll({0: [OLD_DOWN, NEW, NEW], 32: [NEW] * 3}, HEALTHY_FROM_S="99"), (0, {30: 0}))
 
     def test_a_refused_eviction_is_retried(self):
         self.assertEqual(self.roll({0: [OLD, NEW, NEW], 52: [NEW] * 3}, BUDGET_FROM_S="50"), (0, {50: 0}))
