@@ -28,9 +28,14 @@ pub(crate) async fn write(cluster: &Cluster, value: WithoutQuorum) {
         WithoutQuorum::Serve => "serve",
         WithoutQuorum::Stop => "stop",
     };
-    cluster.note(&format!("set without_quorum={name}"));
-    let ask = Ask::write(Method::PATCH, PATH, Some(json!({ "without_quorum": name })));
-    let is_set = |reply: &Reply| reply.status == 200 && reply.body["without_quorum"] == name;
+    set(cluster, "without_quorum", json!(name)).await;
+}
+
+/// Changes any setting of the cluster.
+pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value) {
+    cluster.note(&format!("set {name}={value}"));
+    let ask = Ask::write(Method::PATCH, PATH, Some(json!({ name: value })));
+    let is_set = |reply: &Reply| reply.status == 200 && reply.body[name] == value;
     if let Err(why) = cluster.retry_until(&ask, TIMEOUT, is_set).await {
         cluster.recorder.violation("the cluster accepts a change of its settings", why);
     }

@@ -302,6 +302,7 @@ pub const ALL: &[Scenario] = &[
     min_in_sync::RESTARTS,
     min_in_sync::MOVE,
     min_in_sync::SPLIT,
+    min_in_sync::TWO_OF_THREE,
     splits::SPLIT,
     splits::READS,
     splits::CRASHES,

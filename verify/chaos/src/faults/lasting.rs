@@ -18,6 +18,7 @@ use crate::cluster::{Cluster, POLL_INTERVAL};
 use crate::links::Link;
 use crate::points::{DIMENSIONS, Points};
 use crate::probes::{Probe, Probes};
+use crate::settings;
 
 const READY: &str = "a data node stays ready while a link is broken";
 const SERVED: &str = "no request fails after a link has been broken for 10 s";
@@ -36,6 +37,8 @@ impl Faults {
         kind: Kind,
     ) -> Result<()> {
         self.wait_for_splits(cluster).await;
+        // A majority of each shard stays connected, so the recommended minimum must fail no write.
+        settings::set(cluster, "min_in_sync", json!(self.rng.between(1, 2))).await;
         let Some(baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
         let (nodes, client) = (cluster.data_nodes()?, VectorClient::new(crate::secure::credentials())?);
         let probes = Probes::start(nodes, &baseline.map, points, &self.rng);
@@ -71,6 +74,7 @@ impl Faults {
                 cluster.recorder.violation(SERVED, format!("{}: {probe}: {why}", kind.name()));
             }
         }
+        settings::set(cluster, "min_in_sync", json!(1)).await;
         cluster.recorder.disturbed(false);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The scenarios in which a write needs both copies of its shard.
+//! The scenarios in which a write needs two copies of its shard.
 
 use super::{AtOnce, BASE, Before, Bounds, Builds, NONE, Scenario};
 
@@ -33,4 +33,11 @@ pub(super) const SPLIT: Scenario = Scenario {
     about: "the minimum holds for both halves of a split",
     bounds: Bounds { ticks: 2, writes: 1, partitions: 1, suspicions: 1, splits: 1, ..NONE },
     ..BOTH
+};
+
+pub(super) const TWO_OF_THREE: Scenario = Scenario {
+    name: "min-in-sync-cut-off",
+    about: "a write needs two of three copies, and a cut-off primary drops its replicas or is replaced",
+    min_in_sync: 2,
+    ..super::fencing::CUT_OFF_PRIMARY
 };
