@@ -1,8 +1,8 @@
 //! The commands of the manual run as they stand: each page's `sh` blocks in order, in one bash, at the repository's root.
 //!
 //! A page becomes a script in which its prose is blank lines, so that bash counts the lines of the page. The nodes have the
-//! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields that the page lists in
-//! `<!-- varying: ... -->` need only have the same structure.
+//! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields in the last
+//! `<!-- varying: ... -->` before a block need only have the same structure.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -65,15 +65,16 @@ fn script(page: &str) -> String {
 /// Returns the first `json` block of `page` that `output` lacks.
 fn missing_response(page: &str, output: &str) -> Option<Value> {
     let first_value = |text: &str| serde_json::Deserializer::from_str(text).into_iter::<Value>().next()?.ok();
-    let varying = page.split("<!-- varying:").nth(1).and_then(|rest| rest.split("-->").next());
-    let varying: Vec<&str> = varying.unwrap_or_default().split_whitespace().collect();
     let mut printed = output.match_indices('{').filter_map(|(at, _)| first_value(&output[at..]));
-    let mut shown = page.split("```json\n").skip(1).map(|block| first_value(block).expect("valid JSON"));
-    shown.find(|shown| {
+    page.match_indices("```json\n").find_map(|(at, fence)| {
+        let shown = first_value(&page[at + fence.len()..]).expect("valid JSON");
+        let varying = page[..at].rsplit_once("<!-- varying:").and_then(|(_, rest)| rest.split("-->").next());
+        let varying: Vec<&str> = varying.unwrap_or_default().split_whitespace().collect();
         let mut fields = shown.as_object().unwrap().clone();
         fields.retain(|name, _| !varying.contains(&name.as_str()));
         let has_values = |printed: &Value| fields.iter().all(|(name, value)| &printed[name] == value);
-        !printed.any(|printed| has_structure(&printed, shown) && has_values(&printed))
+        let is_printed = printed.any(|printed| has_structure(&printed, &shown) && has_values(&printed));
+        (!is_printed).then_some(shown)
     })
 }
 
@@ -196,6 +197,12 @@ async fn guides_run() {
     run("docs/operating/operations.md").await;
 }
 
+#[tokio::test]
+async fn reference_examples_run() {
+    run("docs/reference/api.md").await;
+    run("docs/reference/data-node-checklist.md").await;
+}
+
 #[test]
 fn only_varying_fields_may_differ_from_the_page() {
     let page = "<!-- varying: b -->\n```json\n{\"a\": 1, \"b\": {\"c\": 2}}\n```";
@@ -203,6 +210,14 @@ fn only_varying_fields_may_differ_from_the_page() {
     for wrong in [r#"{"a":2,"b":{"c":2}}"#, r#"{"a":1,"b":{"c":"2"}}"#, r#"{"a":1,"b":{"c":2},"d":0}"#, ""] {
         assert!(missing_response(page, wrong).is_some(), "{wrong}");
     }
+}
+
+#[test]
+fn varying_fields_apply_until_the_next_list() {
+    let block = "```json\n{\"a\": 1}\n```\n";
+    let page = format!("<!-- varying: a -->\n{block}{block}<!-- varying: -->\n{block}");
+    assert_eq!(missing_response(&page, r#"{"a":2}{"a":3}{"a":1}"#), None);
+    assert!(missing_response(&page, r#"{"a":2}{"a":3}{"a":4}"#).is_some());
 }
 
 #[test]
