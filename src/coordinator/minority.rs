@@ -67,8 +67,9 @@ pub(crate) fn must_wait(
     })
 }
 
-/// Returns the in-sync copies among `unreached`, the nodes that the shard's primary can't reach, if they could serve
-/// without it: they are a majority, and reach each other.
+/// Returns the copies among `unreached`, the nodes that the shard's primary can't reach, if they could serve without
+/// it: they are a majority, and reach each other. The primary may have dropped some from the in-sync set already, since
+/// only the proposal that leaves a minority has to wait.
 pub(super) fn majority_among<'a>(
     leader_view: &LeaderView,
     shard: &'a ShardRow,
@@ -79,7 +80,7 @@ pub(super) fn majority_among<'a>(
         !suspicions.is_suspected(node) && leader_view.fitness(node, shard.id) != Fitness::Unfit
     };
     let copies: Vec<_> =
-        shard.in_sync.iter().filter(|node| unreached.contains(*node)).filter(is_fit).collect();
+        shard.full_copies().filter(|node| unreached.contains(*node)).filter(is_fit).collect();
     let reaches_all = |by: &&NodeId| copies.iter().all(|of| suspicions.reported_since_ms(by, of).is_none());
     let is_majority = 2 * copies.len() > shard.full_copies().count() && copies.iter().all(reaches_all);
     is_majority.then_some(copies)

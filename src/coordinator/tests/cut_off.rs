@@ -8,7 +8,7 @@ use ruvector_cluster_protocol::wire::{
 use super::suspicion::{NODES, fenced, primaries};
 use super::world::{World, id};
 use crate::coordinator::minority::must_wait;
-use crate::metadata::ShardRow;
+use crate::metadata::{Command, ShardRow};
 
 /// Makes `by` report that `of` is silent.
 fn break_link(world: &mut World, by: &NodeId, of: &NodeId) {
@@ -29,13 +29,19 @@ fn led_by_d1(world: &World) -> ShardRow {
     world.metadata.shards().find(|row| row.primary == Some(id("d1"))).unwrap().clone()
 }
 
-/// Lets d1 propose to keep itself and `kept`. Returns how long the leader holds that, and whether d1 is still primary.
-fn propose(world: &mut World, shard: &ShardRow, kept: &[NodeId]) -> (u64, bool) {
-    let (d1, arrived_ms, mut report) = (id("d1"), world.now_ms, Report::new(shard.id, shard.epoch));
+/// Returns d1's proposal to keep itself and `kept`.
+fn proposal(world: &World, shard: &ShardRow, kept: &[NodeId]) -> Report {
+    let mut report = Report::new(shard.id, shard.epoch);
     let member =
         |node: &NodeId| InSyncMember { node: node.clone(), incarnation: world.nodes[node].incarnation };
-    let members = kept.iter().chain([&d1]).map(member).collect();
+    let members = kept.iter().chain([&id("d1")]).map(member).collect();
     report.in_sync_set = Some(InSyncProposal { if_version: shard.in_sync_version, members });
+    report
+}
+
+/// Lets d1 propose that. Returns how long the leader holds it, and whether d1 is still primary.
+fn propose(world: &mut World, shard: &ShardRow, kept: &[NodeId]) -> (u64, bool) {
+    let (d1, arrived_ms, report) = (id("d1"), world.now_ms, proposal(world, shard, kept));
     world.holds_proposals = true;
     while must_wait(&world.metadata, &world.leader_view, (&d1, &report), (arrived_ms, world.now_ms)) {
         world.tick();
@@ -70,8 +76,16 @@ fn majority_of_a_shard_takes_over_if_both_sides_have_as_many_broken_links() {
         if !are_replicas_connected {
             break_link(&mut world, &shard.replicas[0], &shard.replicas[1]);
         }
+        // The replicas time out one after the other, and the first proposal keeps a majority.
+        let reports = vec![proposal(&world, &shard, &shard.replicas[1..])];
+        world.apply(Command::Reports {
+            node: id("d1"),
+            incarnation: world.nodes[&id("d1")].incarnation,
+            reports,
+        });
+        let shard = world.metadata.shard(shard.id).unwrap().clone();
+        assert_eq!(shard.in_sync.len(), 2);
         assert_eq!(propose(&mut world, &shard, &[]).1, !are_replicas_connected);
-        assert_eq!(world.metadata.shard(shard.id).unwrap().in_sync, shard.in_sync, "no copy was dropped");
     }
 }
 
