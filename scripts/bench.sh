@@ -18,13 +18,12 @@
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
 #                                 (writes, reads, failover)
 #   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
-#                                 or compares loading and copying with them (search)
-#   --compare-client DIR          the clients/python of the build in --compare, by default that of commit 443464f (search)
+#                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
 #                                 or of splits, traffic, growth and replication (split)
-#                                 or of exact, indexed, filters, memory, restart, kill, move, churn, load, copy and empty; flat is
-#                                 exact and memory without an index; data only prepares the vectors (search)
+#                                 or of exact, indexed, filters, memory, restart, kill, move, churn, load, copy, builds and empty; flat
+#                                 is exact and memory without an index; builds needs --compare; data only prepares the vectors (search)
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
 #   --vectors N,...               the numbers of vectors, by default 100000,1000000 (search)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
@@ -49,7 +48,7 @@ case "${1-}" in
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() steady=() scale=() migration=() availability=() split=() search=() bin="" other_build="" other_client="" only="" data=""
+control=() compare=() steady=() scale=() migration=() availability=() split=() search=() bin="" other_build="" only="" data=""
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
     case "$2" in /*) path=$2 ;; *) path=$started_in/$2 ;; esac
@@ -64,10 +63,6 @@ while [ $# -gt 0 ]; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
             done
             other_build=$path
-            ;;
-        "search --compare-client")
-            [ -d "$path/src/ruvector_cluster" ] || fail "--compare-client takes a directory with src/ruvector_cluster, and '$2' has none"
-            other_client=$path
             ;;
         *" --compare")
             if [ ! -f "$path" ] || [ ! -x "$path" ]; then fail "--compare takes a ruvector-cluster binary, and '$2' is not an executable file"; fi
@@ -97,9 +92,7 @@ wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
 if [ "$part" = search ]; then
     [ "$(uname -s)" = Linux ] || fail "the search benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
-    if [ -n "$other_client" ] && [ -z "$other_build" ]; then fail "--compare-client needs --compare"; fi
-    need_python
-    python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || fail "the search benchmark needs Python 3.11 or newer"
+    need_python 11
     if [ "$data" != synthetic ] && [ ! -f "${WNSEARCHDIR:-/usr/share/wordnet}/data.noun" ]; then apt_install wordnet-base; fi
     cache="${CARGO_TARGET_DIR:-target}/bench-search"
     [ -x "$cache/venv/bin/python" ] || python3 -m venv "$cache/venv"
@@ -127,11 +120,7 @@ if [ -n "$other_build" ]; then
         fi
     done
     availability+=(--compare "$work")
-    if [ "$part" = search ] && [ -z "$other_client" ]; then
-        git archive 443464f clients/python | tar -x -C "$work" || fail "could not read commit 443464f from git: pass --compare-client"
-        other_client=$work/clients/python
-    fi
-    search+=(--compare "$work" --compare-client "$other_client/src")
+    search+=(--compare "$work")
 fi
 status=0
 # run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.

@@ -6,7 +6,7 @@ import sys
 import traceback
 from collections.abc import Iterator
 
-from . import dataset, memory, peers, searching, transfers
+from . import builds, dataset, memory, peers, searching, transfers
 from .model import Model
 from .options import SEARCH_ROWS, TRANSFER_ROWS, Options, copies, parse
 from .report import Failure, Finding, Report, progress
@@ -36,6 +36,8 @@ def _run(options: Options) -> bool:
         report.notes.append(f"{size:,} vectors, {replication}: {dataset.SOURCES[data.kind]}")
         if options.wants(*TRANSFER_ROWS):
             _record(report, size, "loading and copying", transfers.measure(options, data, Model(data.vectors, options.shards)))
+        if options.wants("builds") and options.compare:
+            _record(report, size, "the comparison of builds", builds.measure(options, options.compare, data))
         if options.wants(*SEARCH_ROWS):
             _record(report, size, "searching", searching.measure(options, data, Model(data.vectors, options.shards)))
     if options.wants("empty"):

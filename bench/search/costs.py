@@ -32,7 +32,7 @@ _MIN_FILTER_RECALL = 0.95
 
 
 @dataclass
-class _Contender:
+class Contender:
     search: Callable[[Floats], Hits]
     cpu_s: Callable[[], float]
     spent_s: float = 0.0
@@ -44,7 +44,7 @@ class _Contender:
         return 1_000 * self.spent_s / len(self.results)
 
 
-def _run(queries: Floats, *contenders: _Contender) -> None:
+def take_turns(queries: Floats, *contenders: Contender) -> None:
     for contender in contenders:
         # The opposite vectors visit other parts of a graph, so they put nothing that the queries need into the CPU's caches.
         for query in queries[:_WARM_UP_QUERIES]:
@@ -61,10 +61,10 @@ def exact(testbed: Testbed, data: Dataset, index: str) -> Iterator[Finding]:
     is_flat = index == "flat"
     what = "exact search, " + ("`--index flat`" if is_flat else "`exact: true` on `--index hnsw`")
     truth = testbed.model.truth(data.queries[:_EXACT_QUERIES])
-    ours = _Contender(testbed.search if is_flat else partial(testbed.search, exact=True), testbed.cluster.cpu_s)
-    peer = _Contender(Faiss(data.vectors).search, time.process_time)
+    ours = Contender(testbed.search if is_flat else partial(testbed.search, exact=True), testbed.cluster.cpu_s)
+    peer = Contender(Faiss(data.vectors).search, time.process_time)
     testbed.cluster.wait_until_idle()
-    _run(truth.queries, ours, peer)
+    take_turns(truth.queries, ours, peer)
     yield _cpu_time(what, ours, "faiss", peer, 0.0)
     quality, peer_quality = (testbed.model.judge(truth, each.results) for each in (ours, peer))
     yield Finding(f"{what}: recall@10", f"{quality.recall:.3f}", f"faiss: {peer_quality.recall:.3f}", "1", quality.recall == 1)
@@ -72,11 +72,11 @@ def exact(testbed: Testbed, data: Dataset, index: str) -> Iterator[Finding]:
 
 def indexed(testbed: Testbed, data: Dataset) -> Iterator[Finding]:
     truth = testbed.model.truth(data.queries)
-    ours = _Contender(testbed.search, testbed.cluster.cpu_s)
-    peer = _Contender(Usearch.of_shards(data, testbed.model).search, time.process_time)
-    calls = _Contender(Usearch.trivial(testbed.model).search, time.process_time)
+    ours = Contender(testbed.search, testbed.cluster.cpu_s)
+    peer = Contender(Usearch.of_shards(data, testbed.model).search, time.process_time)
+    calls = Contender(Usearch.trivial(testbed.model).search, time.process_time)
     testbed.cluster.wait_until_idle()
-    _run(truth.queries, ours, peer, calls)
+    take_turns(truth.queries, ours, peer, calls)
     yield _cpu_time("indexed search", ours, "usearch", peer, _INDEXED_ALLOWANCE_MS)
     yield Finding("indexed search: the part of usearch's time that is its Python binding", "-", f"usearch: {calls.cpu_ms:,.2f} ms")
     recall, peer_recall = (testbed.model.judge(truth, each.results).recall for each in (ours, peer))
@@ -87,8 +87,8 @@ def indexed(testbed: Testbed, data: Dataset) -> Iterator[Finding]:
 def filters(testbed: Testbed, data: Dataset) -> Iterator[Finding]:
     for share in _FILTER_SHARES:
         truth = testbed.model.truth(data.queries[:_FILTER_QUERIES], round(share * BUCKETS))
-        ours = _Contender(partial(testbed.search, filter={"bucket": {"$lt": truth.buckets}}), testbed.cluster.cpu_s)
-        _run(truth.queries, ours)
+        ours = Contender(partial(testbed.search, filter={"bucket": {"$lt": truth.buckets}}), testbed.cluster.cpu_s)
+        take_turns(truth.queries, ours)
         quality = testbed.model.judge(truth, ours.results)
         yield Finding(
             f"filter that matches {100 * share:g}%: recall@{K} / searches without k hits / wrong hits",
@@ -98,7 +98,7 @@ def filters(testbed: Testbed, data: Dataset) -> Iterator[Finding]:
         )
 
 
-def _cpu_time(what: str, ours: _Contender, peer_name: str, peer: _Contender, allowance_ms: float) -> Finding:
+def _cpu_time(what: str, ours: Contender, peer_name: str, peer: Contender, allowance_ms: float) -> Finding:
     limit_ms = _MAX_RATIO * peer.cpu_ms + allowance_ms
     formula = f"{_MAX_RATIO} x" + (f" + {allowance_ms} ms" if allowance_ms else "")
     return Finding(

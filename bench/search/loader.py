@@ -1,6 +1,6 @@
 """Loads a numpy array into a cluster, and prints the duration and the client's memory use as JSON.
 
-It is a program of its own, so that its memory is measured alone, and so that PYTHONPATH can select an earlier release's client.
+It is a program of its own, so that its memory is measured alone.
 Usage: python -m search.loader ADDRESS FILE VECTORS
 """
 
@@ -12,22 +12,10 @@ import sys
 import time
 
 import numpy as np
-from ruvector_cluster import Client, Point
+from ruvector_cluster import Client
 
 from . import usage
-from .dataset import DIMENSIONS, QUERIES, VECTOR_BYTES, Floats
-
-#: A client without `put_array` may hold all points of a call in memory, at about 8 KiB each.
-_MAX_POINTS_PER_CALL = 50_000
-
-
-def _put(client: Client, ids: list[str], vectors: Floats) -> None:
-    if hasattr(client.vectors, "put_array"):
-        client.vectors.put_array(ids, vectors)
-        return
-    for start in range(0, len(ids), _MAX_POINTS_PER_CALL):
-        end = start + _MAX_POINTS_PER_CALL
-        client.vectors.put_many(Point(id, vector.tolist()) for id, vector in zip(ids[start:end], vectors[start:end]))
+from .dataset import DIMENSIONS, QUERIES, VECTOR_BYTES
 
 
 def _main(address: str, path: str, size: int) -> None:
@@ -41,7 +29,7 @@ def _main(address: str, path: str, size: int) -> None:
         client.refresh()
         before, started = usage.resident_bytes(os.getpid()), time.monotonic()
         for ids, rows in calls:
-            _put(client, ids, rows)
+            client.vectors.put_array(ids, rows)
             growth.append((len(ids), usage.peak_resident_bytes(os.getpid()) - before))
         print(json.dumps({"duration_s": time.monotonic() - started, "growth": growth}))
 

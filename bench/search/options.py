@@ -10,9 +10,9 @@ from .dataset import MAX_REAL
 
 #: The rows that are measured on one loaded cluster, in their order. `flat` is the part of `exact` and `memory` that needs no index.
 SEARCH_ROWS = ("flat", "exact", "indexed", "filters", "memory", "restart", "kill", "move", "churn")
-#: The rows that are compared with another build.
+#: These rows are compared with another build, and so is `builds`.
 TRANSFER_ROWS = ("load", "copy")
-ROWS = (*SEARCH_ROWS, *TRANSFER_ROWS, "empty")
+ROWS = (*SEARCH_ROWS, *TRANSFER_ROWS, "builds", "empty")
 
 #: A larger data set gets one copy of each shard instead of three, to fit into one machine's memory.
 _MAX_REPLICATED = 250_000
@@ -30,7 +30,6 @@ class Options:
     shards: int
     data: str | None
     compare: Path | None
-    compare_client: Path | None
 
     def wants(self, *rows: str) -> bool:
         return any(row in self.only for row in rows)
@@ -53,14 +52,13 @@ def parse() -> Options:
     parser.add_argument("--shards", type=int, default=6)
     parser.add_argument("--data", choices=("real", "synthetic"))
     parser.add_argument("--compare", type=Path)
-    parser.add_argument("--compare-client", type=Path)
     options = Options(**vars(parser.parse_args()))
     if not 3 <= options.shards <= min(options.vectors) // 10:
         parser.error("--shards must be at least 3, so that each node has a primary, and at most a tenth of --vectors")
     if options.data == "real" and max(options.vectors) > MAX_REAL:
         parser.error(f"--data real has at most {MAX_REAL:,} vectors: pass a smaller --vectors")
-    if (options.compare is None) != (options.compare_client is None):
-        parser.error("--compare-client and --compare need each other")
+    if options.only == ["builds"] and options.compare is None:
+        parser.error("--only builds needs --compare")
     return options
 
 

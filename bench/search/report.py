@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 MIB = 1 << 20
+_MIN_RELATIVE_SPEED = 0.9
 _STARTED = time.monotonic()
 
 
@@ -36,6 +37,15 @@ class Finding:
         cells = (self.what, size, self.measured, self.peer, self.required or "-", verdict)
         # An error message may contain characters that end a cell or a row.
         return "| " + " | ".join(cell.replace("|", " ").replace("\n", " ") for cell in cells) + " |"
+
+
+def against_build(what: str, measured: str, other: tuple[str, float] | None) -> Finding:
+    """`other` has the compared build's result, and this build's speed as a multiple of that one's."""
+    required = f"at least {_MIN_RELATIVE_SPEED} x"
+    if other is None:
+        return Finding(what, measured, "needs --compare", required)
+    description, speed = other
+    return Finding(what, f"{measured}: {speed:.2f} x", f"compared build: {description}", required, speed >= _MIN_RELATIVE_SPEED)
 
 
 class Report:

@@ -1,12 +1,11 @@
 """Measures how fast a client loads vectors and how fast a shard is copied, in this build and in the one to compare with.
 
-Both use Euclidean distance and no index, since earlier releases have nothing else. All rates are in wall-clock time.
+Both use Euclidean distance and no index. All rates are in wall-clock time.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import statistics
 import subprocess
 import sys
@@ -14,15 +13,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-import ruvector_cluster
-
 from .cluster import NODES, SPARE_NODE, Cluster, running
 from .dataset import VECTOR_BYTES, Dataset
 from .model import Model
 from .options import Options, copies
-from .report import MIB, Failure, Finding
+from .report import MIB, Failure, Finding, against_build
 
-_MIN_SPEEDUP = 5
 #: The client's memory counts as constant if the larger call raises its peak by no more than this: four requests of 4 MiB.
 _MAX_EXTRA_GROWTH_BYTES = 16 * MIB
 
@@ -44,13 +40,11 @@ class _Rates:
 
 
 def measure(options: Options, data: Dataset, model: Model) -> Iterator[Finding]:
-    ours = _rates("this", options.bin_dir, Path(ruvector_cluster.__file__).parents[1], options, data, model)
-    theirs = None
-    if options.compare and options.compare_client:
-        theirs = _rates("compared", options.compare, options.compare_client, options, data, model)
+    ours = _rates("this", options.bin_dir, options, data, model)
+    theirs = _rates("compared", options.compare, options, data, model) if options.compare else None
     if options.wants("load"):
         peer = (theirs.describe_load(), ours.vectors_per_s / theirs.vectors_per_s) if theirs else None
-        yield _speedup("loading from a numpy array, `--index flat`", ours.describe_load(), peer)
+        yield against_build("loading from a numpy array, `--index flat`", ours.describe_load(), peer)
         (few, small), (many, large) = ours.growth
         yield Finding(
             f"loading: growth of the client's peak memory, for {few:,} / {many:,} vectors",
@@ -60,25 +54,16 @@ def measure(options: Options, data: Dataset, model: Model) -> Iterator[Finding]:
         )
     if options.wants("copy"):
         peer = (theirs.describe_copy(), statistics.median(ours.copying) / statistics.median(theirs.copying)) if theirs else None
-        yield _speedup(f"copying a shard, median of {len(ours.copying)}", ours.describe_copy(), peer)
+        yield against_build(f"copying a shard, median of {len(ours.copying)}", ours.describe_copy(), peer)
 
 
-def _speedup(what: str, measured: str, peer: tuple[str, float] | None) -> Finding:
-    required = f"at least {_MIN_SPEEDUP} x"
-    if peer is None:
-        return Finding(what, measured, "needs --compare", required)
-    description, ratio = peer
-    return Finding(what, f"{measured}: {ratio:.2f} x", f"compared build: {description}", required, ratio >= _MIN_SPEEDUP)
-
-
-def _rates(build: str, bin_dir: Path, client_dir: Path, options: Options, data: Dataset, model: Model) -> _Rates:
+def _rates(build: str, bin_dir: Path, options: Options, data: Dataset, model: Model) -> _Rates:
     size = len(data.vectors)
     with running(bin_dir, options.work_dir / f"transfers-{size}-{build}", options.shards, copies(size), []) as cluster:
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(client_dir), str(Path(__file__).parents[1])])}
         command = [sys.executable, "-m", f"{__package__}.loader", cluster.address, str(data.path), str(size)]
-        loader = subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=False)
+        loader = subprocess.run(command, stdout=subprocess.PIPE, check=False)
         if loader.returncode != 0:
-            raise Failure(f"the client in {client_dir} could not load the vectors: see its error above")
+            raise Failure("the client could not load the vectors: see its error above")
         load = json.loads(loader.stdout)
         copying, migration = _copy_shards(cluster, model) if options.wants("copy") else ([], [])
     return _Rates(size / load["duration_s"], load["growth"], copying, migration)
