@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 [ $# -ge 1 ] || fail "usage: scripts/test-openapi.sh BIN_DIR [SCHEMATHESIS_OPTION]..."
-need_python
+need_python 11
 
 tools="${CARGO_TARGET_DIR:-target}/openapi"
 [ -x "$tools/bin/python" ] || python3 -m venv "$tools"

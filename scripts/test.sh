@@ -152,7 +152,7 @@ if [ -n "$full" ]; then
     [ -d "${RELEASES:-}" ] || [ "${RELEASES:-}" = none ] ||
         fail "set RELEASES to the directory of the releases (CONTRIBUTING.md, \"Release\"), or to none to leave out the upgrade tests"
     need_toolchain fmt clippy
-    need_python
+    need_python 11
     for tool in curl openssl; do command -v $tool >/dev/null || apt_install $tool; done
 fi
 logs=$(mktemp -d)

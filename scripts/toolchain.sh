@@ -42,9 +42,10 @@ build_programs() {
     built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 }
 
-# need_python: Python 3.9 or newer that can create virtual environments.
+# need_python [MINOR]: Python 3.MINOR or newer, by default 3.9, that can create virtual environments.
+# shellcheck disable=SC2120
 need_python() {
-    local has="import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 9))"
+    local has="import sys, venv, ensurepip; sys.exit(sys.version_info < (3, ${1:-9}))"
     python3 -c "$has" 2>/dev/null || apt_install python3 python3-venv
-    python3 -c "$has" || fail "python3 is older than 3.9, or cannot create virtual environments"
+    python3 -c "$has" || fail "python3 is older than 3.${1:-9}, or cannot create virtual environments"
 }
