@@ -1,6 +1,6 @@
 //! Serves deletes: of one point, by ids, by a filter, and of all points.
 //!
-//! A dry run is decided on the node that receives the request. Other nodes get only counts for it, so an
+//! A dry run is decided on the node that receives the request. Other nodes get only reads for it, so an
 //! older node can't mistake it for a delete.
 
 use axum::Json;
@@ -119,7 +119,7 @@ pub(super) async fn many<S: Store>(
                 reject_mistaken_paths(&shards, filter).await?;
             }
             if effect == Effect::DryRun {
-                deleted = usize::try_from(shards.count(filter).await?).unwrap_or(usize::MAX);
+                deleted = count_matching(&mut shards, filter.as_ref()).await?;
             } else {
                 let done = delete_matching(&mut shards, filter.as_ref(), &mut deleted).await;
                 done.map_err(|error| error.after_deleting(deleted))?;
@@ -158,6 +158,35 @@ async fn reject_mistaken_paths<S: Store>(shards: &Shards<'_, S>, filter: &Filter
     Ok(())
 }
 
+/// Returns the next points to delete, and the id to continue after.
+async fn next_page<S: Store>(
+    shards: &mut Shards<'_, S>,
+    after: Option<Key>,
+    filter: Option<&Filter>,
+) -> Result<(Vec<Write>, Option<Key>), ApiError> {
+    let (page, last) = shards.scroll(after, DELETES_AT_A_TIME, filter, With::default()).await?;
+    // Only its id can show that a lost point matches.
+    let matches = |point: &Write| {
+        point.value.is_some() || filter.is_none_or(|filter| filter.matches_id(&point.key) == Some(true))
+    };
+    Ok((page.into_values().filter(matches).collect(), last))
+}
+
+/// Counts what a delete would remove. Unlike a count, that includes lost points.
+async fn count_matching<S: Store>(
+    shards: &mut Shards<'_, S>,
+    filter: Option<&Filter>,
+) -> Result<usize, ApiError> {
+    let (mut after, mut count) = (None, 0);
+    loop {
+        let (page, last) = next_page(shards, after, filter).await?;
+        (after, count) = (last, count + page.len());
+        if after.is_none() {
+            return Ok(count);
+        }
+    }
+}
+
 /// Deletes the matching points page by page, and counts them in `deleted`. A point that is overwritten after
 /// its page was read may no longer match, so it is kept, and the page is read again.
 async fn delete_matching<S: Store>(
@@ -167,12 +196,7 @@ async fn delete_matching<S: Store>(
 ) -> Result<(), ApiError> {
     let (mut after, mut rechecks) = (None, 0);
     loop {
-        let (page, last) = shards.scroll(after.clone(), DELETES_AT_A_TIME, filter, With::default()).await?;
-        // Only its id can show that a lost point matches.
-        let matches = |point: &Write| {
-            point.value.is_some() || filter.is_none_or(|filter| filter.matches_id(&point.key) == Some(true))
-        };
-        let page: Vec<Write> = page.into_values().filter(matches).collect();
+        let (page, last) = next_page(shards, after.clone(), filter).await?;
         let mut kept = 0;
         for points in page.chunks(DELETES_PER_SHARD * shards.count_of_shards()) {
             let ids: Vec<Key> = points.iter().map(|point| point.key.clone()).collect();

@@ -89,6 +89,7 @@ async fn lost_points_are_named_by_scrolls_and_exports_until_they_are_deleted() {
     let deleted = async |body| cluster.query("d1", "/v1/delete", &body).await["deleted"].take();
     assert_eq!(deleted(json!({"filter": {"n": {"$exists": false}}})).await, 0, "their metadata are unknown");
     assert_eq!(deleted(json!({"filter": {"$id": point(0).id}})).await, 1);
+    assert_eq!(deleted(json!({"all": true, "dry_run": true})).await, 8);
     assert_eq!(deleted(json!({"all": true})).await, 8);
     assert_eq!(lost(json!({})).await, json!(null));
 }

@@ -146,8 +146,13 @@ impl Journal {
     /// Opens the journal at `path` and reads its records. Truncates a torn last frame.
     pub(super) fn open<T: DeserializeOwned>(path: &Path) -> Result<(Self, Vec<T>), JournalError> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let bytes = read_all(&file)?;
         let damaged = |offset, why: String| JournalError::Damaged { path: path.to_owned(), offset, why };
+        let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
+        if let Err(error) = file.read_exact_at(&mut bytes, 0).or_else(|_| file.read_exact_at(&mut bytes, 0)) {
+            // If the rest can be read, a sector is bad. As zeros, its records could pass for a torn end.
+            read_all(&file)?;
+            return Err(damaged(0, format!("a part of the file is unreadable: {error}")));
+        }
         let (mut records, mut at, mut base) = (Vec::new(), 0, 0);
         while let Some(payload) = frame_at(&bytes, at) {
             let [OLDEST_FORMAT..=FORMAT, json @ ..] = payload else {

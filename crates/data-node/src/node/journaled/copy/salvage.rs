@@ -81,7 +81,13 @@ impl<S: ShardStore> Copy<S> {
 fn expected_rows(dir: &Path, records: &[Record]) -> io::Result<Option<Content>> {
     let Some(Record::Base(Base { manifest: Some(manifest), .. })) = records.first() else { return Ok(None) };
     let Some(mut listed) = load(dir, manifest, &Stamps::new())? else { return Ok(None) };
-    records.iter().for_each(|record| apply_newer(&mut listed, record));
+    for record in records {
+        match record {
+            // A range also removes the keys that it omits.
+            Record::FillRange { .. } => listed.apply(record.clone()),
+            _ => apply_newer(&mut listed, record),
+        }
+    }
     Ok(Some(listed))
 }
 

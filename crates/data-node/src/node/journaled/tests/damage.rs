@@ -238,6 +238,19 @@ fn rows_of_a_lost_database_do_not_replicate_as_deletes() {
 }
 
 #[test]
+fn salvage_does_not_list_the_rows_that_a_fill_has_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = flushed(dir.path());
+    let writes = vec![write(1, 9, "d", Some(9))];
+    let chunk = Chunk { after: Some("a".into()), upto: None, at: at(1, 9), writes, total_bytes: None };
+    store.begin_fill(chunk.at).unwrap();
+    store.fill_range(Epoch(2), chunk.at, &chunk).unwrap();
+    store.end_fill().unwrap();
+    fs::remove_file(file(dir.path(), "database")).unwrap();
+    assert_eq!(everything(&open(dir.path())).1, [write(1, 1, "a", None), write(1, 9, "d", Some(9))]);
+}
+
+#[test]
 fn write_after_the_journal_was_cut_or_deleted_survives_a_kill() {
     for harm in &HARMS[..2] {
         let dir = tempfile::tempdir().unwrap();
