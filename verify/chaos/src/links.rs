@@ -147,6 +147,9 @@ async fn accept(listener: TcpListener, to: usize, shared: Arc<Shared>) {
 }
 
 async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Shared>) {
+    // A node measures packet loss with many connections that send nothing. Looking each up in /proc would slow down
+    // all links, which makes the nodes measure more. On real connections, the client sends first.
+    let Ok(1..) = stream.peek(&mut [0]).await else { return };
     let pids: Vec<u32> = shared.ends.iter().map(|end| end.pid.load(Ordering::Relaxed)).collect();
     let proxy_port = shared.ends[to].proxy_port;
     // Reading /proc blocks.
