@@ -2,8 +2,8 @@
 //! database. The crate `ruvector-cluster-data-node` holds the *fresh* rows, which are not flushed yet, and knows which of the
 //! table's rows are outdated.
 //!
-//! Searches and counts skip a row that is lost or can't be decoded. A scroll (a paged listing) lists it without a value,
-//! unless its id rules out a match with the filter.
+//! Searches and counts skip a row that is lost or can't be decoded. A scroll (a paged listing) lists it without a value.
+//! With a filter, it lists only lost rows that way, and only if their ids don't rule out a match.
 //!
 //! A query calls [`View::keep_searching`] before each search and each point that it reads, never while it
 //! holds the table's lock. Once the request has ended, the query returns early, and its reply is discarded.
@@ -166,7 +166,7 @@ impl<S: ShardStore> Content<'_, S> {
             let position = self.view.stamp(&key).unwrap_or_default();
             let value = match self.point(&key)? {
                 Stored::Absent => continue,
-                Stored::Unreadable if !may_match(filter, &key) => continue,
+                Stored::Unreadable if filter.is_some() && !self.is_lost(&key) => continue,
                 Stored::Unreadable => None,
                 Stored::Point(value) => {
                     let (components, text) = value::parts(&value)?;
