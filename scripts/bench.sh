@@ -104,7 +104,7 @@ if [ -z "$bin" ]; then
     need_toolchain
     say "building the release binaries (the first build takes several minutes)"
     # Always the same packages, since another selection would enable other features and rebuild the dependencies.
-    cargo build --release --locked -p ruvector-cluster -p vector-node --package=ruvector-cluster-bench-{control,micro,migration}
+    cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-cluster-bench
     bin="${CARGO_TARGET_DIR:-target}/release"
 fi
 

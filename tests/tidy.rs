@@ -28,9 +28,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/vector-node", &["data-node", "protocol", "axum"]),
     ("clients/rust", &["data-node", "protocol"]),
     ("examples/data-node", &["client", "data-node", "protocol", "axum"]),
-    ("bench/control", &["axum"]),
-    ("bench/micro", &["ruvector-cluster", "protocol"]),
-    ("bench/migration", &["check", "protocol", "witness"]),
+    ("bench", &["ruvector-cluster", "check", "protocol", "witness", "axum"]),
     ("verify/chaos", &["check", "data-node", "protocol", "witness"]),
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),
@@ -189,7 +187,9 @@ impl Source {
 
     fn is_test(&self) -> bool {
         let in_folder = self.path.starts_with("tests/") || self.path.contains("/tests/");
-        in_folder || self.path.ends_with("/tests.rs") || self.path.starts_with("bench/micro/")
+        let micro_benchmarks = ["bench/src/bin/bench-placement/", "bench/src/bin/bench-route.rs"];
+        let is_micro_benchmark = micro_benchmarks.iter().any(|path| self.path.starts_with(path));
+        in_folder || self.path.ends_with("/tests.rs") || is_micro_benchmark
     }
 }
 

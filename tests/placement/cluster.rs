@@ -1,6 +1,6 @@
 //! A declarative description of a cluster. Its replicated state is built with the same commands as in production.
 //!
-//! The golden scripts of this folder and `bench/micro/` share it, so the benchmark measures what the tests check:
+//! The golden scripts of this folder and `bench-placement` share it, so the benchmark measures what the tests check:
 //! planning from the replicated state and the leader view.
 
 use std::collections::BTreeMap;

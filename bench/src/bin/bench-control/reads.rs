@@ -1,0 +1,232 @@
+//! The read benchmark: 64 clients fetch a shard. The baselines are etcd's range requests, and a bare axum handler that returns
+//! the same bytes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::routing::get;
+use bytes::Bytes;
+use reqwest::Method;
+use ruvector_cluster_bench::figures::{median, ms, print_ratio, rounded, table};
+use ruvector_cluster_local::processes::Processes;
+
+use crate::Common;
+use crate::client::{Client, until};
+use crate::clusters::{self, Cluster, DATA_NODES, SHARDS};
+use crate::load::{self, Measured, Requests, grpc, http_request};
+use crate::writes;
+
+const CLIENTS: usize = 64;
+/// The number of writing clients, when reads are measured under write load.
+const WRITERS: usize = 64;
+/// The number of HTTP/2 connections that etcd's clients share. Sharing one costs etcd a third less CPU time per read than a
+/// connection per client.
+const ETCD_CONNECTIONS: usize = 1;
+
+/// A kind of read that is measured on both clusters.
+struct ReadMode {
+    title: &'static str,
+    /// The index of the node that is read from. 0 is the leader.
+    node: usize,
+    /// Whether the read may be stale, which etcd calls serializable.
+    is_stale: bool,
+    has_write_load: bool,
+}
+
+const MODES: [ReadMode; 4] = [
+    ReadMode { title: "stale", node: 0, is_stale: true, has_write_load: false },
+    ReadMode { title: "linearizable, leader", node: 0, is_stale: false, has_write_load: false },
+    ReadMode { title: "linearizable, follower", node: 1, is_stale: false, has_write_load: false },
+    ReadMode { title: "stale, under write load", node: 0, is_stale: true, has_write_load: true },
+];
+
+/// The result of one read load.
+struct Cost {
+    measured: Measured,
+    /// The CPU time of all nodes, including that for any concurrent writes.
+    cpu: Duration,
+    /// The result of the concurrent write load, if there is one.
+    written: Option<Measured>,
+}
+
+pub(crate) fn shard_reads(is_stale: bool) -> Requests {
+    let query = if is_stale { "?consistency=stale" } else { "" };
+    Requests::Http(Box::new(move |n, into| {
+        http_request(into, "GET", &format!("/v1/shards/{}{query}", n % SHARDS), "");
+    }))
+}
+
+fn etcd_ranges(is_serializable: bool) -> Requests {
+    let message = move |n, into: &mut Vec<u8>| {
+        grpc::write_range(into, format!("shards/{}", n % SHARDS).as_bytes(), is_serializable);
+    };
+    Requests::Grpc { method: grpc::RANGE, connections: ETCD_CONNECTIONS, message: Box::new(message) }
+}
+
+/// Runs the benchmark and prints the results.
+///
+/// # Errors
+/// If a cluster or a request fails.
+pub(crate) async fn run(common: &Common, others: &[PathBuf], processes: &mut Processes) -> Result<()> {
+    let client = Client::new()?;
+    let mut bare = Vec::new();
+    let builds = others.iter().map(|program| program.display().to_string());
+    let titles: Vec<String> = clusters::TITLES.map(str::to_owned).into_iter().chain(builds).collect();
+    let mut costs = MODES.map(|_| titles.iter().map(|_| Vec::new()).collect::<Vec<Vec<Cost>>>());
+    for round in 0..common.rounds {
+        let running = clusters::start_all(&client, others, processes).await?;
+        for other in &running[clusters::TITLES.len()..] {
+            wait_for_shards(&client, other).await?;
+        }
+        let shard = wait_for_shards(&client, &running[0]).await?;
+        for n in 0..SHARDS {
+            clusters::etcd_put(&client, &running[1].urls[0], &format!("shards/{n}"), &shard).await?;
+        }
+        let handler = start_bare(common, &client, processes, &running[0]).await?;
+        bare.push(measure(common, processes, &handler, &MODES[0], clusters::CONTROL).await?);
+        handler.kill(processes)?;
+        for (n, mode) in MODES.iter().enumerate() {
+            for which in clusters::alternating_order(round + n, running.len()) {
+                costs[n][which].push(measure(common, processes, &running[which], mode, which).await?);
+            }
+        }
+        running.iter().try_for_each(|cluster| cluster.kill(processes))?;
+        eprintln!("round {} of {} done", round + 1, common.rounds);
+    }
+    print(&titles, &bare, &costs);
+    Ok(())
+}
+
+async fn measure(
+    common: &Common,
+    processes: &Processes,
+    cluster: &Cluster,
+    mode: &ReadMode,
+    which: usize,
+) -> Result<Cost> {
+    let (reads, writes) = if which != clusters::ETCD {
+        (shard_reads(mode.is_stale), writes::label_updates(DATA_NODES))
+    } else {
+        (etcd_ranges(mode.is_stale), writes::etcd_puts(ETCD_CONNECTIONS))
+    };
+    tokio::time::sleep(clusters::PAUSE).await;
+    let cpu = || anyhow::Ok(cluster.cpu_times(processes)?.iter().sum::<Duration>());
+    let before = cpu()?;
+    let time = Duration::from_secs(common.seconds);
+    let read = load::run(&cluster.urls[mode.node], reads, CLIENTS, time);
+    let (measured, written) = if mode.has_write_load {
+        let (read, written) = tokio::join!(read, load::run(&cluster.urls[0], writes, WRITERS, time));
+        (read?, Some(written?))
+    } else {
+        (read.await?, None)
+    };
+    let errors = measured.errors + written.map_or(0, |written| written.errors);
+    ensure!(errors == 0, "{}, {}: failed requests: {errors}", cluster.title, mode.title);
+    Ok(Cost { measured, cpu: cpu()?.saturating_sub(before), written })
+}
+
+/// Waits until the last shard has a primary, and returns that shard as JSON.
+pub(crate) async fn wait_for_shards(client: &Client, control: &Cluster) -> Result<String> {
+    let url = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], SHARDS - 1);
+    until("the shards to be assigned", async || {
+        let shard = client.call(Method::GET, &url, None).await?;
+        ensure!(shard["primary"].is_string(), "the last shard has no primary yet: {shard}");
+        Ok(shard.to_string())
+    })
+    .await
+}
+
+/// Starts this program as the bare handler, which serves a copy of the leader's response.
+async fn start_bare(
+    common: &Common,
+    client: &Client,
+    processes: &mut Processes,
+    control: &Cluster,
+) -> Result<Cluster> {
+    let body = client.text(&format!("{}/v1/shards/1?consistency=stale", control.urls[0])).await?;
+    let file = common.dirs.work_dir.join("bare.json");
+    std::fs::write(&file, body)?;
+    let addr = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let file = file.to_string_lossy().into_owned();
+    let args = ["bare", "--listen", &addr, "--body", &file].map(str::to_owned).to_vec();
+    processes.start_program("bare", &addr, &std::env::current_exe()?, args)?;
+    let url = format!("http://{addr}");
+    until("the bare handler to start", async || client.text(&format!("{url}/v1/shards/1")).await).await?;
+    Ok(Cluster { title: "bare axum handler", names: vec!["bare".to_owned()], urls: vec![url] })
+}
+
+/// Serves the bare handler: an axum router with the shard route, which returns a precomputed body and headers.
+///
+/// # Errors
+/// If the body cannot be read, or the server cannot listen or fails.
+pub(crate) async fn serve_bare(listen: &str, body: &Path) -> Result<()> {
+    let body = Bytes::from(std::fs::read(body).context("cannot read the file given by --body")?);
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(header::ETAG, HeaderValue::from_static("\"1001\""));
+    headers.insert(HeaderName::from_static("x-cluster-revision"), HeaderValue::from_static("1001"));
+    headers.insert(HeaderName::from_static("x-request-id"), HeaderValue::from_static("5f1c3a77-1a2b"));
+    let shared = Arc::new((headers, body));
+    let handler = async |State(shared): State<Arc<(HeaderMap, Bytes)>>| (shared.0.clone(), shared.1.clone());
+    let router = Router::new().route("/v1/shards/{id}", get(handler)).with_state(shared);
+    let listener =
+        tokio::net::TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
+    axum::serve(listener, router).await.context("the bare handler failed")
+}
+
+/// Returns the median of a figure over the rounds.
+fn median_of(costs: &[Cost], of: impl Fn(&Cost) -> f64) -> f64 {
+    median(&costs.iter().map(of).collect::<Vec<f64>>())
+}
+
+fn row(mode: &str, title: &str, costs: &[Cost]) -> Vec<String> {
+    let time = |of: &dyn Fn(&Measured) -> Duration| {
+        ms(Duration::from_secs_f64(median_of(costs, |cost| of(&cost.measured).as_secs_f64())))
+    };
+    let micros = |cpu: &dyn Fn(&Cost) -> Duration| {
+        rounded(median_of(costs, |cost| cpu(cost).as_secs_f64() * 1e6 / cost.measured.requests))
+    };
+    let is_read_only = costs.iter().all(|cost| cost.written.is_none());
+    let written = median_of(costs, |cost| cost.written.map_or(0.0, |written| written.per_s()));
+    vec![
+        mode.to_owned(),
+        title.to_owned(),
+        rounded(median_of(costs, |cost| cost.measured.per_s())),
+        time(&|measured| measured.p50),
+        time(&|measured| measured.p99),
+        if is_read_only { micros(&|cost| cost.cpu) } else { String::new() },
+        micros(&|cost| cost.measured.cpu),
+        if is_read_only { String::new() } else { rounded(written) },
+    ]
+}
+
+fn print(titles: &[String], bare: &[Cost], costs: &[Vec<Vec<Cost>>]) {
+    let mut rows = vec![row("constant", "bare axum handler", bare)];
+    for (mode, systems) in MODES.iter().zip(costs) {
+        rows.extend(titles.iter().zip(systems).map(|(title, costs)| row(mode.title, title, costs)));
+    }
+    let head = [
+        "read",
+        "system",
+        "reads/s",
+        "p50",
+        "p99",
+        "node CPU us/read",
+        "generator CPU us/read",
+        "concurrent writes/s",
+    ];
+    table(&format!("Reads of a shard by {CLIENTS} clients"), &head, &rows);
+    let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
+    println!();
+    print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][0]) / per_s(bare));
+    for (mode, systems) in MODES.iter().zip(costs).filter(|(mode, _)| !mode.has_write_load) {
+        for (title, other) in titles.iter().zip(systems).skip(1) {
+            print_ratio(&format!("{}, ratio to {title}", mode.title), per_s(&systems[0]) / per_s(other));
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The scale benchmark: measures memory and time with 10,000 shards on 100 data nodes, then at ten and a hundred times that size.
+
+mod follower;
+mod report;
+mod requests;
+mod snapshots;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use reqwest::Method;
+use ruvector_cluster_bench::figures::rounded;
+use ruvector_cluster_bench::machine;
+use ruvector_cluster_local::processes::Processes;
+use tokio::time::Instant;
+
+use crate::Common;
+use crate::client::Client;
+use crate::clusters::{self, Cluster};
+use crate::load;
+use crate::writes;
+use follower::Installed;
+use requests::Map;
+use snapshots::SnapshotCost;
+
+/// The number of shards per data node.
+const SHARDS_PER_NODE: usize = 100;
+const CLIENTS: usize = 64;
+/// The three nodes share one disk, and store the first assignment of a million shards at the same time. That can stall the log
+/// syncs of all nodes for longer than the default election timeout.
+const ELECTION_TIMEOUT: &str = "1s";
+/// How long the assignment of all shards may take.
+const ASSIGN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Resident memory of the leader and of a follower, in bytes.
+#[derive(Clone, Copy)]
+struct Memory {
+    leader: u64,
+    follower: u64,
+}
+
+/// The results for one shard count.
+struct Size {
+    shards: usize,
+    /// The time from the first data node's registration until all shards are assigned.
+    assigned: Duration,
+    /// The memory use after the assignment, before any load.
+    memory: Memory,
+    map: Map,
+    heartbeats: load::Measured,
+    heartbeat_cpu: Duration,
+    writes: load::Measured,
+    snapshot_cost: SnapshotCost,
+    watch_latencies: Vec<Duration>,
+    restarted: Duration,
+    restarted_bytes: u64,
+    installed: Installed,
+}
+
+/// Runs the benchmark for each shard count and prints the results. After a failure, prints those of the earlier counts.
+///
+/// # Errors
+/// If a cluster or a request fails, or there is an election.
+pub(crate) async fn run(common: &Common, shards: &[usize], processes: &mut Processes) -> Result<()> {
+    let client = Client::new()?;
+    let empty = memory_of_empty_cluster(&client, processes).await?;
+    let mut sizes = Vec::new();
+    for shards in shards {
+        match measure(common, &client, *shards, processes).await {
+            Ok(size) => sizes.push(size),
+            Err(error) => {
+                if !sizes.is_empty() {
+                    report::print(empty, &sizes);
+                }
+                return Err(error.context(format!("the run with {shards} shards failed")));
+            }
+        }
+        eprintln!("{} shards done", rounded(*shards as f64));
+    }
+    report::print(empty, &sizes);
+    Ok(())
+}
+
+/// Measures the memory of a newly bootstrapped cluster without data nodes.
+async fn memory_of_empty_cluster(client: &Client, processes: &mut Processes) -> Result<Memory> {
+    processes.set_control_args(clusters::control_args_for(1));
+    let control = clusters::start_control_cluster(client, processes).await?;
+    let memory = memory(processes, &control)?;
+    control.kill(processes)?;
+    Ok(memory)
+}
+
+fn memory(processes: &Processes, control: &Cluster) -> Result<Memory> {
+    let resident = |n: usize| machine::resident_bytes(processes.pid(&control.names[n])?);
+    Ok(Memory { leader: resident(0)?, follower: resident(1)? })
+}
+
+async fn measure(common: &Common, client: &Client, shards: usize, processes: &mut Processes) -> Result<Size> {
+    let nodes = shards / SHARDS_PER_NODE;
+    let mut args = clusters::control_args_for(shards);
+    args.extend(["--election-timeout", ELECTION_TIMEOUT].map(str::to_owned));
+    processes.set_control_args(args);
+    let control = clusters::start_control_cluster(client, processes).await?;
+    let term = clusters::term(client, &control).await?;
+    let began = Instant::now();
+    clusters::register(client, &control, nodes).await?;
+    let revision = wait_until_assigned(client, &control, shards).await?;
+    let assigned = began.elapsed();
+    step("assigned all shards");
+    let memory = memory(processes, &control)?;
+    let map = requests::measure_map(client, &control).await?;
+    let (heartbeats, heartbeat_cpu) =
+        requests::measure_heartbeats(common, processes, &control, nodes, revision).await?;
+    step("measured the shard map and heartbeats");
+    let time = Duration::from_secs(common.seconds);
+    let writes = load::run(&control.urls[0], writes::label_updates(nodes), CLIENTS, time).await?;
+    let snapshot_cost = snapshots::measure(client, processes, &control, nodes).await?;
+    step("measured writes and snapshots");
+    let watch_latencies = requests::measure_watchers(client, &control).await?;
+    ensure!(
+        clusters::term(client, &control).await? == term,
+        "an election took place although no node failed: a follower timed out waiting for the leader under load"
+    );
+    let (restarted, restarted_bytes) = follower::restart(client, processes, &control).await?;
+    step("restarted a follower");
+    let installed = follower::install(client, processes, &control).await?;
+    control.kill(processes)?;
+    processes.kill(follower::NEW)?;
+    let failed = heartbeats.errors + writes.errors + snapshot_cost.errors;
+    ensure!(
+        failed == 0,
+        "requests failed: {} in the heartbeat load, {} in the write load, {} in the snapshot load",
+        heartbeats.errors,
+        writes.errors,
+        snapshot_cost.errors
+    );
+    Ok(Size {
+        shards,
+        assigned,
+        memory,
+        map,
+        heartbeats,
+        heartbeat_cpu,
+        writes,
+        snapshot_cost,
+        watch_latencies,
+        restarted,
+        restarted_bytes,
+        installed,
+    })
+}
+
+fn step(what: &str) {
+    eprintln!("  {what}");
+}
+
+/// Waits until the last shard has a primary and two replicas, and returns the revision at that time.
+async fn wait_until_assigned(client: &Client, control: &Cluster, shards: usize) -> Result<u64> {
+    // No data node reports an in-sync set here, so health keeps counting the shards as unassigned. Check the last shard instead.
+    let last = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], shards - 1);
+    let began = Instant::now();
+    loop {
+        let shard = client.call(Method::GET, &last, None).await?;
+        if shard["primary"].is_string() && shard["replicas"].as_array().is_some_and(|r| r.len() == 2) {
+            return clusters::revision(client, control).await;
+        }
+        ensure!(
+            began.elapsed() < ASSIGN_TIMEOUT,
+            "timed out waiting for the last shard to be assigned: {shard}"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
