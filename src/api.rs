@@ -1,13 +1,23 @@
 //! The HTTP API of a control node (docs/reference/api.md).
 //!
-//! - `routes` is the table of endpoints. The router and the OpenAPI document are derived from that table.
-//! - `middleware` runs the steps that all requests share: request ids, authorization, forwarding to the leader and metrics.
-//! - `handlers` has one module per resource. A handler validates its input, and then proposes a command or reads the *published
-//!   state*: the latest immutable copy of this node's replicated state.
-//! - `peers` is the client for calls to other control nodes.
+//! A handler parses its input, calls a pure function, proposes a command or reads the *published state* (the latest immutable
+//! copy of this node's replicated state), and renders the result. It makes no decisions: `crate::admission` turns a request
+//! into commands, the state machine decides what is allowed, and `crate::health` diagnoses problems.
 //!
-//! Handlers are stateless and make no decisions. The state machine decides what is allowed, and the coordinator decides what
-//! should happen. Only the module `error` maps errors to HTTP statuses.
+//! A module imports only from the lines below its own. tests/tidy.rs checks that no files import each other in a cycle.
+//!
+//! 1. `routes` is the table of endpoints. The router and the OpenAPI document are derived from that table.
+//! 2. `middleware` runs the steps that all requests share: request ids, authorization, forwarding to the leader and metrics.
+//!    `openapi` generates the document.
+//! 3. `handlers` has one module per resource. `route` and `shapes` define an entry of the table.
+//! 4. `peers` is the client for calls to other control nodes.
+//! 5. `extract` builds a handler's arguments from a request.
+//! 6. `app` holds what the handlers share.
+//! 7. `local` has the caches and observations that outlive a request. `response`, `parameters`, `limits`, `caller` and `wakeups`
+//!    are the other parts that `app` and the handlers use.
+//! 8. `error` has the one error type. Only this module maps errors to HTTP statuses.
+//!
+//! `compat` adapts the released forms. Nothing imports it.
 
 mod app;
 mod caller;
@@ -16,11 +26,15 @@ mod error;
 mod extract;
 mod handlers;
 mod limits;
+mod local;
 mod middleware;
 mod openapi;
+mod parameters;
 mod peers;
 mod response;
+mod route;
 mod routes;
+mod shapes;
 mod wakeups;
 
 use std::sync::Arc;
@@ -30,15 +44,16 @@ use ruvector_cluster_protocol::origin::AllowedOrigins;
 
 pub use app::App;
 pub(crate) use app::Setup;
-#[allow(deprecated, reason = "a released path")]
-pub use compat::news;
-pub use error::{ApiError, Code, no_place};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{ApiError, Code, news};
+pub(crate) use error::HttpError;
+pub use error::no_place;
 pub(crate) use handlers::verifications::recorder::record_damage;
 pub use limits::{Limits, Place};
-pub use openapi::shapes::{Events, File, Metrics, Page};
 pub use peers::codec::{answer_forwarded, is_urgent};
+pub use route::{AnsweredBy, Query, Route};
 pub use routes::ROUTES;
-pub use routes::entry::{AnsweredBy, Query, Route};
+pub use shapes::{Events, File, Metrics, Page};
 pub use wakeups::wakeups;
 
 /// Builds the router with all endpoints.

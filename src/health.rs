@@ -11,24 +11,30 @@
 //!   scripts that wait for a healthy cluster.
 
 pub(crate) mod certificates;
+pub(crate) mod cluster;
 pub(crate) mod control_links;
 pub(crate) mod control_nodes;
 pub(crate) mod damage;
 pub(crate) mod data_nodes;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
+pub(crate) mod foreign_nodes;
 mod memory;
 mod min_in_sync;
 pub(crate) mod must_stop;
 pub(crate) mod newest_copy;
 mod remedy;
-mod rolled_back;
+pub(crate) mod restore;
+pub(crate) mod returns;
+pub(crate) mod rolled_back;
 pub(crate) mod safe_to_stop;
+pub(crate) mod security;
 pub(crate) mod splits;
 pub(crate) mod state;
 pub(crate) mod storage_reports;
 #[cfg(test)]
 mod tests;
 pub(crate) mod vectors;
+pub(crate) mod verifications;
 
-pub(crate) use remedy::Remedy;
+use remedy::Remedy;

@@ -97,6 +97,7 @@
 
 #[doc(hidden)]
 pub mod admin;
+mod admission;
 #[doc(hidden)]
 pub mod api;
 #[doc(hidden)]

@@ -70,6 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("coordinator", &["metadata", "liveness", "load", "leader_view", "placement", "migration", "text"]),
     ("text", &[]),
     ("health", &["metadata", "leader_view", "placement", "coordinator", "text"]),
+    ("admission", &["metadata", "leader_view", "placement", "coordinator", "health", "text"]),
     ("state_machine", &["metadata"]),
     ("backup", &["metadata"]),
     ("restore", &["metadata", "backup", "config", "security", "text"]),
@@ -91,6 +92,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "state_machine",
             "backup",
             "health",
+            "admission",
             "text",
             "metrics",
             "proposer",
@@ -126,6 +128,7 @@ const PURE: &[&str] = &[
     "migration",
     "coordinator",
     "health",
+    "admission",
     "text",
 ];
 /// The modules of crates/protocol that pure modules may use.
@@ -172,6 +175,9 @@ const NOT_FOR_DATA_NODES: &[&str] = &["openraft", "sled", "axum"];
 /// The packages that must not name axum.
 const WITHOUT_AXUM: &[&str] =
     &["clients/rust/", "crates/data-node/", "crates/protocol/", "crates/security/", "storage/"];
+
+/// Imports that [`check_api_cycles`] ignores. `App` owns the reports that the damage recorder's loop reads through `App`.
+const CYCLE_EXCEPTIONS: &[(&str, &str)] = &[("src/api/app.rs", "src/api/handlers/verifications/recorder.rs")];
 
 /// A file of the repository: its path from the root with `/`, and its text.
 #[derive(Clone)]
@@ -404,6 +410,54 @@ fn check_real_paths(source: &Source) -> Vec<String> {
         .collect()
 }
 
+/// Only `compat` modules, re-exports of released paths and verify/released import from a `compat` module.
+fn check_compat_imports(source: &Source) -> Vec<String> {
+    let is_compat = source.path.split(['/', '.']).any(|name| name == "compat");
+    if is_compat || source.path.starts_with("verify/released/") {
+        return Vec::new();
+    }
+    let code = code_of(&source.text);
+    let is_re_export = |at: usize| {
+        let statement = code[..at].rsplit([';', ']']).next().unwrap_or_default();
+        statement.contains("pub use ")
+    };
+    let imports = paths_in(&code)
+        .into_iter()
+        .filter(|(at, path)| path.len() > 1 && path.contains(&"compat") && !is_re_export(*at));
+    imports
+        .map(|(at, _)| format!("{}:{} imports from a compat module", source.path, line_of(&code, at)))
+        .collect()
+}
+
+/// No file of src/api imports itself through other files. Returns one cycle, if there is any.
+fn check_api_cycles(sources: &[Source], exceptions: &[(&str, &str)]) -> Vec<String> {
+    let in_api = |source: &&Source| source.path.starts_with("src/") && top_module(&source.path) == "api";
+    let sources: Vec<&Source> = sources.iter().filter(in_api).filter(|source| !source.is_test()).collect();
+    let files: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
+    let mut imports: BTreeMap<&str, BTreeSet<&str>> =
+        sources.iter().map(|source| (source.path.as_str(), imported_files(source, &files))).collect();
+    for (from, to) in exceptions {
+        if !imports.get_mut(from).is_some_and(|imported| imported.remove(to)) {
+            return vec![format!("{from} no longer imports {to}: delete the exception")];
+        }
+    }
+    // A file that imports none of the remaining files is in no cycle.
+    while let Some((&leaf, _)) = imports.iter().find(|(_, to)| to.iter().all(|to| !imports.contains_key(to)))
+    {
+        imports.remove(leaf);
+    }
+    // Each remaining file imports another, so any walk returns to a file that it has visited.
+    let (mut walk, mut next) = (Vec::new(), imports.keys().next().copied());
+    while let Some(file) = next {
+        if let Some(start) = walk.iter().position(|visited| *visited == file) {
+            return vec![format!("an import cycle: {} -> {file}", walk[start..].join(" -> "))];
+        }
+        walk.push(file);
+        next = imports[file].iter().copied().find(|to| imports.contains_key(to));
+    }
+    Vec::new()
+}
+
 const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_crate_words,
     check_pure,
@@ -413,6 +467,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_function_length,
     check_habits,
     check_real_paths,
+    check_compat_imports,
 ];
 
 // ---- reading Rust as text ----
@@ -599,6 +654,71 @@ fn heads(rest: &str) -> Vec<String> {
     items.iter().filter_map(|item| words(item).next().map(|(_, word)| word.to_owned())).collect()
 }
 
+/// Returns every path with its offset, split into names. A group such as `a::{b, c::d}` yields one path for each item.
+fn paths_in(code: &str) -> Vec<(usize, Vec<&str>)> {
+    let (mut found, mut end) = (Vec::new(), 0);
+    for (at, word) in words(code) {
+        if at >= end && code[at + word.len()..].starts_with("::") {
+            let mut paths = Vec::new();
+            end = code.len() - read_path(&code[at..], Vec::new(), &mut paths).len();
+            found.extend(paths.into_iter().map(|path| (at, path)));
+        }
+    }
+    found
+}
+
+/// Adds the paths that `rest` begins with, each after `prefix`. Returns the text that follows them.
+fn read_path<'a>(mut rest: &'a str, mut prefix: Vec<&'a str>, paths: &mut Vec<Vec<&'a str>>) -> &'a str {
+    if let Some(mut group) = rest.strip_prefix('{') {
+        while !group.trim_start().starts_with('}') && !group.is_empty() {
+            group = read_path(group.trim_start(), prefix.clone(), paths);
+            // Skips a renaming or a glob.
+            group = &group[group.find([',', '}']).unwrap_or(group.len())..];
+            group = group.strip_prefix(',').unwrap_or(group);
+        }
+        return group.trim_start().strip_prefix('}').unwrap_or(group);
+    }
+    let name;
+    (name, rest) = rest.split_at(rest.bytes().take_while(|byte| is_word(*byte)).count());
+    prefix.push(name);
+    match rest.strip_prefix("::") {
+        Some(rest) => read_path(rest, prefix, paths),
+        None => {
+            paths.push(prefix);
+            rest
+        }
+    }
+}
+
+/// Returns which of the other `files` of src the code of `source` names, tests apart. A path counts for the innermost file on it.
+fn imported_files<'a>(source: &Source, files: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+    let code = without_tests(&code_of(&source.text));
+    let own: Vec<&str> = source.path.trim_end_matches(".rs").split('/').collect();
+    let file_of = |module: &[&str]| files.get(format!("{}.rs", module.join("/")).as_str()).copied();
+    // The modules that earlier paths have brought into scope, by name.
+    let mut in_scope: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut imported = BTreeSet::new();
+    for (_, path) in paths_in(&code) {
+        let mut module = own.clone();
+        for (position, name) in path.iter().enumerate() {
+            match (*name, in_scope.get(name)) {
+                ("crate", _) => module.truncate(1),
+                ("super", _) => drop(module.pop()),
+                ("self", _) => {}
+                (_, Some(known)) if position == 0 => module.clone_from(known),
+                _ => module.push(name),
+            }
+        }
+        // A path that starts in another crate ends up below `source` itself.
+        let file = (1..=module.len()).rev().find_map(|length| file_of(&module[..length]));
+        imported.extend(file.filter(|file| *file != source.path));
+        if let (Some(_), Some(name)) = (file_of(&module), module.last()) {
+            in_scope.insert(name, module.clone());
+        }
+    }
+    imported
+}
+
 /// `metadata` of src/metadata.rs and of src/metadata/apply.rs.
 fn top_module(path: &str) -> String {
     let inside = path.split_once("src/").map_or(path, |(_, inside)| inside);
@@ -643,6 +763,11 @@ fn every_source_keeps_every_rule() {
     let wrong: Vec<String> =
         sources.iter().flat_map(|source| RULES.iter().flat_map(|rule| rule(source))).collect();
     assert!(wrong.is_empty(), "{} breaches:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn api_has_no_import_cycle() {
+    assert_eq!(check_api_cycles(&files(".rs"), CYCLE_EXCEPTIONS), Vec::<String>::new());
 }
 
 #[test]
@@ -905,4 +1030,54 @@ fn import_through_a_re_export_is_refused() {
     assert_refused(check_real_paths, "src/api.rs", "use ruvector_cluster_client::ids::NodeId;");
     assert_refused(check_real_paths, "tests/api/map.rs", "use ruvector_cluster::client::ids::NodeId;");
     assert_accepted(check_real_paths, "examples/embedded.rs", "use ruvector_cluster::client::ids::NodeId;");
+}
+
+#[test]
+fn import_from_a_compat_module_is_refused() {
+    for bad in [
+        "use super::compat::ApiError;",
+        "use crate::api::{app::App, compat};",
+        "pub(crate) use compat::ApiError;",
+        "pub use app::App;\nfn f() { compat::news(); }",
+        "#[cfg(test)]\nmod tests { use crate::compat::*; }",
+    ] {
+        assert_refused(check_compat_imports, "src/api/routes.rs", bad);
+    }
+    assert_accepted(
+        check_compat_imports,
+        "src/api.rs",
+        "mod compat;\n#[allow(deprecated)]\npub use compat::{A, b};",
+    );
+    assert_accepted(check_compat_imports, "src/api/compat/error.rs", "use crate::compat::soft;");
+    assert_accepted(check_compat_imports, "verify/released/src/api.rs", "use control::compat::soft;");
+}
+
+#[test]
+fn import_cycle_in_api_is_refused() {
+    let check = |app: &str, exceptions: &[(&str, &str)]| {
+        let sources = [
+            Source::new("src/api.rs", "mod app;\nmod handlers;\npub use app::App;"),
+            Source::new("src/api/app.rs", app),
+            Source::new("src/api/error.rs", ""),
+            Source::new("src/api/handlers.rs", "mod map;\nmod rows;"),
+            Source::new("src/api/handlers/map.rs", "use super::{rows::{self as r, node}};"),
+            Source::new("src/api/handlers/rows.rs", "use crate::api::{app::App, error::*};"),
+        ];
+        check_api_cycles(&sources, exceptions)
+    };
+    let cycle = "an import cycle: src/api/app.rs -> src/api/handlers/map.rs -> src/api/handlers/rows.rs -> src/api/app.rs";
+    for bad in [
+        "use crate::api::handlers::map::Cache;",
+        "struct App(super::handlers::map::Cache);",
+        "use super::handlers;\nstruct App(handlers::map::Cache);",
+    ] {
+        assert_eq!(check(bad, &[]), [cycle], "{bad}");
+    }
+    assert_eq!(check("use crate::api::App;", &[]).len(), 1, "a cycle through a re-export");
+    let good =
+        "// handlers::map\nuse std::sync::Arc;\n#[cfg(test)]\nmod tests { use crate::api::handlers::map; }";
+    assert!(check(good, &[]).is_empty());
+    let exception = [("src/api/app.rs", "src/api/handlers/map.rs")];
+    assert!(check("use crate::api::handlers::map::Cache;", &exception).is_empty());
+    assert_eq!(check(good, &exception).len(), 1, "an unused exception");
 }

@@ -1,7 +1,6 @@
 //! Holds the resources that the HTTP handlers share. These are the Raft node, the latest applied copy of the replicated state,
 //! the coordinator and the concurrency limits.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,26 +9,25 @@ use std::time::Duration;
 use http::HeaderValue;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Sighting;
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::operator::BlockedShard;
+use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::{Leadership, Node, ReadError};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::caller::Caller;
-use crate::api::error::{ApiError, Code, bootstrapped};
-use crate::api::extract::parameters::{Consistency, Params};
-use crate::api::handlers::map::cache::MapCache;
-use crate::api::handlers::nodes::NodesAhead;
-use crate::api::handlers::resume::arrivals::Arrivals;
-use crate::api::handlers::vector_count::VectorCountCache;
+use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::handlers::verifications::recorder::DamageRecorder;
 use crate::api::limits::Limits;
-use crate::api::middleware::control_nodes::ControlNodes;
-use crate::api::middleware::foreign_nodes::ForeignNodes;
-use crate::api::peers::Peers;
-use crate::api::peers::read_queue::Queue;
+use crate::api::local::arrivals::Arrivals;
+use crate::api::local::control_nodes::ControlNodes;
+use crate::api::local::foreign_nodes::ForeignNodes;
+use crate::api::local::map_cache::MapCache;
+use crate::api::local::nodes_ahead::NodesAhead;
+use crate::api::local::read_queue::Queue;
+use crate::api::local::stalls::Stalls;
+use crate::api::local::vector_count::VectorCountCache;
+use crate::api::parameters::{Consistency, Params};
 use crate::coordinator::{self, Coordinator};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{
@@ -39,14 +37,6 @@ use crate::metrics::Metrics;
 use crate::proposer;
 use crate::security::Security;
 use crate::state_machine::ChangeLog;
-
-/// The cached diagnosis of stalled drains.
-#[derive(Default)]
-pub(crate) struct Stalls {
-    /// Locked while a result is computed.
-    pub(crate) fresh_until: Arc<Mutex<Option<Instant>>>,
-    pub(crate) blocked: watch::Sender<BTreeMap<NodeId, Vec<BlockedShard>>>,
-}
 
 /// How long a request waits for the new leader of a restored cluster to load its security directory.
 const SECURED_WITHIN: Duration = Duration::from_secs(3);
@@ -160,43 +150,41 @@ impl App {
 
     /// # Errors
     /// 409 if security is disabled on this node.
-    pub(crate) fn security(&self) -> Result<&Security, ApiError> {
+    pub(crate) fn security(&self) -> Result<&Security, HttpError> {
         self.security.get().map(Arc::as_ref).ok_or_else(|| {
             let detail = format!(
                 "control node {} runs without security: restart it with --security-dir",
                 self.node.name()
             );
-            ApiError::new(Code::Conflict, detail)
+            HttpError::new(ErrorCode::Conflict, detail)
         })
     }
 
-    /// Like [`App::read_linearizable`], but requires a cluster with security.
+    /// Like [`App::linearizable_state`], but requires a cluster with security.
     ///
     /// # Errors
     /// Those of that method and of [`App::security`]. 409 or 503 until the leader has loaded its security directory.
-    pub(crate) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
-        let (security, state) = (self.security()?, self.read_linearizable().await?);
+    pub(crate) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), HttpError> {
+        let (security, state) = (self.security()?, self.linearizable_state().await?);
         let state = match state.awaits_security() {
             true => self.wait_until(SECURED_WITHIN, |state| !state.awaits_security()).await,
             false => state,
         };
         if state.awaits_security() {
-            return Err(ApiError::new(
-                Code::Unready,
+            return Err(HttpError::new(
+                ErrorCode::Unready,
                 "the leader of the restored cluster has not loaded its --security-dir yet; retry shortly",
             ));
         }
         if state.security().trust().is_none() {
             let detail = "security is not set up yet: upgrade all control nodes to this version and restart them with --security-dir";
             let is_transient = self.leads() && state.command_version() >= KNOWS_SECURITY;
-            return Err(ApiError::new(if is_transient { Code::Unready } else { Code::Conflict }, detail));
+            return Err(HttpError::new(
+                if is_transient { ErrorCode::Unready } else { ErrorCode::Conflict },
+                detail,
+            ));
         }
         Ok((state, security))
-    }
-
-    /// Returns the client for calls to other control nodes.
-    pub(crate) fn peers(&self) -> Peers<'_> {
-        Peers::new(self)
     }
 
     /// Returns a new request id.
@@ -214,9 +202,9 @@ impl App {
     ///
     /// # Errors
     /// 503 without a leader or before the cluster is bootstrapped, 400 for a bad parameter.
-    pub(crate) async fn read(&self, params: &Params) -> Result<Arc<Metadata>, ApiError> {
+    pub(crate) async fn read(&self, params: &Params) -> Result<Arc<Metadata>, HttpError> {
         match params.consistency()? {
-            Consistency::Linearizable => self.read_linearizable().await,
+            Consistency::Linearizable => self.linearizable_state().await,
             Consistency::Stale => {
                 let state = self.published();
                 bootstrapped(&state)?;
@@ -229,7 +217,7 @@ impl App {
     ///
     /// # Errors
     /// 503 without a leader or before the cluster is bootstrapped.
-    pub async fn read_linearizable(&self) -> Result<Arc<Metadata>, ApiError> {
+    pub(crate) async fn linearizable_state(&self) -> Result<Arc<Metadata>, HttpError> {
         if !mutants::is_on(mutants::Mutant::StaleReadAsLinearizable) {
             self.node.read_index().await?;
         }
@@ -243,10 +231,10 @@ impl App {
     ///
     /// # Errors
     /// 421 if this node no longer leads, 503 without a quorum or before the cluster is bootstrapped.
-    pub(crate) async fn read_leading(&self, leadership: Leadership) -> Result<Arc<Metadata>, ApiError> {
+    pub(crate) async fn read_leading(&self, leadership: Leadership) -> Result<Arc<Metadata>, HttpError> {
         if !mutants::is_on(mutants::Mutant::StaleReadAsLinearizable) {
             self.node.confirm(leadership).await.map_err(|error| match error {
-                ReadError::NoLeader => ApiError::not_leading_any_more(),
+                ReadError::NoLeader => HttpError::not_leading_any_more(),
                 error => error.into(),
             })?;
         }
@@ -285,14 +273,14 @@ impl App {
     pub(crate) async fn plan<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, ApiError> {
-        let permit = self.limits.plan()?;
+    ) -> Result<T, HttpError> {
+        let permit = self.limits.plan_permit()?;
         // The work continues if the request is dropped, so it holds the permit until it finishes.
         let work = move || {
             let _permit = permit;
             work()
         };
-        let failed = |e| ApiError::new(Code::Internal, format!("planning failed: {e}"));
+        let failed = |e| HttpError::new(ErrorCode::Internal, format!("planning failed: {e}"));
         coordinator::aside(work).await.map_err(failed)
     }
 
@@ -304,9 +292,9 @@ impl App {
     pub(crate) fn recorded_outcome(
         state: &Metadata,
         key: Option<&RequestKey>,
-    ) -> Result<Option<(Revision, Answer)>, ApiError> {
+    ) -> Result<Option<(Revision, Answer)>, HttpError> {
         let Some(outcome) = key.and_then(|key| state.earlier_outcome(key)) else { return Ok(None) };
-        let answer = outcome.result.map_err(|rejection| ApiError::refused(rejection, true))?;
+        let answer = outcome.result.map_err(|rejection| HttpError::refused(rejection, true))?;
         Ok(Some((outcome.revision, answer)))
     }
 
@@ -320,37 +308,11 @@ impl App {
         caller: &Caller,
         key: Option<RequestKey>,
         rejection: Rejection,
-    ) -> Result<(Revision, Answer), ApiError> {
+    ) -> Result<(Revision, Answer), HttpError> {
         match key {
             Some(_) => self.propose_for(caller, key, Command::Refuse { rejection }).await,
             None => Err(rejection.into()),
         }
-    }
-
-    /// Proposes a command from within this process and returns its outcome. Its events have the actor `client`.
-    ///
-    /// # Errors
-    /// The command's rejection, or the error of the proposal.
-    pub async fn propose(
-        &self,
-        key: Option<RequestKey>,
-        command: Command,
-    ) -> Result<(Revision, Answer), ApiError> {
-        self.propose_for(&Caller::client(None), key, command).await
-    }
-
-    /// Like [`App::propose`], but records `actor`. With a `fence`, proposes only while this node leads in that term.
-    ///
-    /// # Errors
-    /// The same as for `propose`.
-    pub async fn propose_as(
-        &self,
-        actor: String,
-        key: Option<RequestKey>,
-        fence: Option<Leadership>,
-        command: Command,
-    ) -> Result<(Revision, Answer), ApiError> {
-        self.propose_fenced(&Caller::named(actor), key, fence, command).await
     }
 
     /// Proposes a command on behalf of a request's caller. Handlers use this, so that events name the caller.
@@ -359,7 +321,7 @@ impl App {
         caller: &Caller,
         key: Option<RequestKey>,
         operation: impl Into<Operation>,
-    ) -> impl Future<Output = Result<(Revision, Answer), ApiError>> {
+    ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
         self.propose_fenced(caller, key, None, operation)
     }
 
@@ -371,7 +333,7 @@ impl App {
         key: Option<RequestKey>,
         fence: Option<Leadership>,
         operation: impl Into<Operation>,
-    ) -> impl Future<Output = Result<(Revision, Answer), ApiError>> {
+    ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
         let (has_key, command_version) = (key.is_some(), self.state.borrow().command_version());
         let entry = Entry::new(caller.actor(command_version), key, operation.into());
         async move {
@@ -380,7 +342,7 @@ impl App {
             self.limits.adaptive.observe_proposal(proposed.as_ref().err(), started.elapsed(), Instant::now());
             let outcome: Outcome = proposed?;
             self.metrics.work.commit_seconds.observe(started.elapsed().as_secs_f64());
-            let answer = outcome.result.map_err(|rejection| ApiError::refused(rejection, has_key))?;
+            let answer = outcome.result.map_err(|rejection| HttpError::refused(rejection, has_key))?;
             Ok((outcome.revision, answer))
         }
     }

@@ -1,6 +1,6 @@
 //! Renders API errors as RFC 9457 problem details. This is the only module that maps errors to HTTP statuses.
 //!
-//! A handler returns an [`ApiError`], which travels in the `http::Extensions` of an empty response. The middleware then writes
+//! A handler returns an [`HttpError`], which travels in the `http::Extensions` of an empty response. The middleware then writes
 //! the error and the request id into the body, so handlers don't need to know the request id.
 
 use axum::response::{IntoResponse, Response};
@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::security::CHALLENGE;
 use ruvector_cluster_raft::{MembershipError, ProposeError, ReadError};
 use ruvector_cluster_security::Denied;
 
+use crate::admission::Refusal;
 use crate::coordinator::HeartbeatError;
 use crate::metadata::{Founded, Metadata, Rejection, RejectionCode};
 use crate::text::reword_stored;
@@ -18,11 +19,17 @@ use crate::text::reword_stored;
 /// The `Content-Type` of a problem.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
-/// The machine-readable error code.
+/// The machine-readable error code. docs/reference/errors.md lists them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
+pub(crate) enum ErrorCode {
     /// Invalid JSON, a wrong type, an unknown field or parameter, or an id with illegal characters.
     Malformed,
+    /// The caller has no valid token or certificate.
+    Unauthenticated,
+    /// The caller lacks the permission that the route requires.
+    Forbidden,
+    /// A web page of another origin sent a write.
+    CrossOrigin,
     /// The resource doesn't exist.
     NotFound,
     /// The path exists but doesn't support this method.
@@ -45,6 +52,10 @@ pub enum Code {
     TooSlow,
     /// The request is well formed but can't be carried out.
     Invalid,
+    /// Like `Invalid`, but the cause is transient.
+    NotYet,
+    /// The request is addressed to another cluster.
+    OtherCluster,
     /// This control node is not the leader, and the request must not be forwarded.
     NotLeader,
     /// A concurrency limit was reached.
@@ -64,10 +75,17 @@ pub enum Code {
 /// HTTP status, code, title, and whether the error is retryable.
 type Row = (StatusCode, &'static str, &'static str, bool);
 
-impl Code {
+impl ErrorCode {
     fn row(self) -> Row {
         match self {
             Self::Malformed => (StatusCode::BAD_REQUEST, "malformed", "Malformed request", false),
+            Self::Unauthenticated => {
+                (StatusCode::UNAUTHORIZED, "unauthenticated", "Not authenticated", false)
+            }
+            Self::Forbidden => (StatusCode::FORBIDDEN, "forbidden", "Permission denied", false),
+            Self::CrossOrigin => {
+                (StatusCode::FORBIDDEN, "foreign_page", "Cross-origin request denied", false)
+            }
             Self::NotFound => (StatusCode::NOT_FOUND, "not_found", "Not found", false),
             Self::MethodNotAllowed => {
                 (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "Method not allowed", false)
@@ -81,6 +99,8 @@ impl Code {
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too_large", "Body too large", false),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow", "Body too slow", true),
             Self::Invalid => rejection_row(RejectionCode::Invalid),
+            Self::NotYet => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible yet", true),
+            Self::OtherCluster => (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Wrong cluster", false),
             Self::NotLeader => (StatusCode::MISDIRECTED_REQUEST, "not_leader", "Not the leader", true),
             Self::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "overloaded", "Overloaded", true),
             Self::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader", "No leader", true),
@@ -122,94 +142,108 @@ fn rejection_row(code: RejectionCode) -> Row {
 /// An error response without its request id.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{detail}")]
-pub struct ApiError {
+pub(crate) struct HttpError {
     /// The machine-readable code.
-    pub code: Code,
+    pub(crate) code: ErrorCode,
     /// What was wrong with this request, and what to do.
-    pub detail: String,
+    pub(crate) detail: String,
     /// The leader's URL, if the client needs it.
-    pub leader_url: Option<String>,
+    pub(crate) leader_url: Option<String>,
     /// Whether the rejection is recorded under the idempotency key, so that a retry gets the same error.
-    pub is_remembered: bool,
+    pub(crate) is_remembered: bool,
 }
 
-impl ApiError {
+impl HttpError {
     /// Creates an error from a code and a message.
-    pub fn new(code: Code, detail: impl Into<String>) -> Self {
+    pub(crate) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
         Self { code, detail: detail.into(), leader_url: None, is_remembered: false }
     }
 
     /// Creates a 400 error.
-    pub fn malformed(detail: impl Into<String>) -> Self {
-        Self::new(Code::Malformed, detail)
+    pub(crate) fn malformed(detail: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Malformed, detail)
     }
 
     /// Creates a 404 error. `what` is the kind and name of the resource.
-    pub fn not_found(what: impl std::fmt::Display) -> Self {
-        Self::new(Code::NotFound, format!("there is no {what}"))
+    pub(crate) fn not_found(what: impl std::fmt::Display) -> Self {
+        Self::new(ErrorCode::NotFound, format!("there is no {what}"))
     }
 
     /// Creates the 404 error for an unknown path. The command line matches on its message.
     pub(crate) fn unknown_path() -> Self {
-        Self::new(Code::NotFound, "there is no such path")
+        Self::new(ErrorCode::NotFound, "there is no such path")
     }
 
     /// Creates a 422 error.
-    pub fn invalid(detail: impl Into<String>) -> Self {
-        Self::new(Code::Invalid, detail)
+    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Invalid, detail)
     }
 
     /// Converts a rejection by the state machine. `has_key` says whether the request had an Idempotency-Key.
-    pub fn refused(rejection: Rejection, has_key: bool) -> Self {
+    pub(crate) fn refused(rejection: Rejection, has_key: bool) -> Self {
         let is_transient = matches!(rejection.code, RejectionCode::Founding | RejectionCode::NodesMissing);
         Self { is_remembered: has_key && !is_transient, ..rejection.into() }
     }
 
     /// Creates a 500 error for a command that returned the wrong kind of outcome.
-    pub fn unexpected(command: &str) -> Self {
+    pub(crate) fn unexpected(command: &str) -> Self {
         Self::new(
-            Code::Internal,
+            ErrorCode::Internal,
             format!("the state machine returned an unexpected outcome for {command}; this is a bug"),
         )
     }
 
     /// Creates a 503 error for a cluster without a leader.
-    pub fn no_leader() -> Self {
-        Self::new(Code::NoLeader, "the cluster has no leader with a quorum at the moment; nothing was done")
+    pub(crate) fn no_leader() -> Self {
+        Self::new(
+            ErrorCode::NoLeader,
+            "the cluster has no leader with a quorum at the moment; nothing was done",
+        )
     }
 
     /// Creates a 503 error for a node that is shutting down.
-    pub fn stopping() -> Self {
-        Self::new(Code::Unready, "this control node is stopping; nothing was done")
+    pub(crate) fn stopping() -> Self {
+        Self::new(ErrorCode::Unready, "this control node is stopping; nothing was done")
     }
 
     /// Creates a 421 error for a node that no longer leads, or doesn't yet. The request should be retried on the leader.
-    pub fn not_leading_any_more() -> Self {
-        Self::new(Code::NotLeader, "this control node is stopping or starting; nothing was done")
+    pub(crate) fn not_leading_any_more() -> Self {
+        Self::new(ErrorCode::NotLeader, "this control node is stopping or starting; nothing was done")
     }
 
     /// Creates a 503 error for a node that was removed from its cluster.
-    pub fn removed() -> Self {
-        Self::new(Code::Unready, ruvector_cluster_raft::REMOVED)
+    pub(crate) fn removed() -> Self {
+        Self::new(ErrorCode::Unready, ruvector_cluster_raft::REMOVED)
+    }
+
+    /// Creates the 409 error that makes a running data node stop serving, and register again.
+    pub(crate) fn rolled_back() -> Self {
+        let detail = "the control nodes were rolled back: stop serving, and register again";
+        Self::new(ErrorCode::Rejected(RejectionCode::StaleIncarnation), detail)
     }
 
     /// Creates a 504 error for a forwarded request that got no response.
-    pub fn outcome_unknown() -> Self {
-        Self::new(Code::OutcomeUnknown, UNKNOWN)
+    pub(crate) fn outcome_unknown() -> Self {
+        Self::new(ErrorCode::OutcomeUnknown, UNKNOWN)
     }
 
     /// Returns the HTTP status.
-    pub fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.code.row().0
     }
 
     /// Builds the response body.
-    pub fn problem(&self, request_id: &str) -> Problem {
-        let problem = problem_of(self.code.row(), &self.detail, request_id);
+    pub(crate) fn problem(&self, request_id: &str) -> Problem {
+        let (status, code, title, retryable) = self.code.row();
         Problem {
-            retryable: problem.retryable && !self.is_remembered,
+            r#type: format!("urn:ruvector-cluster:problem:{code}"),
+            title: title.to_owned(),
+            status: status.as_u16(),
+            detail: self.detail.clone(),
+            code: code.to_owned(),
+            retryable: retryable && !self.is_remembered,
             leader_url: self.leader_url.clone(),
-            ..problem
+            request_id: request_id.to_owned(),
         }
     }
 
@@ -219,122 +253,25 @@ impl ApiError {
     }
 }
 
-fn problem_of((status, code, title, retryable): Row, detail: &str, request_id: &str) -> Problem {
-    Problem {
-        r#type: format!("urn:ruvector-cluster:problem:{code}"),
-        title: title.to_owned(),
-        status: status.as_u16(),
-        detail: detail.to_owned(),
-        code: code.to_owned(),
-        retryable,
-        leader_url: None,
-        request_id: request_id.to_owned(),
-    }
-}
-
 /// Returns the cluster's bootstrap record.
 ///
 /// # Errors
 /// 503 before the cluster is bootstrapped.
-pub(crate) fn bootstrapped(state: &Metadata) -> Result<&Founded, ApiError> {
+pub(crate) fn bootstrapped(state: &Metadata) -> Result<&Founded, HttpError> {
     state.founded().ok_or_else(|| {
-        ApiError::new(
-            Code::Rejected(RejectionCode::Founding),
+        HttpError::new(
+            ErrorCode::Rejected(RejectionCode::Founding),
             "the cluster is not bootstrapped yet: too few of its control nodes have found each other",
         )
     })
 }
 
-/// An error whose code is not in [`Code`]. That enum is public and exhaustive, so it can't gain variants.
-#[derive(Clone, Debug)]
-pub(crate) struct ExtendedError {
-    row: Row,
-    detail: String,
-}
-
-/// All codes of [`ExtendedError`].
-#[cfg(test)]
-const EXTENDED: [Row; 5] = [FORBIDDEN, CROSS_ORIGIN, NOT_YET, OTHER_CLUSTER, UNAUTHENTICATED];
-const UNAUTHENTICATED: Row = (StatusCode::UNAUTHORIZED, "unauthenticated", "Not authenticated", false);
-const FORBIDDEN: Row = (StatusCode::FORBIDDEN, "forbidden", "Permission denied", false);
-const OTHER_CLUSTER: Row = (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Wrong cluster", false);
-const NOT_YET: Row = (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible yet", true);
-const CROSS_ORIGIN: Row = (StatusCode::FORBIDDEN, "foreign_page", "Cross-origin request denied", false);
-
-impl ExtendedError {
-    /// Creates a 401 or 403 error.
-    pub(crate) fn denied(denied: &Denied) -> Self {
-        let row = if denied.status() == StatusCode::FORBIDDEN { FORBIDDEN } else { UNAUTHENTICATED };
-        Self { row, detail: denied.to_string() }
-    }
-
-    /// Appends a sentence to the message.
-    pub(crate) fn and(self, sentence: &str) -> Self {
-        Self { detail: format!("{}. {sentence}", self.detail), ..self }
-    }
-
-    /// Creates a 403 error for a web page of another origin.
-    pub(crate) fn cross_origin(detail: &str) -> Self {
-        Self { row: CROSS_ORIGIN, detail: detail.to_owned() }
-    }
-
-    /// Creates a 421 error for a request that is addressed to another cluster.
-    pub(crate) fn other_cluster(detail: String) -> Self {
-        Self { row: OTHER_CLUSTER, detail }
-    }
-
-    /// Creates a retryable 422 error for a transient cause.
-    pub(crate) fn not_yet(detail: String) -> Self {
-        Self { row: NOT_YET, detail }
-    }
-
-    /// Builds the response body.
-    pub(crate) fn problem(&self, request_id: &str) -> Problem {
-        problem_of(self.row, &self.detail, request_id)
-    }
-}
-
-impl IntoResponse for ExtendedError {
-    fn into_response(self) -> Response {
-        let challenge = (self.row == UNAUTHENTICATED).then_some([(header::WWW_AUTHENTICATE, CHALLENGE)]);
-        let mut response = (self.row.0, challenge, ()).into_response();
-        response.extensions_mut().insert(self);
-        response
-    }
-}
-
-/// Either kind of error.
-#[derive(Debug)]
-pub(crate) enum AnyError {
-    Api(ApiError),
-    Extended(ExtendedError),
-}
-
-impl From<ApiError> for AnyError {
-    fn from(error: ApiError) -> Self {
-        Self::Api(error)
-    }
-}
-
-impl From<ExtendedError> for AnyError {
-    fn from(error: ExtendedError) -> Self {
-        Self::Extended(error)
-    }
-}
-
-impl IntoResponse for AnyError {
-    fn into_response(self) -> Response {
-        match self {
-            Self::Api(error) => error.into_response(),
-            Self::Extended(error) => error.into_response(),
-        }
-    }
-}
-
 /// Returns the raw 429 response for a connection over the limit. It is sent before anything is read from the connection.
 pub fn no_place() -> Bytes {
-    let error =
-        ApiError::new(Code::Overloaded, "too many connections with requests in progress; nothing was done");
+    let error = HttpError::new(
+        ErrorCode::Overloaded,
+        "too many connections with requests in progress; nothing was done",
+    );
     let body = serde_json::to_string(&error.problem("none")).unwrap_or_default();
     let (status, retry_after_s) = (error.status(), error.retry_after_s().unwrap_or(1));
     let head = format!(
@@ -345,32 +282,55 @@ pub fn no_place() -> Bytes {
     Bytes::from(head + &body)
 }
 
-impl IntoResponse for ApiError {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = self.status().into_response();
         if let Some(seconds) = self.retry_after_s() {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if self.code == ErrorCode::Unauthenticated {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(CHALLENGE));
         }
         response.extensions_mut().insert(self);
         response
     }
 }
 
-impl From<Rejection> for ApiError {
-    fn from(rejection: Rejection) -> Self {
-        Self::new(Code::Rejected(rejection.code), reword_stored(&rejection.detail))
+impl From<&Denied> for HttpError {
+    fn from(denied: &Denied) -> Self {
+        let code = match denied.status() {
+            StatusCode::FORBIDDEN => ErrorCode::Forbidden,
+            _ => ErrorCode::Unauthenticated,
+        };
+        Self::new(code, denied.to_string())
     }
 }
 
-impl From<ReadError> for ApiError {
+impl From<Refusal> for HttpError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Invalid(detail) => Self::invalid(detail),
+            Refusal::Conflict(detail) => Self::new(ErrorCode::Conflict, detail),
+            Refusal::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<Rejection> for HttpError {
+    fn from(rejection: Rejection) -> Self {
+        Self::new(ErrorCode::Rejected(rejection.code), reword_stored(&rejection.detail))
+    }
+}
+
+impl From<ReadError> for HttpError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::NoLeader | ReadError::Timeout => Self::new(
-                Code::NoLeader,
+                ErrorCode::NoLeader,
                 format!("{error}; `?consistency=stale` reads this control node's local state"),
             ),
             ReadError::Overloaded => {
-                Self::new(Code::Overloaded, "too many linearizable reads are waiting; nothing was done")
+                Self::new(ErrorCode::Overloaded, "too many linearizable reads are waiting; nothing was done")
             }
             ReadError::Stopped => Self::stopping(),
             ReadError::Removed => Self::removed(),
@@ -380,66 +340,66 @@ impl From<ReadError> for ApiError {
 
 const UNKNOWN: &str = "the outcome is unknown: the request may have taken effect, or still may; retry it with the same Idempotency-Key";
 
-impl From<ProposeError> for ApiError {
+impl From<ProposeError> for HttpError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self {
                 leader_url: leader.map(|l| l.client_url),
-                ..Self::new(Code::NotLeader, "this control node is not the leader; nothing was done")
+                ..Self::new(ErrorCode::NotLeader, "this control node is not the leader; nothing was done")
             },
-            ProposeError::Unknown => Self::new(Code::OutcomeUnknown, UNKNOWN),
+            ProposeError::Unknown => Self::new(ErrorCode::OutcomeUnknown, UNKNOWN),
             ProposeError::DiskFull => Self::new(
-                Code::DiskFull,
+                ErrorCode::DiskFull,
                 "the leader's disk is full; nothing was done. Reads still work. Free disk space on the leader",
             ),
             ProposeError::Overloaded => {
-                Self::new(Code::Overloaded, "too many writes are in flight; nothing was done")
+                Self::new(ErrorCode::Overloaded, "too many writes are in flight; nothing was done")
             }
-            ProposeError::TooLarge { .. } => Self::new(Code::TooLarge, error.to_string()),
+            ProposeError::TooLarge { .. } => Self::new(ErrorCode::TooLarge, error.to_string()),
             ProposeError::Stopped => Self::stopping(),
         }
     }
 }
 
-impl From<MembershipError> for ApiError {
+impl From<MembershipError> for HttpError {
     fn from(error: MembershipError) -> Self {
         let detail = error.to_string();
         match error {
             MembershipError::NotLeader { leader } => {
-                Self { leader_url: leader.map(|l| l.client_url), ..Self::new(Code::NotLeader, detail) }
+                Self { leader_url: leader.map(|l| l.client_url), ..Self::new(ErrorCode::NotLeader, detail) }
             }
-            MembershipError::InProgress => Self::new(Code::InProgress, detail),
+            MembershipError::InProgress => Self::new(ErrorCode::InProgress, detail),
             MembershipError::NameTaken { .. } | MembershipError::AddressTaken { .. } => {
-                Self::new(Code::Conflict, detail)
+                Self::new(ErrorCode::Conflict, detail)
             }
-            MembershipError::UnknownMember { .. } => Self::new(Code::NotFound, detail),
+            MembershipError::UnknownMember { .. } => Self::new(ErrorCode::NotFound, detail),
             MembershipError::QuorumLost { .. } | MembershipError::LastVoter { .. } => {
-                Self::new(Code::QuorumLost, detail)
+                Self::new(ErrorCode::QuorumLost, detail)
             }
             MembershipError::Unknown => Self::outcome_unknown(),
             MembershipError::NotTransferred { .. } | MembershipError::Outdated { .. } => {
-                Self::new(Code::Invalid, detail)
+                Self::new(ErrorCode::Invalid, detail)
             }
         }
     }
 }
 
-impl From<HeartbeatError> for ApiError {
+impl From<HeartbeatError> for HttpError {
     fn from(error: HeartbeatError) -> Self {
         let detail = error.to_string();
         match error {
             HeartbeatError::NotLeader { leader } => {
-                Self { leader_url: leader.map(|l| l.client_url), ..Self::new(Code::NotLeader, detail) }
+                Self { leader_url: leader.map(|l| l.client_url), ..Self::new(ErrorCode::NotLeader, detail) }
             }
-            HeartbeatError::NotFound => Self::new(Code::NotFound, format!("{detail}: register it")),
+            HeartbeatError::NotFound => Self::new(ErrorCode::NotFound, format!("{detail}: register it")),
             HeartbeatError::StaleIncarnation { .. } => {
-                Self::new(Code::Rejected(RejectionCode::StaleIncarnation), detail)
+                Self::new(ErrorCode::Rejected(RejectionCode::StaleIncarnation), detail)
             }
             HeartbeatError::Unconfirmed(ReadError::Overloaded) => {
-                Self::new(Code::Overloaded, format!("{detail}: no lease was extended"))
+                Self::new(ErrorCode::Overloaded, format!("{detail}: no lease was extended"))
             }
             HeartbeatError::Unconfirmed(_) => {
-                Self::new(Code::NoLeader, format!("{detail}: no lease was extended"))
+                Self::new(ErrorCode::NoLeader, format!("{detail}: no lease was extended"))
             }
         }
     }
@@ -459,8 +419,8 @@ mod tests {
         }};
     }
 
-    fn all() -> Vec<Code> {
-        use Code as C;
+    fn all() -> Vec<ErrorCode> {
+        use ErrorCode as C;
         use RejectionCode as R;
         let rejections = every!(
             RejectionCode:
@@ -469,13 +429,20 @@ mod tests {
             R::TooLate, R::Conflict, R::Suspended, R::NodesMissing;
         );
         let own = every!(
-            Code:
+            ErrorCode:
             C::Malformed, C::NotFound, C::MethodNotAllowed, C::Conflict, C::InProgress, C::QuorumLost, C::Compacted,
             C::PreconditionFailed, C::TooLarge, C::TooSlow, C::Invalid, C::NotLeader, C::Overloaded, C::NoLeader, C::DiskFull,
-            C::Unready, C::OutcomeUnknown, C::Internal;
+            C::Unready, C::OutcomeUnknown, C::Internal, C::Unauthenticated, C::Forbidden, C::CrossOrigin, C::NotYet,
+            C::OtherCluster;
             C::Rejected(_)
         );
-        own.into_iter().chain(rejections.map(Code::Rejected)).collect()
+        own.into_iter().chain(rejections.map(ErrorCode::Rejected)).collect()
+    }
+
+    #[test]
+    fn refusals_get_their_status() {
+        assert_eq!(HttpError::from(Refusal::Invalid(String::new())).status().as_u16(), 422);
+        assert_eq!(HttpError::from(Refusal::Conflict(String::new())).status().as_u16(), 409);
     }
 
     #[test]
@@ -487,13 +454,12 @@ mod tests {
                 if retryable { "yes" } else { "no" }.to_owned(),
             )
         };
-        let extended = EXTENDED.map(sent);
         let sent: BTreeSet<_> = all().into_iter().map(|code| sent(code.row())).collect();
         let rows =
             include_str!("../../docs/reference/errors.md").lines().filter(|line| line.starts_with("| "));
         let rows = rows.map(|row| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>());
         let listed = rows.skip(1).map(|row| (row[1].clone(), row[2].clone(), row[3].clone()));
-        let listed: BTreeSet<_> = listed.filter(|row| !extended.contains(row)).collect();
+        let listed: BTreeSet<_> = listed.collect();
         assert_eq!(listed, sent);
     }
 }

@@ -6,8 +6,6 @@
 //!
 //! Each error names the offending field or header. This module doesn't read the replicated state.
 
-pub(crate) mod parameters;
-
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -25,12 +23,12 @@ use ruvector_cluster_protocol::ids::Revision;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::admission::nodes::Existence;
 use crate::api::app::App;
 use crate::api::caller::Caller;
-use crate::api::error::{ApiError, Code};
-use crate::api::peers::codec::Forwarded;
-use crate::api::peers::read_queue::RowView;
-use crate::api::routes::entry::Route;
+use crate::api::error::{ErrorCode, HttpError};
+use crate::api::local::read_queue::RowView;
+use crate::api::parameters::Params;
 use crate::metadata::{RejectionCode, RequestKey};
 
 /// The maximum length of an Idempotency-Key.
@@ -39,10 +37,15 @@ pub(crate) const KEY_LIMIT_BYTES: usize = 256;
 /// `Idempotency-Key`.
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
+/// Marks a request that another control node forwarded, so that it is not forwarded again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Forwarded;
+
 /// A request that matches a route. The middleware completes it step by step.
 pub(crate) struct Incoming<'a> {
     pub(crate) app: &'a Arc<App>,
-    pub(crate) route: &'static Route,
+    /// The route's path, with `{id}` as the placeholder for a name.
+    pub(crate) pattern: &'static str,
     pub(crate) parts: &'a Parts,
     pub(crate) id: &'a HeaderValue,
     pub(crate) caller: Caller,
@@ -62,19 +65,11 @@ impl Incoming<'_> {
     ///
     /// # Errors
     /// 400 if the segment is not UTF-8.
-    pub(crate) fn path_id(&self) -> Result<Option<String>, ApiError> {
-        let mut segments = self.route.path.split('/').zip(self.parts.uri.path().split('/'));
+    pub(crate) fn path_id(&self) -> Result<Option<String>, HttpError> {
+        let mut segments = self.pattern.split('/').zip(self.parts.uri.path().split('/'));
         let id = segments.find(|(pattern, _)| *pattern == "{id}");
         let id = id.map(|(_, id)| percent_decode_str(id).decode_utf8().map(Cow::into_owned));
-        id.transpose().map_err(|_| ApiError::malformed("the path is not UTF-8"))
-    }
-
-    /// Calls the route's handler.
-    ///
-    /// # Errors
-    /// 400 or 412 if an argument of the handler is invalid.
-    pub(crate) fn start_handler(&self) -> Result<HandlerFuture, ApiError> {
-        (self.route.handler)(self)
+        id.transpose().map_err(|_| HttpError::malformed("the path is not UTF-8"))
     }
 }
 
@@ -84,7 +79,7 @@ pub(crate) type HandlerFuture = BoxFuture<'static, Response>;
 /// An async function whose arguments all implement [`Extract`].
 pub(crate) trait Handler<Arguments> {
     /// Extracts the arguments from left to right, and calls the function.
-    fn start(self, request: &Incoming<'_>) -> Result<HandlerFuture, ApiError>;
+    fn start(self, request: &Incoming<'_>) -> Result<HandlerFuture, HttpError>;
 }
 
 macro_rules! impl_handler {
@@ -94,7 +89,7 @@ macro_rules! impl_handler {
             F: FnOnce($($argument),*) -> Fut,
             Fut: Future<Output: IntoResponse> + Send + 'static,
         {
-            fn start(self, _request: &Incoming<'_>) -> Result<HandlerFuture, ApiError> {
+            fn start(self, _request: &Incoming<'_>) -> Result<HandlerFuture, HttpError> {
                 Ok(Box::pin(self($($argument::extract(_request)?),*).map(IntoResponse::into_response)))
             }
         }
@@ -110,43 +105,50 @@ impl_handler!(A, B, C, D);
 /// An argument of a handler.
 pub(crate) trait Extract: Sized {
     /// Builds the argument from the request.
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError>;
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError>;
 }
 
 impl Extract for State<Arc<App>> {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Ok(Self(Arc::clone(request.app)))
     }
 }
 
 impl Extract for Option<Path<String>> {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Ok(request.path_id()?.map(Path))
     }
 }
 
 impl Extract for Path<String> {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
-        let missing = || ApiError::new(Code::Internal, "the route has no path parameter; this is a bug");
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
+        let missing =
+            || HttpError::new(ErrorCode::Internal, "the route has no path parameter; this is a bug");
         request.path_id()?.map(Self).ok_or_else(missing)
     }
 }
 
+impl Extract for Params {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
+        Self::of(&request.parts.uri)
+    }
+}
+
 impl Extract for HeaderMap {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Ok(request.parts.headers.clone())
     }
 }
 
 impl Extract for Option<RowView> {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Ok(request.row_view)
     }
 }
 
 /// Parses a JSON body and collects the ignored fields in `ignored`. Most body types reject unknown fields instead. An
 /// empty body counts as `{}`.
-fn parse_json<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, ApiError> {
+fn parse_json<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, HttpError> {
     parse_exactly(bytes, ignored).or_else(|error| {
         // JSON Schema and many clients treat 60000.0 as an integer, but serde doesn't.
         let may_be_whole =
@@ -177,7 +179,7 @@ fn make_integers(json: &mut Value) {
     }
 }
 
-fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, ApiError> {
+fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, HttpError> {
     let mut has_dry_run = false;
     let mut ignore = |name: String| {
         has_dry_run |= name.replace(['_', '-'], "").eq_ignore_ascii_case("dryrun");
@@ -188,7 +190,7 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
     // Serde would accept an array as a struct, matching fields by position.
     if bytes.iter().find(|b| !b.is_ascii_whitespace()) != Some(&b'{') {
-        return Err(ApiError::malformed("the body is not a JSON object"));
+        return Err(HttpError::malformed("the body is not a JSON object"));
     }
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let mut track = serde_path_to_error::Track::new();
@@ -199,21 +201,21 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
             let path = field.to_string();
             let expected = if cause.is_syntax() { expected_variants::<T>(bytes, &field) } else { None };
             if let Some(expected) = expected {
-                ApiError::malformed(format!("field `{path}`: invalid type, {expected}"))
+                HttpError::malformed(format!("field `{path}`: invalid type, {expected}"))
             } else if cause.is_syntax() || cause.is_eof() {
                 let location = if path == "." { String::new() } else { format!(", in field `{path}`") };
-                ApiError::malformed(format!("the body is not JSON{location}: {cause}"))
+                HttpError::malformed(format!("the body is not JSON{location}: {cause}"))
             } else if path == "." {
-                ApiError::malformed(format!("invalid request body: {}", in_json_terms(&cause)))
+                HttpError::malformed(format!("invalid request body: {}", in_json_terms(&cause)))
             } else {
-                ApiError::malformed(format!("field `{path}`: {}", in_json_terms(&cause)))
+                HttpError::malformed(format!("field `{path}`: {}", in_json_terms(&cause)))
             }
         },
     )?;
-    deserializer.end().map_err(|e| ApiError::malformed(format!("the body is not JSON: {e}")))?;
+    deserializer.end().map_err(|e| HttpError::malformed(format!("the body is not JSON: {e}")))?;
     // Ignoring this field would carry out a request that the client only wanted to try.
     if has_dry_run {
-        return Err(ApiError::malformed("this endpoint has no `dry_run`; nothing was done"));
+        return Err(HttpError::malformed("this endpoint has no `dry_run`; nothing was done"));
     }
     Ok(value)
 }
@@ -246,7 +248,7 @@ fn expected_variants<T: DeserializeOwned>(bytes: &[u8], field: &serde_path_to_er
 pub(crate) struct JsonBody<T>(pub T);
 
 impl<T: DeserializeOwned> Extract for JsonBody<T> {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         parse_json(&request.body, &mut Vec::new()).map(Self)
     }
 }
@@ -275,21 +277,12 @@ pub(crate) struct Write<T> {
 /// The maximum number of ignored fields that are reported.
 const MAX_IGNORED: usize = 16;
 
-/// A precondition on the row's existence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Existence {
-    /// The row must exist.
-    Required,
-    /// The row must not exist.
-    Forbidden,
-}
-
 impl<T: DeserializeOwned> Write<T> {
     /// Parses the headers and the decoded body of a write.
     ///
     /// # Errors
     /// 400 naming the field or header, or 412 for a weak ETag.
-    pub(crate) fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, ApiError> {
+    pub(crate) fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, HttpError> {
         let key = idempotency_key(&parts.headers)?.map(|key| RequestKey {
             key,
             fingerprint: fingerprint(parts.method.as_str(), parts.uri.path(), body),
@@ -302,24 +295,24 @@ impl<T: DeserializeOwned> Write<T> {
 }
 
 impl<T: DeserializeOwned> Extract for Write<T> {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Self::parse(request.parts, &request.caller, &request.body)
     }
 }
 
-fn single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, ApiError> {
+fn single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h str>, HttpError> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(ApiError::malformed(format!("header `{name}` is given twice")));
+        return Err(HttpError::malformed(format!("header `{name}` is given twice")));
     }
-    let refuse = |_| ApiError::malformed(format!("header `{name}` is not visible ASCII"));
+    let refuse = |_| HttpError::malformed(format!("header `{name}` is not visible ASCII"));
     value.to_str().map(Some).map_err(refuse)
 }
 
-fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, HttpError> {
     match single(headers, &IDEMPOTENCY_KEY)? {
-        Some(key) if key.is_empty() || key.len() > KEY_LIMIT_BYTES => Err(ApiError::malformed(format!(
+        Some(key) if key.is_empty() || key.len() > KEY_LIMIT_BYTES => Err(HttpError::malformed(format!(
             "header `Idempotency-Key` must have 1 to {KEY_LIMIT_BYTES} bytes, not {}",
             key.len()
         ))),
@@ -328,9 +321,9 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
 }
 
 /// Parses `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
-fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Existence>), ApiError> {
-    let value_of = |name| Ok::<_, ApiError>(single(headers, name)?.map(str::trim));
-    let malformed = |detail: String| Err(ApiError::malformed(detail));
+fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Existence>), HttpError> {
+    let value_of = |name| Ok::<_, HttpError>(single(headers, name)?.map(str::trim));
+    let malformed = |detail: String| Err(HttpError::malformed(detail));
     let existence = match value_of(&header::IF_NONE_MATCH)? {
         None => None,
         Some("*") => Some(Existence::Forbidden),
@@ -347,7 +340,7 @@ fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Existence
                 "header `If-Match` has the weak ETag {tag}, but only a strong one can match: send {}",
                 &tag[2..]
             );
-            Err(ApiError::new(Code::Rejected(RejectionCode::PreconditionFailed), detail))
+            Err(HttpError::new(ErrorCode::Rejected(RejectionCode::PreconditionFailed), detail))
         }
         Some(tag) => match parse_etag(tag) {
             Some(revision) => Ok((Some(revision), None)),

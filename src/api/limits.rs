@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::adaptive::AdaptiveLimit;
-use crate::api::error::{ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 
 /// The body size limit of most requests.
 pub(crate) const BODY_LIMIT_BYTES: usize = 1 << 20;
@@ -49,11 +49,11 @@ impl Place {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub(crate) fn acquire(self, limits: &Limits, leads: bool) -> Result<Permit, ApiError> {
+    pub(crate) fn acquire(self, limits: &Limits, leads: bool) -> Result<Permit, HttpError> {
         match self {
-            Self::Write => limits.write(leads),
-            Self::NodeWrite | Self::Registration => limits.node_write(),
-            Self::LeaderRead => limits.read(),
+            Self::Write => limits.write_permit(leads),
+            Self::NodeWrite | Self::Registration => limits.node_write_permit(),
+            Self::LeaderRead => limits.read_permit(),
         }
     }
 }
@@ -122,14 +122,14 @@ impl Limits {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub fn write(&self, leads: bool) -> Result<Permit, ApiError> {
+    pub(crate) fn write_permit(&self, leads: bool) -> Result<Permit, HttpError> {
         let permit = acquire(&self.writes, "writes")?;
         let in_flight = adaptive::MAX - self.writes.available_permits();
         if leads && in_flight > self.adaptive.limit() { Err(too_many("writes")) } else { Ok(permit) }
     }
 
     /// Acquires a permit for a request that waits for this node to catch up, in case its unknown token or key is new.
-    pub(crate) fn unknown_caller(&self) -> Result<Permit, ApiError> {
+    pub(crate) fn unknown_caller(&self) -> Result<Permit, HttpError> {
         acquire(&self.unknown_callers, "requests with unknown tokens")
     }
 
@@ -137,7 +137,7 @@ impl Limits {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub fn node_write(&self) -> Result<Permit, ApiError> {
+    pub(crate) fn node_write_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.node_writes, "heartbeats, reports and registrations")
     }
 
@@ -145,7 +145,7 @@ impl Limits {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub fn read(&self) -> Result<Permit, ApiError> {
+    pub(crate) fn read_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.reads, "reads")
     }
 
@@ -153,7 +153,7 @@ impl Limits {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub fn stream(&self) -> Result<Permit, ApiError> {
+    pub(crate) fn stream_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.streams, "watches and long polls")
     }
 
@@ -161,7 +161,7 @@ impl Limits {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub fn plan(&self) -> Result<Permit, ApiError> {
+    pub(crate) fn plan_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.plans, "plans")
     }
 
@@ -169,7 +169,7 @@ impl Limits {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub fn backup(&self) -> Result<Permit, ApiError> {
+    pub(crate) fn backup_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.backups, "backups")
     }
 
@@ -200,7 +200,7 @@ impl Reservation {
     ///
     /// # Errors
     /// 429 if the budget is exhausted.
-    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), HttpError> {
         let counted = self.len.saturating_sub(FREE_BODY_BYTES);
         self.len = self.len.saturating_add(bytes);
         let more = self.len.saturating_sub(FREE_BODY_BYTES) - counted;
@@ -208,7 +208,10 @@ impl Reservation {
             return Ok(());
         }
         let refuse = |_| {
-            ApiError::new(Code::Overloaded, "too many large request bodies are in flight; nothing was done")
+            HttpError::new(
+                ErrorCode::Overloaded,
+                "too many large request bodies are in flight; nothing was done",
+            )
         };
         let more = u32::try_from(more).unwrap_or(u32::MAX);
         let permit = self.budget.clone().try_acquire_many_owned(more).map_err(refuse)?;
@@ -220,12 +223,12 @@ impl Reservation {
     }
 }
 
-fn acquire(permits: &Arc<Semaphore>, what: &str) -> Result<Permit, ApiError> {
+fn acquire(permits: &Arc<Semaphore>, what: &str) -> Result<Permit, HttpError> {
     permits.clone().try_acquire_owned().map_err(|_| too_many(what))
 }
 
-fn too_many(what: &str) -> ApiError {
-    ApiError::new(Code::Overloaded, format!("too many {what} are in flight; nothing was done"))
+fn too_many(what: &str) -> HttpError {
+    HttpError::new(ErrorCode::Overloaded, format!("too many {what} are in flight; nothing was done"))
 }
 
 #[cfg(test)]
@@ -245,7 +248,8 @@ mod tests {
             let at = started + Duration::from_secs(second);
             limits.adaptive.observe_proposal(Some(&ProposeError::Unknown), Duration::ZERO, at);
         }
-        let permits = |leads| (0..).map_while(|_| limits.write(leads).ok()).collect::<Vec<Permit>>().len();
+        let permits =
+            |leads| (0..).map_while(|_| limits.write_permit(leads).ok()).collect::<Vec<Permit>>().len();
         assert_eq!(permits(false), adaptive::MAX);
         assert!(permits(true) < 100);
     }

@@ -1,7 +1,7 @@
 //! The steps that every request passes through before and after its handler. The names below are submodules.
 //!
 //! 1. `observe` assigns the request id.
-//! 2. `foreign_nodes` rejects requests that are meant for another cluster.
+//! 2. A request that is meant for another cluster is rejected (`local/foreign_nodes.rs`).
 //! 3. `cross_origin` rejects writes from web pages of other origins.
 //! 4. `authorization` checks the caller's permission.
 //! 5. The query string is checked against the route's list of parameters.
@@ -16,10 +16,8 @@
 
 mod authorization;
 mod body;
-pub(crate) mod control_nodes;
 mod cross_origin;
-pub(crate) mod foreign_nodes;
-pub(crate) mod observe;
+mod observe;
 mod to_leader;
 
 use std::net::SocketAddr;
@@ -39,11 +37,11 @@ use self::body::RequestBody;
 use self::observe::Observation;
 use crate::api::app::App;
 use crate::api::caller::Caller;
-use crate::api::error::{AnyError, ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::extract::parameters::Params;
 use crate::api::limits::BODY_LIMIT_BYTES;
-use crate::api::routes::entry::{AnsweredBy, Query, Route};
+use crate::api::parameters::Params;
+use crate::api::route::{AnsweredBy, Query, Route};
 
 /// Builds the router for a route table.
 pub(crate) fn router(routes: &'static [Route], allowed: AllowedOrigins) -> Router<Arc<App>> {
@@ -98,7 +96,7 @@ impl axum::handler::Handler<(), Arc<App>> for Endpoint {
         Box::pin(async move {
             let observation = Observation::start(&app, self.target.pattern(&parts), &parts);
             let result = self.serve(&app, &parts, &mut body, &observation).await;
-            let mut response = result.unwrap_or_else(AnyError::into_response);
+            let mut response = result.unwrap_or_else(HttpError::into_response);
             if body.needs_discarding(response.status()) {
                 Box::pin(body.discard()).await;
             }
@@ -115,7 +113,7 @@ impl Endpoint {
         parts: &Parts,
         body: &mut RequestBody,
         observation: &Observation,
-    ) -> Result<Response, AnyError> {
+    ) -> Result<Response, HttpError> {
         let is_credible = || !authorization::is_anonymous(app, parts);
         app.foreign_nodes.check(&parts.headers, observation.cluster.as_ref(), is_credible)?;
         cross_origin::check(app, parts, &self.allowed)?;
@@ -123,52 +121,54 @@ impl Endpoint {
             Target::Route(route) => route,
             Target::UnknownMethod(_) => {
                 let detail = "this path does not support the method; see the `Allow` header";
-                return Err(ApiError::new(Code::MethodNotAllowed, detail).into());
+                return Err(HttpError::new(ErrorCode::MethodNotAllowed, detail));
             }
-            Target::UnknownPath => return Err(ApiError::unknown_path().into()),
+            Target::UnknownPath => return Err(HttpError::unknown_path()),
         };
         authorization::check_security_dir(app, route)?;
         let address = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|from| from.ip().to_canonical());
         let (id, caller) = (&observation.request_id, Caller::client(address));
-        let mut request = Incoming { app, route, parts, id, caller, body: Bytes::new(), row_view: None };
-        let Some(authorization) = Authorization::of(&request) else {
-            return dispatch(&mut request, body, None).await;
+        let mut request =
+            Incoming { app, pattern: route.path, parts, id, caller, body: Bytes::new(), row_view: None };
+        let Some(authorization) = Authorization::of(route, &request) else {
+            return dispatch(route, &mut request, body, None).await;
         };
         request.caller.identity = authorization.admit(parts.uri.path()).await?;
         if route.answered_by == AnsweredBy::Any || route.method == "GET" {
-            Box::pin(authorization.guard_read(dispatch(&mut request, body, None))).await
+            Box::pin(authorization.guard_read(dispatch(route, &mut request, body, None))).await
         } else {
-            dispatch(&mut request, body, Some(&authorization)).await
+            dispatch(route, &mut request, body, Some(&authorization)).await
         }
     }
 }
 
 /// Runs an authorized request on the node that its route names. `recheck` authorizes a write again before each attempt.
 async fn dispatch(
+    route: &Route,
     request: &mut Incoming<'_>,
     body: &mut RequestBody,
     recheck: Option<&Authorization>,
-) -> Result<Response, AnyError> {
-    let (route, parts) = (request.route, request.parts);
+) -> Result<Response, HttpError> {
+    let parts = request.parts;
     if let (Query::Only(names), Some(_)) = (route.query, parts.uri.query()) {
         Params::of(&parts.uri)?.only(names)?;
     }
     match route.answered_by {
         AnsweredBy::Leader(kind) if to_leader::needs_leader(kind, &parts.uri) => {
-            return to_leader::serve(request, body, kind, recheck).await;
+            return to_leader::serve(route, request, body, kind, recheck).await;
         }
-        AnsweredBy::Peers if !request.is_forwarded() => return Err(ApiError::unknown_path().into()),
+        AnsweredBy::Peers if !request.is_forwarded() => return Err(HttpError::unknown_path()),
         AnsweredBy::Any | AnsweredBy::Leader(_) | AnsweredBy::Peers => {}
     }
     let handler = if route.has_body() {
         let mut reservation = request.app.limits.body();
         request.body = body.read(&parts.headers, BODY_LIMIT_BYTES, &mut reservation).await?;
-        let handler = request.start_handler();
+        let handler = route.start(request);
         // The body is parsed, so release it together with its reservation.
         request.body = Bytes::new();
         handler
     } else {
-        request.start_handler()
+        route.start(request)
     };
     Ok(handler?.await)
 }

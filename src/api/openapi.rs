@@ -1,7 +1,5 @@
 //! Generates the OpenAPI document from the route table and the wire types.
 
-pub(crate) mod shapes;
-
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Problem, ShardStatus, Time};
 use ruvector_cluster_security::Need;
@@ -11,9 +9,9 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use crate::api::error::PROBLEM_JSON;
-use crate::api::openapi::shapes::Responses;
 use crate::api::response::MAX_LIMIT;
-use crate::api::routes::entry::{AnsweredBy, Query, Route};
+use crate::api::route::{AnsweredBy, Query, Route};
+use crate::api::shapes::Responses;
 
 const ABOUT: &str = "The API of a control node. Any control node accepts any request. Responses may gain fields. Fields that are \
                      described as soft come from the leader's memory, and may be null. docs/reference/api.md has the conventions.";

@@ -12,7 +12,6 @@ pub(crate) mod batched_reads;
 pub(crate) mod codec;
 pub(crate) mod leader_wait;
 pub(crate) mod messages;
-pub(crate) mod read_queue;
 
 use std::error::Error;
 use std::time::Duration;
@@ -27,13 +26,12 @@ use ruvector_cluster_raft::{CallError, Greeting, LeadershipState};
 use ruvector_cluster_security::Proof;
 
 use self::leader_wait::{Leader, LeaderWait};
-use self::messages::{
-    LeaderReport, MemberList, ROW_VIEWS_PATH, RowViewsRequest, RowViewsResponse, SelfReport,
-};
+use self::messages::{MemberList, ROW_VIEWS_PATH, RowViewsRequest, RowViewsResponse, SelfReport};
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::limits::Place;
+use crate::health::cluster::LeaderReport;
 use crate::metadata::RejectionCode;
 
 /// The timeout of a call to the leader. It is longer than the proposal timeout.
@@ -76,7 +74,7 @@ impl<'a> Peers<'a> {
         leader: u64,
         kind: Place,
         request: &Incoming<'_>,
-    ) -> Result<Option<Response<Bytes>>, ApiError> {
+    ) -> Result<Option<Response<Bytes>>, HttpError> {
         self.call_leader(leader, kind, codec::encode_forwarded(request)?).await
     }
 
@@ -110,37 +108,38 @@ impl<'a> Peers<'a> {
     }
 
     /// `GET /v1/members` on the leader. Returns `None` if this node is the leader, and 503 for any failure.
-    pub(crate) async fn members(self) -> Result<Option<Vec<Member>>, ApiError> {
+    pub(crate) async fn members(self) -> Result<Option<Vec<Member>>, HttpError> {
         let response = self.get_from_leader("/v1/members").await.map_err(as_no_leader)?;
         let Some(response) = response else { return Ok(None) };
-        let list: MemberList = serde_json::from_slice(response.body()).map_err(|_| ApiError::no_leader())?;
+        let list: MemberList = serde_json::from_slice(response.body()).map_err(|_| HttpError::no_leader())?;
         Ok(Some(list.members))
     }
 
     /// `GET /v1/troubles` on the leader. Returns `None` if this node is the leader, and 503 for any failure. The report is empty
     /// if the leader's build lacks the endpoint.
-    pub(crate) async fn leader_report(self) -> Result<Option<LeaderReport>, ApiError> {
+    pub(crate) async fn leader_report(self) -> Result<Option<LeaderReport>, HttpError> {
         let response = self.get_from_leader("/v1/troubles").await.map_err(as_no_leader)?;
         let Some(response) = response else { return Ok(None) };
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(Some(LeaderReport::default()));
         }
-        serde_json::from_slice(response.body()).map(Some).map_err(|_| ApiError::no_leader())
+        serde_json::from_slice(response.body()).map(Some).map_err(|_| HttpError::no_leader())
     }
 
     /// `GET /v1/migrations/{id}` on the leader. Returns its response unchanged, or `None` if this node is the leader.
-    pub(crate) async fn migration(self, id: MigrationId) -> Result<Option<Response<Bytes>>, ApiError> {
+    pub(crate) async fn migration(self, id: MigrationId) -> Result<Option<Response<Bytes>>, HttpError> {
         self.get_from_leader(&format!("/v1/migrations/{id}")).await
     }
 
     /// Like [`Peers::migration`], for `GET /v1/verifications/{id}`.
-    pub(crate) async fn verification(self, id: u64) -> Result<Option<Response<Bytes>>, ApiError> {
+    pub(crate) async fn verification(self, id: u64) -> Result<Option<Response<Bytes>>, HttpError> {
         self.get_from_leader(&format!("/v1/verifications/{id}")).await
     }
 
     /// `POST /v1/told` on the leader.
-    async fn row_views(self, leader: u64, request: &RowViewsRequest) -> Result<RowViews, ApiError> {
-        let body = serde_json::to_vec(request).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
+    async fn row_views(self, leader: u64, request: &RowViewsRequest) -> Result<RowViews, HttpError> {
+        let body =
+            serde_json::to_vec(request).map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
         let message = self.encode(&Method::POST, ROW_VIEWS_PATH, &body)?;
         let Some(response) = self.call_leader(leader, Place::LeaderRead, message).await? else {
             return Ok(RowViews::Failed);
@@ -155,19 +154,19 @@ impl<'a> Peers<'a> {
     }
 
     /// Sends a `GET` to the leader, and waits and retries as for a client's read. Returns `None` if this node is the leader.
-    async fn get_from_leader(self, uri: &str) -> Result<Option<Response<Bytes>>, ApiError> {
+    async fn get_from_leader(self, uri: &str) -> Result<Option<Response<Bytes>>, HttpError> {
         if self.app.leads() {
             return Ok(None);
         }
-        let _permit = self.app.limits.read()?;
+        let _permit = self.app.limits.read_permit()?;
         let message = self.encode(&Method::GET, uri, &[])?;
         let mut wait = LeaderWait::until(self.app, LeaderWait::deadline());
         loop {
             if self.app.is_removed() {
-                return Err(ApiError::removed());
+                return Err(HttpError::removed());
             }
             match wait.leader() {
-                Leader::ThisNode => return self.app.read_linearizable().await.map(|_| None),
+                Leader::ThisNode => return self.app.linearizable_state().await.map(|_| None),
                 Leader::Other(leader) => {
                     if let Some(response) =
                         self.call_leader(leader.raft_id, Place::LeaderRead, message.clone()).await?
@@ -177,7 +176,7 @@ impl<'a> Peers<'a> {
                 }
                 Leader::Unknown => {}
             }
-            wait.pause(ApiError::stopping).await?;
+            wait.pause(HttpError::stopping).await?;
         }
     }
 
@@ -187,7 +186,7 @@ impl<'a> Peers<'a> {
         leader: u64,
         kind: Place,
         message: Bytes,
-    ) -> Result<Option<Response<Bytes>>, ApiError> {
+    ) -> Result<Option<Response<Bytes>>, HttpError> {
         let call = self.app.node.call(leader, message, CALL_TIMEOUT);
         let result = match kind {
             Place::Write | Place::NodeWrite | Place::Registration => call.await,
@@ -216,17 +215,17 @@ impl<'a> Peers<'a> {
     }
 
     /// Encodes a request under this control node's identity.
-    fn encode(self, method: &Method, uri: &str, body: &[u8]) -> Result<Bytes, ApiError> {
+    fn encode(self, method: &Method, uri: &str, body: &[u8]) -> Result<Bytes, HttpError> {
         let proof = self.app.security.get().map(|_| Proof::of_control(self.app.node.name()));
         codec::encode_internal(method, uri, self.app.next_request_id(), proof, body)
     }
 }
 
 /// Returns the error for a forwarded request that got no response.
-fn no_response(kind: Place) -> ApiError {
+fn no_response(kind: Place) -> HttpError {
     match kind {
-        Place::Write | Place::NodeWrite | Place::Registration => ApiError::outcome_unknown(),
-        Place::LeaderRead => ApiError::new(Code::NoLeader, "the leader did not respond"),
+        Place::Write | Place::NodeWrite | Place::Registration => HttpError::outcome_unknown(),
+        Place::LeaderRead => HttpError::new(ErrorCode::NoLeader, "the leader did not respond"),
     }
 }
 
@@ -253,19 +252,19 @@ fn had_no_effect(response: &Response<Bytes>) -> bool {
 
 /// Returns the leader's error if it applies to the whole batch, such as overload or no quorum. Forwarding each read separately
 /// would only add load.
-fn batch_error(problem: &[u8]) -> Option<ApiError> {
+fn batch_error(problem: &[u8]) -> Option<HttpError> {
     let problem: Problem = serde_json::from_slice(problem).ok()?;
     let code = match problem.code.as_str() {
-        "overloaded" => Code::Overloaded,
-        "no_leader" => Code::NoLeader,
-        "founding" => Code::Rejected(RejectionCode::Founding),
+        "overloaded" => ErrorCode::Overloaded,
+        "no_leader" => ErrorCode::NoLeader,
+        "founding" => ErrorCode::Rejected(RejectionCode::Founding),
         _ => return None,
     };
-    Some(ApiError::new(code, problem.detail))
+    Some(HttpError::new(code, problem.detail))
 }
 
 /// Logs why a call to the leader failed, and returns the error that the client gets for it.
-fn as_no_leader(cause: ApiError) -> ApiError {
+fn as_no_leader(cause: HttpError) -> HttpError {
     tracing::debug!(detail = cause.detail, "a request to the leader failed");
-    ApiError::no_leader()
+    HttpError::no_leader()
 }

@@ -11,17 +11,20 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use ruvector_cluster_protocol::ids::Revision;
 use serde::Serialize;
 
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::Params;
+use crate::api::error::{ErrorCode, HttpError};
+use crate::api::parameters::Params;
 
 /// The header with the published revision that a response was built from.
 pub(crate) const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
+
+/// The request id header. A valid id from the client is reused.
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The maximum page size, and the default when `limit` is absent.
 pub(crate) const MAX_LIMIT: usize = 1_000;
 
 /// The return type of handlers.
-pub(crate) type HandlerResult = Result<Response, ApiError>;
+pub(crate) type HandlerResult = Result<Response, HttpError>;
 
 /// Builds a JSON response with status 200.
 ///
@@ -38,8 +41,9 @@ pub(crate) fn ok(revision: Revision, body: &impl Serialize) -> HandlerResult {
 pub(crate) fn json(status: StatusCode, revision: Revision, body: &impl Serialize) -> HandlerResult {
     // Enough for a single resource, so that the buffer doesn't grow in steps.
     let mut bytes = Vec::with_capacity(1_024);
-    serde_json::to_writer(&mut bytes, body)
-        .map_err(|e| ApiError::new(Code::Internal, format!("cannot encode the response as JSON: {e}")))?;
+    serde_json::to_writer(&mut bytes, body).map_err(|e| {
+        HttpError::new(ErrorCode::Internal, format!("cannot encode the response as JSON: {e}"))
+    })?;
     Ok(json_bytes(status, revision, bytes.into()))
 }
 
@@ -93,11 +97,11 @@ impl Page {
     ///
     /// # Errors
     /// 400 naming the parameter.
-    pub(crate) fn of(params: &Params) -> Result<Self, ApiError> {
+    pub(crate) fn of(params: &Params) -> Result<Self, HttpError> {
         let limit = params.integer("limit")?.unwrap_or(MAX_LIMIT as u64);
         let legal = (1..=MAX_LIMIT as u64).contains(&limit);
         let limit = usize::try_from(limit).ok().filter(|_| legal).ok_or_else(|| {
-            ApiError::malformed(format!("query parameter `limit` must be 1 to {MAX_LIMIT}, not {limit}"))
+            HttpError::malformed(format!("query parameter `limit` must be 1 to {MAX_LIMIT}, not {limit}"))
         })?;
         Ok(Self { limit, after: params.given("cursor").map(str::to_owned) })
     }
@@ -106,9 +110,9 @@ impl Page {
     ///
     /// # Errors
     /// 400 if the cursor is not valid for this list.
-    pub(crate) fn after_parsed<T: std::str::FromStr>(&self) -> Result<Option<T>, ApiError> {
+    pub(crate) fn after_parsed<T: std::str::FromStr>(&self) -> Result<Option<T>, HttpError> {
         let refuse = |_| {
-            ApiError::malformed(
+            HttpError::malformed(
                 "query parameter `cursor` must be the `next_cursor` of an earlier response from this endpoint",
             )
         };

@@ -5,8 +5,6 @@
 //! table against the running server and against docs/reference/api.md. To add an endpoint, add an entry here, and write a handler
 //! and the request and response types.
 
-pub(crate) mod entry;
-
 use std::any::type_name;
 use std::sync::LazyLock;
 
@@ -30,9 +28,7 @@ use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
 use serde_json::Value;
 
-use self::entry::AnsweredBy::{Any, Leader, Peers};
-use self::entry::Query::{self, Ignored, Only};
-use self::entry::Route;
+use crate::admission::resume::ResumeOptions;
 use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
@@ -42,7 +38,10 @@ use crate::api::handlers::{
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
-use crate::api::openapi::shapes::{Empty, Events, File, Metrics, Or, Page, Shape, With};
+use crate::api::route::AnsweredBy::{Any, Leader, Peers};
+use crate::api::route::Query::{self, Ignored, Only};
+use crate::api::route::Route;
+use crate::api::shapes::{Empty, Events, File, Metrics, Or, Page, Shape, With};
 
 macro_rules! routes {
     ($($(#[doc = $summary:literal])? $method:ident $path:literal, $need:ident, $answered_by:expr, $query:expr, $body:ty => $answer:ty, $handler:expr;)+) => {
@@ -162,7 +161,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Changes the given settings
     PATCH  "/v1/settings",                  Admin,    Leader(Write),        NOTHING, PatchSettingsRequest => RuntimeSettings, settings::patch;
     /// Resumes service after a restore
-    POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, resume::ResumeOptions => resume::Resumed, resume::resume;
+    POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, ResumeOptions => resume::Resumed, resume::resume;
     /// Lets a restored cluster accept the data nodes of an earlier restore
     POST   "/v1/cluster/adopt",             Admin,    Leader(Write),        NOTHING, resume::recovery::AdoptRequest => CurrentGeneration, resume::recovery::adopt;
     /// Lists events and their actors

@@ -126,6 +126,21 @@ fn in_flight<'a>(state: &'a Metadata, node: &'a NodeId) -> impl Iterator<Item = 
         .filter(|row| row.phase != Phase::Queued && state.role_of(row.shard, node).is_some())
 }
 
+/// How many shards are diagnosed for each of the first 8 stalled drains. Further drains are checked only for a pause and stuck
+/// migrations.
+const PLANS: [usize; 8] = [3, 1, 1, 1, 1, 1, 1, 1];
+
+/// Returns the blocked shards of each of the `stalled` drains.
+pub(crate) fn diagnose(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    stalled: &[NodeId],
+    now: Now,
+) -> BTreeMap<NodeId, Vec<BlockedShard>> {
+    let budgets = stalled.iter().zip(PLANS.into_iter().chain(std::iter::repeat(0)));
+    budgets.map(|(node, plans)| (node.clone(), blocked(state, leader_view, node, now, plans))).collect()
+}
+
 /// Returns the first stalled shards of a node whose drain is quiet. Diagnoses up to `plans` shards, each at the cost of a full
 /// plan.
 pub(crate) fn blocked(

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use ruvector_cluster_protocol::ids::{NodeId, Position};
 use ruvector_cluster_protocol::wire::{Candidate, ShardDetails, ShardStatus};
 
+use super::must_stop;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
 use crate::text::{MAX_NAMED, some};
@@ -91,4 +92,21 @@ pub(crate) fn newer_than<'a>(shard: &'a ShardDetails, chosen: &NodeId) -> Option
     }
     let own = shard.candidates.iter().find(|copy| copy.node == *chosen).map(position).unwrap_or_default();
     shard.candidates.first().filter(|newest| position(newest) > own).map(|newest| &newest.node)
+}
+
+/// Extends the `detail` of a registration's `last_copy` error, which suggests accepting the loss of data. Adds the other copies
+/// of the node's shards, and the process that must be stopped.
+pub(crate) fn explain_loss(
+    state: &Metadata,
+    view: Option<&LeaderView>,
+    node: &NodeId,
+    mut detail: String,
+) -> String {
+    let shards = state.shards_of(node).filter_map(|shard| state.shard(shard));
+    if let Some(copies) = view.and_then(|view| summary(state, view, shards)) {
+        detail += &format!(". To keep more data, first run `shards force-primary` with {copies}");
+    }
+    let addr = state.node(node).and_then(|row| must_stop::for_new_store(state, row));
+    let process = addr.map(|addr| format!("the node's previous process, which had the address {addr}"));
+    must_stop::with_warning(&detail, process)
 }

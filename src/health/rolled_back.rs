@@ -1,9 +1,9 @@
-//! Finds the shards that are unavailable because a data node's disk was rolled back. Reports those shards as a health problem.
+//! Reports disks that were rolled back: a data node's, which makes its shards unavailable, or those of the control nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
@@ -65,4 +65,28 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
         "{intact}. Otherwise the newest copy of shard {shard} is on {node}, and {lacks}. To accept that, run `ruvector-cluster shards \
          force-primary {shard} --node={node} --accept-data-loss`, and check health again"
     )
+}
+
+/// Reports the data nodes that have seen a state that the control nodes lack. `evidence` describes that state for each of them.
+/// The nodes in `stopped` are refused because of it.
+pub(crate) fn nodes_ahead(
+    evidence: &BTreeMap<&NodeId, &str>,
+    stopped: &BTreeSet<&NodeId>,
+) -> Option<Finding> {
+    evidence.first_key_value()?;
+    let (status, effect) = if stopped.is_empty() {
+        (Degraded, "shards may be served from copies that lack acknowledged writes".to_owned())
+    } else {
+        (Unavailable, format!("these nodes keep their copies, but serve nothing: {}", some(stopped)))
+    };
+    let detail = format!(
+        "the control nodes' disks seem to be rolled back, because data nodes have seen changes that the \
+         cluster lacks: {}; {effect}",
+        some(evidence.iter().map(|(node, evidence)| format!("{node} ({evidence})")))
+    );
+    let advice = "Don't force primaries or empty any data node. Restart the control nodes with their \
+                  up-to-date disks, if those exist. Otherwise save a backup now and restore it: \
+                  `cluster resume` then chooses the newest copies";
+    let finding = Finding::new(status, "nodes_ahead", detail).about(evidence.keys().copied());
+    Some(finding.remedy(advice, "snapshot restore --help"))
 }

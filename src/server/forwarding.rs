@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::FINISH_WAIT;
-use crate::api::{self, ApiError};
+use crate::api::{self, HttpError};
 
 /// Dispatches forwarded requests to the API while it is running.
 pub(super) struct Forwarding {
@@ -62,7 +62,7 @@ impl AppHandler for Forwarding {
         let router = self.router.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // Without a router, return 421. The sender can safely retry with the next leader.
         let router = router.unwrap_or_else(|| {
-            Router::new().fallback(async || ApiError::not_leading_any_more().into_response())
+            Router::new().fallback(async || HttpError::not_leading_any_more().into_response())
         });
         // Urgent messages stay on this runtime, since a saturated client runtime would delay them.
         let runtime = self.clients.as_ref().filter(|_| !api::is_urgent(&body));

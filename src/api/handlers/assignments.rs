@@ -14,10 +14,9 @@ use ruvector_cluster_protocol::wire::FullAssignments;
 use tokio::sync::watch;
 
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::{Consistency, Params, node_id};
-use crate::api::handlers::nodes::ahead;
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::limits::Permit;
+use crate::api::parameters::{Consistency, Params, node_id};
 use crate::api::response;
 use crate::metadata::{Metadata, view};
 
@@ -27,17 +26,17 @@ pub(crate) async fn assignments(
     Path(id): Path<String>,
     params: Params,
     headers: HeaderMap,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let subscription = Subscription { node: node_id(&id)?, delta: params.switch("delta")? };
     let since = Revision(params.integer("since")?.unwrap_or(0));
     let wait = params.wait()?;
-    let permit = app.limits.stream()?;
+    let permit = app.limits.stream_permit()?;
     let state = app.read(&params).await?;
     // A stale read may lack the state merely because this control node lags.
     let seen =
         params.given("state_id").filter(|_| matches!(params.consistency(), Ok(Consistency::Linearizable)));
     if seen.is_some_and(|state_id| state.lost_revision(state_id).is_some()) {
-        return Err(ahead::end_of_session());
+        return Err(HttpError::rolled_back());
     }
     subscription.build(&state, since)?;
     if wants_stream(&headers) {
@@ -92,9 +91,10 @@ impl Subscription {
         }
     }
 
-    fn build(&self, state: &Metadata, since: Revision) -> Result<AssignmentsResponse, ApiError> {
-        let unknown =
-            || ApiError::new(Code::NotFound, format!("there is no data node {}: register it", self.node));
+    fn build(&self, state: &Metadata, since: Revision) -> Result<AssignmentsResponse, HttpError> {
+        let unknown = || {
+            HttpError::new(ErrorCode::NotFound, format!("there is no data node {}: register it", self.node))
+        };
         let delta = self.delta && since > Revision(0) && since <= state.revision();
         if !delta {
             return view::assignments(state, &self.node).ok_or_else(unknown);
@@ -102,7 +102,7 @@ impl Subscription {
         match view::assignments_since(state, &self.node, since) {
             Ok(body) => body.ok_or_else(unknown),
             Err(compacted) => {
-                Err(ApiError::new(Code::Compacted, format!("{compacted}: retry without `delta`")))
+                Err(HttpError::new(ErrorCode::Compacted, format!("{compacted}: retry without `delta`")))
             }
         }
     }

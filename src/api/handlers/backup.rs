@@ -18,9 +18,9 @@ use http::{HeaderValue, header};
 use tokio::sync::mpsc;
 
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code, bootstrapped};
-use crate::api::extract::parameters::Params;
+use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::limits::Permit;
+use crate::api::parameters::Params;
 use crate::api::response::{CLUSTER_REVISION, HandlerResult};
 use crate::backup;
 use crate::coordinator::aside;
@@ -36,14 +36,14 @@ const MAX_BUFFERED: usize = 2;
 /// Streams the state at one revision, unaffected by later changes. An interrupted stream lacks the trailer, so a reader of the
 /// file detects the truncation.
 pub(crate) async fn snapshot(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
-    let permit = app.limits.backup()?;
+    let permit = app.limits.backup_permit()?;
     let state = app.read(&params).await?;
     check_state(&state).await?;
     let founded = bootstrapped(&state)?;
     let name = format!("{}-{}-{}.snapshot", founded.cluster_id, founded.generation, state.revision());
     let created_ms = state.day_ms(app.clock.wall_ms());
     let chunks =
-        backup::pieces(&state, view::time(created_ms)).ok_or_else(|| ApiError::unexpected("a backup"))?;
+        backup::pieces(&state, view::time(created_ms)).ok_or_else(|| HttpError::unexpected("a backup"))?;
     let metrics = app.metrics.clone();
     let chunks = chunks.chain(std::iter::from_fn(move || {
         metrics.observe_backup(created_ms);
@@ -60,18 +60,18 @@ pub(crate) async fn snapshot(State(app): State<Arc<App>>, params: Params) -> Han
 }
 
 /// Rejects a state that a restore would reject, so that the operator finds out while the cluster still runs.
-async fn check_state(state: &Arc<Metadata>) -> Result<(), ApiError> {
+async fn check_state(state: &Arc<Metadata>) -> Result<(), HttpError> {
     let state = Arc::clone(state);
     // The check walks the whole state, so it must not block other requests.
     let violations = aside(move || check(&state))
         .await
-        .map_err(|e| ApiError::new(Code::Internal, format!("cannot validate the state: {e}")))?;
+        .map_err(|e| HttpError::new(ErrorCode::Internal, format!("cannot validate the state: {e}")))?;
     let Some(first) = violations.first() else { return Ok(()) };
     let detail = format!(
         "no backup was made: the state violates its invariants. Violation 1 of {}: {first}. This is a bug, so keep the data directories for analysis",
         violations.len()
     );
-    Err(ApiError::new(Code::Internal, detail))
+    Err(HttpError::new(ErrorCode::Internal, detail))
 }
 
 /// Streams the chunks. Ends with an error if that takes longer than `most`.
@@ -122,7 +122,7 @@ mod tests {
 
     /// Takes all free backup permits.
     fn permits(limits: &Limits) -> Vec<Permit> {
-        std::iter::from_fn(|| limits.backup().ok()).collect()
+        std::iter::from_fn(|| limits.backup_permit().ok()).collect()
     }
 
     /// Waits until `count` backup permits are free.
@@ -140,12 +140,12 @@ mod tests {
         let limits = Limits::new(100);
         let mut all = permits(&limits);
         assert_eq!(all.len(), 4);
-        let refused = limits.backup().unwrap_err();
+        let refused = limits.backup_permit().unwrap_err();
         assert_eq!(refused.into_response().status(), StatusCode::TOO_MANY_REQUESTS);
         let permit = all.pop().unwrap();
         let mut slow = Box::pin(stream_chunks(chunks(100), permit, Duration::from_millis(50)));
         slow.next().await.unwrap().unwrap();
-        assert!(limits.backup().is_err(), "it is still being read");
+        assert!(limits.backup_permit().is_err(), "it is still being read");
         wait_for_permits(&limits, 1).await;
         let rest: Vec<_> = slow.collect().await;
         assert!(rest.len() <= MAX_BUFFERED + 2 && rest.last().unwrap().is_err(), "{rest:?}");
@@ -154,12 +154,12 @@ mod tests {
     #[tokio::test]
     async fn fully_read_backup_is_complete() {
         let limits = Limits::new(100);
-        let stream = stream_chunks(chunks(100), limits.backup().unwrap(), MAX_TIME);
+        let stream = stream_chunks(chunks(100), limits.backup_permit().unwrap(), MAX_TIME);
         let whole: Vec<Bytes> = stream.map(Result::unwrap).collect().await;
         assert_eq!(whole, chunks(100).collect::<Vec<_>>());
         wait_for_permits(&limits, 4).await;
         // A reader that disconnects midway also releases its permit.
-        let mut gone = Box::pin(stream_chunks(chunks(100), limits.backup().unwrap(), MAX_TIME));
+        let mut gone = Box::pin(stream_chunks(chunks(100), limits.backup_permit().unwrap(), MAX_TIME));
         gone.next().await.unwrap().unwrap();
         drop(gone);
         wait_for_permits(&limits, 4).await;

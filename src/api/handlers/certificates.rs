@@ -12,11 +12,12 @@ use ruvector_cluster_protocol::wire::security::{
 use ruvector_cluster_security::{Identity, NodeKind};
 use serde_json::json;
 
+use crate::admission::security::{Credential, must_renew, plan_key};
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::node_id;
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::handlers::resume::recovery;
+use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::metadata::{Command, SecurityChange};
 use crate::security::roster_of;
@@ -34,23 +35,14 @@ pub(crate) async fn sign(
     let (state, security) = app.read_secure().await?;
     let issued =
         security.dir().authority.issue(NodeKind::Data, &id, &write.body.public_key_pem, security.now_ms());
-    let issued = issued.map_err(|why| ApiError::invalid(format!("field `public_key_pem` {why}")))?;
-    if state.security().key_of(&node) != Some(&issued.key_sha256) {
-        // Otherwise the holder of a stolen key could record it again just as the node is rekeyed.
-        if matches!(write.caller.identity, Some(Identity::Node(_))) {
-            return Err(ApiError::new(
-                Code::Conflict,
-                "a caller that authenticates with a node certificate can get a new certificate only for the node's recorded key: to \
-                 have a different key signed, authenticate with a join token",
-            ));
-        }
+    let issued = issued.map_err(|why| HttpError::invalid(format!("field `public_key_pem` {why}")))?;
+    let credential = match write.caller.identity {
+        Some(Identity::Node(_)) => Credential::NodeCertificate,
+        _ => Credential::Other,
+    };
+    if let Some(command) = plan_key(&state, node, issued.key_sha256, credential)? {
         // No idempotency key: a retry is harmless, and a recorded outcome doesn't show which key is recorded now.
-        app.propose_for(
-            &write.caller,
-            None,
-            Command::Secure { change: SecurityChange::RecordKey(node, issued.key_sha256) },
-        )
-        .await?;
+        app.propose_for(&write.caller, None, command).await?;
     }
     response::ok(app.published().revision(), &issued)
 }
@@ -63,18 +55,17 @@ pub(crate) async fn roster(
 ) -> HandlerResult {
     let (node, report) = (node_id(&id)?, write.body);
     if serde_json::to_vec(&report).is_ok_and(|json| json.len() > MAX_REPORT_BYTES) {
-        return Err(ApiError::new(
-            Code::TooLarge,
+        return Err(HttpError::new(
+            ErrorCode::TooLarge,
             format!("the security report is larger than {MAX_REPORT_BYTES} bytes"),
         ));
     }
     let (state, security) = app.read_secure().await?;
-    state.security().key_of(&node).ok_or_else(|| ApiError::not_found(format_args!("key of {node}")))?;
+    state.security().key_of(&node).ok_or_else(|| HttpError::not_found(format_args!("key of {node}")))?;
     let caller = write.caller.or_node(&node);
     recovery::observe_roster(&app, &caller, &state, Revision(report.roster_revision)).await?;
     let authority = &security.dir().authority;
-    let is_other_ca = report.stage == authority.stage() && report.ca_sha256 != authority.sha256();
-    let renew = report.stage < authority.stage() || is_other_ca;
+    let renew = must_renew(&report, authority.stage(), authority.sha256());
     let roster = (report.roster_revision != state.security().revision().0).then(|| roster_of(&state));
     security.observe_report(node, report);
     response::ok(state.revision(), &RosterResponse { roster, renew })

@@ -9,9 +9,9 @@ use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::wire::ClusterView;
 
 use crate::api::app::App;
-use crate::api::error::{ApiError, bootstrapped};
-use crate::api::extract::parameters::{Consistency, Params};
+use crate::api::error::{HttpError, bootstrapped};
 use crate::api::handlers::members;
+use crate::api::parameters::{Consistency, Params};
 use crate::api::response::{self, HandlerResult};
 use crate::metadata::Metadata;
 
@@ -69,6 +69,6 @@ fn state_hash(state: &Metadata) -> String {
 }
 
 /// `GET /v1/hello`: identifies this control node to peers that are looking for a cluster to bootstrap or join.
-pub(crate) async fn hello(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+pub(crate) async fn hello(State(app): State<Arc<App>>) -> Result<Response, HttpError> {
     Ok(response::json_bytes(StatusCode::OK, app.published().revision(), app.node.hello()))
 }

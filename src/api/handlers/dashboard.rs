@@ -4,7 +4,7 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect};
 use http::header;
 
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
 use crate::api::response::HandlerResult;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -29,7 +29,7 @@ pub(crate) async fn redirect() -> Redirect {
 pub(crate) async fn file(name: Option<Path<String>>) -> HandlerResult {
     let name = name.as_deref().map_or("index.html", String::as_str);
     let (_, text) =
-        FILES.iter().find(|file| file.0 == name).ok_or_else(|| ApiError::not_found("such file"))?;
+        FILES.iter().find(|file| file.0 == name).ok_or_else(|| HttpError::not_found("such file"))?;
     let content_type = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",

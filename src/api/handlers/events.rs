@@ -7,8 +7,8 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::Time;
 
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::{Params, node_id, shard_id};
+use crate::api::error::{ErrorCode, HttpError};
+use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{HandlerResult, Page};
 use crate::metadata::{Metadata, StoredEvent, view};
 
@@ -30,7 +30,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
         None | Some("oldest") => false,
         Some("newest") => true,
         Some(other) => {
-            return Err(ApiError::malformed(format!(
+            return Err(HttpError::malformed(format!(
                 "query parameter `order` must be `oldest` or `newest`, not {other:?}"
             )));
         }
@@ -59,12 +59,12 @@ fn events_after(
     since: Revision,
     cursor: Option<Position>,
     expects_gaps: bool,
-) -> Result<impl Iterator<Item = &StoredEvent>, ApiError> {
+) -> Result<impl Iterator<Item = &StoredEvent>, HttpError> {
     let from = cursor.map_or(since, |(revision, _)| Revision(revision.0.saturating_sub(1)));
     let retained_from = state.events_compacted_below();
     if from < retained_from && (since > Revision(0) || cursor.is_some()) && !expects_gaps {
-        return Err(ApiError::new(
-            Code::Compacted,
+        return Err(HttpError::new(
+            ErrorCode::Compacted,
             format!(
                 "events after revision {from} were compacted: the complete history starts at revision {retained_from}"
             ),
@@ -77,11 +77,11 @@ fn position(event: &StoredEvent) -> Position {
     (event.row.revision, event.row.seq)
 }
 
-fn cursor(text: &str) -> Result<Position, ApiError> {
+fn cursor(text: &str) -> Result<Position, HttpError> {
     let parsed =
         text.split_once('.').and_then(|(r, seq)| Some((Revision(r.parse().ok()?), seq.parse().ok()?)));
     parsed.ok_or_else(|| {
-        ApiError::malformed(
+        HttpError::malformed(
             "query parameter `cursor` must be the `next_cursor` of an earlier response from this endpoint",
         )
     })
@@ -98,11 +98,11 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(params: &Params) -> Result<Self, ApiError> {
+    fn of(params: &Params) -> Result<Self, HttpError> {
         let words =
             params.text("kind").unwrap_or_default().split(',').map(str::trim).filter(|word| !word.is_empty());
         if words.clone().count() > MAX_WORDS {
-            return Err(ApiError::malformed(format!(
+            return Err(HttpError::malformed(format!(
                 "query parameter `kind` can have at most {MAX_WORDS} comma-separated words"
             )));
         }

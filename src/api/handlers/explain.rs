@@ -5,10 +5,10 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 
 use crate::api::app::App;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::{Consistency, Params, shard_id};
+use crate::api::error::HttpError;
 use crate::api::handlers::rows;
 use crate::api::handlers::shards::no_shard;
+use crate::api::parameters::{Consistency, Params, shard_id};
 use crate::api::response::{self, HandlerResult};
 use crate::coordinator;
 use crate::health::newest_copy;
@@ -26,7 +26,7 @@ pub(crate) async fn explain(
     let state = app.read(&params).await?;
     let leader_view = app.leader_view();
     if leader_view.is_none() && params.consistency()? == Consistency::Linearizable {
-        return Err(ApiError::no_leader());
+        return Err(HttpError::no_leader());
     }
     let now = app.now();
     let from = state.clone();

@@ -18,17 +18,16 @@ use ruvector_cluster_raft::{Phase, REMOVED};
 use tokio::time::Instant;
 
 use crate::api::app::App;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::{Consistency, Params};
+use crate::api::error::HttpError;
 use crate::api::handlers::members;
 use crate::api::handlers::security;
-use crate::api::peers::messages::{LeaderReport, SelfReport};
+use crate::api::parameters::{Consistency, Params};
+use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
-use crate::health::certificates::{self, TlsReport};
+use crate::health::certificates::TlsReport;
+use crate::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::health::control_links::ControlLinks;
-use crate::health::data_nodes;
-use crate::health::{control_nodes, state::assess};
-use crate::leader_view::LeaderView;
+use crate::health::control_nodes;
 use crate::metadata::Metadata;
 
 /// How long a health check waits for a leader. This covers many elections at the default timeout.
@@ -44,13 +43,13 @@ pub(crate) async fn health(State(app): State<Arc<App>>, params: Params) -> Handl
         Some("healthy") => Some(HealthStatus::Healthy),
         Some("degraded") => Some(HealthStatus::Degraded),
         Some(other) => {
-            return Err(ApiError::malformed(format!(
+            return Err(HttpError::malformed(format!(
                 "query parameter `wait_for` must be `healthy` or `degraded`, not {other:?}"
             )));
         }
     };
     let (wait, consistency) = (params.wait()?, params.consistency()?);
-    let _permit = app.limits.stream()?;
+    let _permit = app.limits.stream_permit()?;
     let deadline = Instant::now() + wait;
     loop {
         let (revision, health) = match consistency {
@@ -83,12 +82,12 @@ pub(crate) struct HealthCheck {
 pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
     let query = async {
         let confirmed = tokio::time::timeout(LEADER_TIMEOUT, app.node.read_index()).await;
-        confirmed.map_err(|_| ApiError::no_leader())??;
+        confirmed.map_err(|_| HttpError::no_leader())??;
         let (members, from_leader) =
             tokio::try_join!(members::from_leader(app), leader_report::from_leader(app))?;
-        Ok((leader(app).ok_or_else(ApiError::no_leader)?, members, from_leader))
+        Ok((leader(app).ok_or_else(HttpError::no_leader)?, members, from_leader))
     };
-    let (leader, members, from_leader): (Result<_, ApiError>, _, _) = match query.await {
+    let (leader, members, from_leader): (Result<_, HttpError>, _, _) = match query.await {
         Ok((leader, members, from_leader)) => (Ok(leader), members, from_leader),
         Err(error) => {
             let unconfirmed = |member| Member { matched: None, last_contact_ms: None, ..member };
@@ -143,37 +142,9 @@ fn combine(
     from_leader: LeaderReport,
     tls: &BTreeMap<&NodeId, &TlsReport>,
 ) -> HealthReport {
-    let heard_of = app.coordinator.heard_of().without(&from_leader.stopped);
-    let targets = from_leader
-        .eligible_targets
-        .unwrap_or_else(|| data_nodes::eligible_targets(state, &LeaderView::default()));
-    let mut health = assess(
-        state,
-        leader.as_ref().ok().cloned(),
-        members,
-        links,
-        &heard_of,
-        (from_leader.findings, targets),
-        app.clock.wall_ms(),
-    );
-    let unavailable = health.reasons.iter_mut().find(|reason| reason.code == "shards_unavailable");
-    if let Some((reason, copies)) = unavailable.zip(from_leader.newest_copies) {
-        reason.detail += &format!("; {copies}");
-    }
-    // A rollback comes first, since it causes the other problems, and their remedies don't apply.
-    health.reasons.sort_by_key(|reason| reason.code != "nodes_ahead");
-    let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
-    health.extend(findings);
-    lost.extend(control_nodes::out_of_contact(health.leader.as_ref(), members));
-    health.failures_tolerated = control_nodes::failures_tolerated(members, &lost);
-    if leader.is_ok() {
-        let most_voters = state.members().map_or(0, |row| row.most_voters);
-        health.extend(control_nodes::redundancy(members, health.failures_tolerated, most_voters));
-    }
-    if let Err(leaderless) = leader {
-        (health.status, health.failures_tolerated) = (HealthStatus::Unavailable, 0);
-        health.reasons.insert(0, leaderless);
-    }
+    let control = ControlCluster { leader, members, links, tls };
+    let mut health =
+        cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms());
     health.extend(self_report::local(app).findings);
     health
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::api::app::App;
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
 use crate::api::response::{self, HandlerResult};
 use crate::placement;
 
 /// `GET /v1/hotspots`. Only the leader has load data, so stale reads are not supported.
 pub(crate) async fn hotspots(State(app): State<Arc<App>>) -> HandlerResult {
-    let state = app.read_linearizable().await?;
-    let leader_view = app.leader_view().ok_or_else(ApiError::no_leader)?;
+    let state = app.linearizable_state().await?;
+    let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
     let now = app.now();
     let from = state.clone();
     let hotspots = app.plan(move || placement::hotspots(&from, &leader_view, now)).await?;

@@ -3,8 +3,6 @@
 //! The ETag is the map's revision, with the suffix `-gzip` if the response is gzipped. The two encodings need different ETags
 //! because their bytes differ.
 
-pub(crate) mod cache;
-
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -13,9 +11,9 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ruvector_cluster_protocol::ids::Revision;
 
 use crate::api::app::App;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::Params;
-use crate::api::handlers::map::cache::Coding;
+use crate::api::error::HttpError;
+use crate::api::local::map_cache::Coding;
+use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
 
 /// `GET /v1/map`.
@@ -28,7 +26,7 @@ pub(crate) async fn get(State(app): State<Arc<App>>, headers: HeaderMap, params:
         return Ok(with_cache_headers(response, revision, coding));
     }
     let map = app.maps.at_least(revision, coding, &app.state).await?;
-    let body = map.bytes(coding).ok_or_else(|| ApiError::unexpected("a map"))?;
+    let body = map.bytes(coding).ok_or_else(|| HttpError::unexpected("a map"))?;
     let mut response = response::json_bytes(StatusCode::OK, map.revision, body);
     if coding == Coding::Gzip {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));

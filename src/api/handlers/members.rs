@@ -14,19 +14,20 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use http::Uri;
-use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
 use ruvector_cluster_protocol::wire::{AddMemberRequest, LeaderInfo, Member, MemberRole, TransferRequest};
 use ruvector_cluster_raft as raft;
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::admission::members::{self as admission, Newcomer};
 use crate::api::app::App;
 use crate::api::caller::Caller;
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::{Params, node_id};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
+use crate::api::parameters::{Params, node_id};
 use crate::api::peers::HELLO_TIMEOUT;
+use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
 use crate::metadata::members::MemberChange;
 use crate::metadata::{Command, Rejection, RejectionCode, RequestKey};
@@ -56,8 +57,8 @@ pub(crate) fn members(app: &App) -> Vec<Member> {
 ///
 /// # Errors
 /// 503 if the leader doesn't respond.
-pub(crate) async fn from_leader(app: &App) -> Result<Vec<Member>, ApiError> {
-    Ok(app.peers().members().await?.unwrap_or_else(|| members(app)))
+pub(crate) async fn from_leader(app: &App) -> Result<Vec<Member>, HttpError> {
+    Ok(Peers::new(app).members().await?.unwrap_or_else(|| members(app)))
 }
 
 fn member(member: raft::Member) -> Option<Member> {
@@ -101,14 +102,14 @@ pub(crate) async fn transfer(State(app): State<Arc<App>>, write: Write<TransferR
     let leader = app.node.leadership().borrow().leader.clone();
     if let Some((to, leader)) = to.zip(leader).filter(|(to, leader)| leader.name != to.as_str()) {
         let detail = format!("{} won the election instead of {to}; see the log of {to}", leader.name);
-        return Err(ApiError::new(Code::Conflict, detail));
+        return Err(HttpError::new(ErrorCode::Conflict, detail));
     }
     leader_response(&app, revision)
 }
 
 /// Returns the Raft id of the transfer target, or `None` if it is this node. A voter whose new TLS handshakes fail is ineligible:
 /// it couldn't collect votes, even though its existing connection works.
-async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, ApiError> {
+async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, HttpError> {
     let chosen = app.node.successor(to.map(|name| raft_id(app, name)).transpose()?).await?;
     let members: Vec<raft::MemberInfo> = app.node.members().into_iter().map(|member| member.info).collect();
     let member = members.iter().find(|member| Some(member.raft_id) == chosen);
@@ -122,7 +123,7 @@ async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, ApiErr
         }
     }
     let name = &member.name;
-    Err(ApiError::invalid(format!(
+    Err(HttpError::invalid(format!(
         "leadership was not transferred: an election needs new TLS connections, but a test connection from \
          the leader to {name} failed: {why}"
     )))
@@ -141,43 +142,31 @@ async fn record(app: &App, caller: &Caller, requested: Vec<MemberChange>) {
     }
 }
 
-/// Returns the membership changes that this request would make.
-fn changes_by(app: &App, body: &AddMemberRequest, raft_id: u64) -> Vec<MemberChange> {
-    let role = members(app).into_iter().find(|member| member.raft_id == raft_id).map(|member| member.role);
-    let vote = match (role == Some(MemberRole::Voter), body.learner_only) {
-        (false, false) => Some(MemberChange::Promote(body.id.clone())),
-        (true, true) => Some(MemberChange::Demote(body.id.clone())),
-        (false, true) | (true, false) => None,
-    };
-    let added = role.is_none().then(|| MemberChange::Add(body.id.clone()));
-    added.into_iter().chain(vote).chain(body.replaces.clone().map(MemberChange::Remove)).collect()
-}
-
 fn leader_response(app: &App, revision: Revision) -> HandlerResult {
     let leader = app.node.leadership().borrow().leader.as_ref().and_then(leader_info);
     response::ok(revision, &json!({ "leader": leader }))
 }
 
-fn raft_id(app: &App, name: &NodeId) -> Result<u64, ApiError> {
+fn raft_id(app: &App, name: &NodeId) -> Result<u64, HttpError> {
     let found = app.node.members().into_iter().find(|m| m.info.name == name.as_str());
-    found.map(|m| m.info.raft_id).ok_or_else(|| ApiError::not_found(format!("control node {name}")))
+    found.map(|m| m.info.raft_id).ok_or_else(|| HttpError::not_found(format!("control node {name}")))
 }
 
 /// Returns the revision of the outcome that is recorded for `key`, if any.
 ///
 /// # Errors
 /// The recorded rejection, 422 if the key was used for a different request, or 503 without a leader.
-async fn recorded_revision(app: &App, key: Option<&RequestKey>) -> Result<Option<Revision>, ApiError> {
+async fn recorded_revision(app: &App, key: Option<&RequestKey>) -> Result<Option<Revision>, HttpError> {
     if key.is_none() {
         return Ok(None);
     }
-    let state = app.read_linearizable().await?;
+    let state = app.linearizable_state().await?;
     Ok(App::recorded_outcome(&state, key)?.map(|(revision, _)| revision))
 }
 
 /// Records the idempotency key, so that a retry finds the request completed. Membership is not in the replicated state, so a
 /// no-op command carries the key.
-async fn record_key(app: &App, caller: &Caller, key: Option<RequestKey>) -> Result<Revision, ApiError> {
+async fn record_key(app: &App, caller: &Caller, key: Option<RequestKey>) -> Result<Revision, HttpError> {
     let state = app.published();
     // A suspended cluster rejects this command, so its operator has to retry manually.
     if key.is_none() || state.is_suspended() {
@@ -191,10 +180,10 @@ async fn record_key_after_change(
     app: &App,
     caller: &Caller,
     key: Option<RequestKey>,
-) -> Result<Revision, ApiError> {
+) -> Result<Revision, HttpError> {
     record_key(app, caller, key).await.map_err(|error| match error.code {
-        Code::Rejected(_) => error,
-        _ => ApiError::outcome_unknown(),
+        ErrorCode::Rejected(_) => error,
+        _ => HttpError::outcome_unknown(),
     })
 }
 
@@ -204,20 +193,20 @@ async fn record_if_rejected<T>(
     app: &App,
     caller: &Caller,
     key: Option<&RequestKey>,
-    result: Result<T, ApiError>,
-) -> Result<T, ApiError> {
+    result: Result<T, HttpError>,
+) -> Result<T, HttpError> {
     let error = match result {
         Ok(done) => return Ok(done),
         Err(error) => error,
     };
     let code = match error.code {
-        Code::Invalid => RejectionCode::Invalid,
-        Code::NotFound => RejectionCode::NotFound,
-        Code::Conflict => RejectionCode::Conflict,
+        ErrorCode::Invalid => RejectionCode::Invalid,
+        ErrorCode::NotFound => RejectionCode::NotFound,
+        ErrorCode::Conflict => RejectionCode::Conflict,
         _ => return Err(error),
     };
     let rejection = Rejection { code, detail: error.detail };
-    app.reject(caller, key.cloned(), rejection).await.and(Err(ApiError::unexpected("a rejection")))
+    app.reject(caller, key.cloned(), rejection).await.and(Err(HttpError::unexpected("a rejection")))
 }
 
 /// `POST /v1/members`: fetches the identity of the control node at `client_url` and adds it, initially as a learner.
@@ -241,45 +230,30 @@ pub(crate) async fn add(State(app): State<Arc<App>>, write: Write<AddMemberReque
     }
 }
 
-async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<(), ApiError> {
+async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<(), HttpError> {
     if has_replaced(app, body).await {
         return Ok(());
     }
-    let role = match (&body.replaces, body.learner_only) {
-        (Some(_), true) => {
-            return Err(ApiError::invalid(
-                "`replaces` and `learner_only` cannot be combined: a learner cannot replace a voter",
-            ));
-        }
-        (Some(name), false) => raft::Seat::InsteadOf(raft_id(app, name)?),
-        (None, true) => raft::Seat::Learner,
-        (None, false) => raft::Seat::Voter,
+    admission::check_role(body)?;
+    let replaced = body.replaces.as_ref().map(|name| raft_id(app, name)).transpose()?;
+    let role = match replaced {
+        Some(raft_id) => raft::Seat::InsteadOf(raft_id),
+        None if body.learner_only => raft::Seat::Learner,
+        None => raft::Seat::Voter,
     };
     let hello = hello_from(app, &body.client_url).await?;
-    if hello.member.name != body.id.as_str() {
-        return Err(ApiError::invalid(format!(
-            "`id` is {}, but the control node at {} is named {}",
-            body.id, body.client_url, hello.member.name
-        )));
-    }
-    if role == raft::Seat::InsteadOf(hello.member.raft_id) {
-        return Err(ApiError::invalid(format!(
-            "{} cannot replace itself: set `replaces` to the control node that it should replace, or omit the field",
-            body.id
-        )));
-    }
-    if hello.cluster_id.is_some() && hello.cluster_id != app.node.cluster_id() {
-        return Err(ApiError::invalid(format!(
-            "the control node {} belongs to another cluster: it needs an empty data directory",
-            body.id
-        )));
-    }
+    let newcomer = Newcomer {
+        name: &hello.member.name,
+        raft_id: hello.member.raft_id,
+        cluster_id: hello.cluster_id.as_deref(),
+    };
+    newcomer.check(body, replaced, app.node.cluster_id().as_deref())?;
     app.node.check_newcomer(&hello)?;
-    check_peer_url(app, &body.peer_url, hello.member.raft_id).await?;
-    if hello.cluster_id.is_none() && !matches!(role, raft::Seat::InsteadOf(_)) && !is_taken(app, body) {
+    check_peer_url(app, &body.peer_url, newcomer.raft_id).await?;
+    if newcomer.must_discover(body, &members(app)) {
         wait_for_discovery(app, body).await?;
     }
-    record(app, caller, changes_by(app, body, hello.member.raft_id)).await;
+    record(app, caller, newcomer.changes(body, &members(app))).await;
     let info = raft::MemberInfo {
         name: hello.member.name,
         raft_id: hello.member.raft_id,
@@ -289,40 +263,25 @@ async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<()
     Ok(app.node.add_member(info, hello.command_version, role).await?)
 }
 
-/// Returns whether this request retries a completed replacement: the node is a voter that replaced a former member, and no other
-/// member has the name in `replaces`.
+/// Returns whether this request retries a completed replacement.
 async fn has_replaced(app: &App, body: &AddMemberRequest) -> bool {
-    let Some(old) = body.replaces.as_ref().filter(|_| !body.learner_only) else { return false };
-    let members = app.node.members();
-    let has_replaced = |new: &&raft::Member| {
-        let is_old = |other: &raft::Member| {
-            Some(other.info.raft_id) == new.replaces || (other.info.name == old.as_str() && other != *new)
-        };
-        (new.info.name == body.id.as_str() && new.info.client_url == body.client_url)
-            && (new.role == raft::MemberRole::Voter && new.replaces.is_some())
-            && !members.iter().any(is_old)
+    let with_predecessor = |one: raft::Member| {
+        let replaces = one.replaces;
+        Some((member(one)?, replaces))
     };
-    let Some(new) = members.iter().find(has_replaced) else { return false };
+    let members: Vec<_> = app.node.members().into_iter().filter_map(with_predecessor).collect();
+    let Some(raft_id) = admission::completed_replacement(body, &members) else { return false };
     // A node that lost its disk returns with the same name and address, but a different Raft id.
-    hello_from(app, &body.client_url).await.is_ok_and(|hello| hello.member.raft_id == new.info.raft_id)
-}
-
-/// Returns whether a member already has this name or one of these URLs. Such a node can't join automatically, and `add_member`
-/// reports why.
-fn is_taken(app: &App, body: &AddMemberRequest) -> bool {
-    let AddMemberRequest { id, client_url, peer_url, .. } = body;
-    app.node.members().into_iter().any(|raft::Member { info, .. }| {
-        info.name == id.as_str() || info.client_url == *client_url || info.peer_url == *peer_url
-    })
+    hello_from(app, &body.client_url).await.is_ok_and(|hello| hello.member.raft_id == raft_id)
 }
 
 /// Waits until the new node has discovered this cluster. Until then it accepts no log entries, and would be a member in name
 /// only.
-async fn wait_for_discovery(app: &App, body: &AddMemberRequest) -> Result<(), ApiError> {
+async fn wait_for_discovery(app: &App, body: &AddMemberRequest) -> Result<(), HttpError> {
     let deadline = Instant::now() + DISCOVERY_TIMEOUT;
     while hello_from(app, &body.client_url).await?.cluster_id.is_none() {
         if Instant::now() > deadline {
-            return Err(ApiError::invalid(format!(
+            return Err(HttpError::invalid(format!(
                 "the control node {} has not discovered this cluster: start it with --seeds set to a member of this cluster, \
                  and it will join automatically",
                 body.id
@@ -334,8 +293,8 @@ async fn wait_for_discovery(app: &App, body: &AddMemberRequest) -> Result<(), Ap
 }
 
 /// Checks that the new node listens on `peer_url`. An unreachable member would count as a failed voter.
-async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), ApiError> {
-    let invalid = |why: String| ApiError::invalid(format!("`peer_url` {peer_url}: {why}"));
+async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), HttpError> {
+    let invalid = |why: String| HttpError::invalid(format!("`peer_url` {peer_url}: {why}"));
     let addr = address_of(peer_url).ok_or_else(|| invalid("expected http://host:port".to_owned()))?;
     check_host_port(&addr).map_err(invalid)?;
     let found = app.node.identify(peer_url, HELLO_TIMEOUT).await.map_err(|error| {
@@ -355,14 +314,14 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The polling interval while waiting for that discovery.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-async fn hello_from(app: &App, client_url: &str) -> Result<raft::Greeting, ApiError> {
+async fn hello_from(app: &App, client_url: &str) -> Result<raft::Greeting, HttpError> {
     let addr = address_of(client_url).ok_or_else(|| {
-        ApiError::invalid(format!("`client_url` must have the form http://host:port, not {client_url:?}"))
+        HttpError::invalid(format!("`client_url` must have the form http://host:port, not {client_url:?}"))
     })?;
-    check_host_port(&addr).map_err(|why| ApiError::invalid(format!("`client_url`: {why}")))?;
-    let greeting = app.peers().hello(&addr).await;
+    check_host_port(&addr).map_err(|why| HttpError::invalid(format!("`client_url`: {why}")))?;
+    let greeting = Peers::new(app).hello(&addr).await;
     greeting.map_err(|why| {
-        ApiError::invalid(format!("cannot identify the control node at `client_url` {client_url}: {why}"))
+        HttpError::invalid(format!("cannot identify the control node at `client_url` {client_url}: {why}"))
     })
 }
 
@@ -382,16 +341,18 @@ pub(crate) async fn remove(
 ) -> HandlerResult {
     // Members have no ETag. The quorum check is the only precondition of a removal.
     if write.if_match.is_some() {
-        return Err(ApiError::malformed("members have no ETag: omit `If-Match`"));
+        return Err(HttpError::malformed("members have no ETag: omit `If-Match`"));
     }
     let name = node_id(&id)?;
     let revision = match recorded_revision(&app, write.key.as_ref()).await? {
         Some(revision) => revision,
         None => {
-            let removal = raft_id(&app, &name).is_ok().then(|| MemberChange::Remove(name.clone()));
-            // A leader transfers leadership before it is removed.
-            let election = (name.as_str() == app.node.name()).then_some(MemberChange::Election);
-            record(&app, &write.caller, removal.into_iter().chain(election).collect()).await;
+            record(
+                &app,
+                &write.caller,
+                admission::changes_by_removal(&name, &members(&app), app.node.name()),
+            )
+            .await;
             let removed = remove_once(&app, &write.caller, &name, write.key.as_ref()).await;
             // Record the removal now, because a retried command looks for its event.
             record(&app, &write.caller, Vec::new()).await;
@@ -409,26 +370,19 @@ async fn remove_once(
     caller: &Caller,
     name: &NodeId,
     key: Option<&RequestKey>,
-) -> Result<(), ApiError> {
+) -> Result<(), HttpError> {
     let found = raft_id(app, name);
     let Some(key) = key.filter(|_| !app.published().is_suspended()) else {
         return Ok(app.node.remove_member(found?).await?);
     };
-    let marker = |raft_id: u64| RequestKey {
-        // The key is not ASCII, so it can't collide with a client's.
-        key: format!(
-            "\u{2192}removal {:016x}",
-            hashing::hash_of_key(&format!("{}\n{}", key.fingerprint, key.key))
-        ),
-        fingerprint: raft_id.to_string(),
-    };
+    let marker = |raft_id| admission::removal_marker(key, raft_id);
     let Ok(raft_id) = found else {
         let is_marked = app.published().earlier_outcome(&marker(0)).is_some();
         return if is_marked { Ok(()) } else { found.map(drop) };
     };
     match app.propose_for(caller, Some(marker(raft_id)), Command::Coordinate { changes: Vec::new() }).await {
         Ok(_) => Ok(app.node.remove_member(raft_id).await?),
-        Err(error) if error.code == Code::Rejected(RejectionCode::KeyReused) => Ok(()),
+        Err(error) if error.code == ErrorCode::Rejected(RejectionCode::KeyReused) => Ok(()),
         Err(error) => Err(error),
     }
 }

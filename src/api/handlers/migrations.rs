@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::response::IntoResponse;
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::{MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{MigrateRequest, Phase};
 
+use crate::admission::migrations;
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code, ExtendedError};
-use crate::api::extract::parameters::{Consistency, Params, shard_id};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
 use crate::api::handlers::rows;
+use crate::api::parameters::{Consistency, Params, shard_id};
+use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::metadata::{Answer, Command, Metadata, NewMigration, Rejection, RejectionCode, ShardRow};
-use crate::placement;
+use crate::metadata::{Answer, Command, Metadata};
 
 /// How long to wait for a target that is still deleting an earlier copy of the shard, for example after a cancelled migration. It
 /// can't take a new copy until then. Deletion takes milliseconds, or seconds for a large copy.
@@ -25,32 +25,35 @@ const DELETION_WAIT: Duration = Duration::from_secs(2);
 
 /// `POST /v1/migrations`. Returns the migration as it was when queued. A retry gets the same response while the row is retained.
 pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<MigrateRequest>) -> HandlerResult {
-    let mut state = app.read_linearizable().await?;
-    let (shard, to) = (write.body.shard, &write.body.to);
-    let is_deleted = |state: &Metadata| state.retiring_row(shard, to).is_none() || !state.is_alive(to);
+    let mut state = app.linearizable_state().await?;
+    let is_deleted = |state: &Metadata| !migrations::target_is_deleting(state, &write.body);
     let recorded = App::recorded_outcome(&state, write.key.as_ref())?;
     if recorded.is_none() && !is_deleted(&state) {
         state = app.wait_until(DELETION_WAIT, is_deleted).await;
         if !is_deleted(&state) {
             let detail = format!(
-                "{to} is still deleting an earlier copy of the shard, and has not yet sent the report `retired`; nothing was done"
+                "{} is still deleting an earlier copy of the shard, and has not yet sent the report `retired`; nothing was done",
+                write.body.to
             );
-            return Ok(ExtendedError::not_yet(detail).into_response());
+            return Err(HttpError::new(ErrorCode::NotYet, detail));
         }
     }
     let rejection = match recorded {
         Some(_) => None,
-        None => check_target(&app, &state, &write.body)?,
+        None => {
+            let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
+            migrations::check_target(&state, &leader_view, app.clock.wall_ms(), &write.body).err()
+        }
     };
     let (revision, answer) = match rejection {
         Some(rejection) => app.reject(&write.caller, write.key, rejection).await?,
-        None => app.propose_for(&write.caller, write.key, queue(write.body)).await?,
+        None => app.propose_for(&write.caller, write.key, migrations::plan_migration(write.body)).await?,
     };
     let started = match answer {
         Answer::Migrations { started, plan: _ } => started.into_iter().next(),
         _ => None,
     };
-    let id = started.ok_or_else(|| ApiError::unexpected("a migration"))??;
+    let id = started.ok_or_else(|| HttpError::unexpected("a migration"))??;
     let state = app.published();
     let row = state.migration(id).ok_or_else(|| compacted(id))?;
     let mut migration = rows::migration(&state, row, None).migration;
@@ -61,33 +64,8 @@ pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<MigrateReque
     response::json(StatusCode::ACCEPTED, revision, &migration)
 }
 
-fn queue(MigrateRequest { shard, to, from, if_epoch }: MigrateRequest) -> Command {
-    let reason = "requested by an operator".to_owned();
-    let migration = NewMigration { shard, kind: None, from, to: Some(to), if_epoch, reason };
-    Command::Migrate { migrations: vec![migration], plan: None }
-}
-
-/// Rejects a target that lacks free space or whose rack already has its share of copies. The state machine can't check these, and
-/// does all other checks itself.
-fn check_target(
-    app: &App,
-    state: &Metadata,
-    request: &MigrateRequest,
-) -> Result<Option<Rejection>, ApiError> {
-    let leader_view = app.leader_view().ok_or_else(ApiError::no_leader)?;
-    let is_movable = |row: &&ShardRow| {
-        let is_idle = row.migration.is_none() && !row.founding && !row.lost;
-        is_idle && request.if_epoch.is_none_or(|epoch| epoch == row.epoch)
-    };
-    let Some(row) = state.shard(request.shard).filter(is_movable) else { return Ok(None) };
-    let Some(from) = request.from.as_ref().or(row.primary.as_ref()) else { return Ok(None) };
-    let now_ms = app.clock.wall_ms();
-    let why = placement::objection(state, &leader_view, state.policy(), now_ms, (row, from, &request.to));
-    Ok(why.map(|detail| Rejection { code: RejectionCode::Invalid, detail }))
-}
-
-fn compacted(id: MigrationId) -> ApiError {
-    ApiError::new(Code::Compacted, format!("migration {id} has ended and is no longer retained"))
+fn compacted(id: MigrationId) -> HttpError {
+    HttpError::new(ErrorCode::Compacted, format!("migration {id} has ended and is no longer retained"))
 }
 
 /// `GET /v1/migrations`.
@@ -117,7 +95,7 @@ pub(crate) async fn get(
     let mut state = app.read(&params).await?;
     let mut row = state.migration(id).ok_or_else(|| not_found(id))?;
     if !row.phase.is_ended() && !wait.is_zero() {
-        let _permit = app.limits.stream()?;
+        let _permit = app.limits.stream_permit()?;
         state =
             app.wait_until(wait, |state| state.migration(id).is_none_or(|row| row.phase.is_ended())).await;
         row = state.migration(id).ok_or_else(|| compacted(id))?;
@@ -125,7 +103,7 @@ pub(crate) async fn get(
     let linearizable = params.consistency()? == Consistency::Linearizable;
     if linearizable
         && !row.phase.is_ended()
-        && let Some(from_leader) = app.peers().migration(id).await?
+        && let Some(from_leader) = Peers::new(&app).migration(id).await?
     {
         return Ok(from_leader.map(Body::from));
     }
@@ -133,12 +111,12 @@ pub(crate) async fn get(
     response::tagged(row.revision, response::ok(state.revision(), &migration))
 }
 
-fn not_found(id: MigrationId) -> ApiError {
-    ApiError::not_found(format!("migration {id}; only the last 10,000 ended migrations are retained"))
+fn not_found(id: MigrationId) -> HttpError {
+    HttpError::not_found(format!("migration {id}; only the last 10,000 ended migrations are retained"))
 }
 
-fn migration_id(text: &str) -> Result<MigrationId, ApiError> {
-    let refuse = |_| ApiError::malformed(format!("a migration id must be a positive integer, not {text:?}"));
+fn migration_id(text: &str) -> Result<MigrationId, HttpError> {
+    let refuse = |_| HttpError::malformed(format!("a migration id must be a positive integer, not {text:?}"));
     text.parse().map(MigrationId).map_err(refuse)
 }
 

@@ -8,7 +8,7 @@ use ruvector_cluster_raft::{Phase, ReadError};
 use serde_json::json;
 
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::response::{self, HandlerResult};
 
 /// How long a ready node may take to confirm its leader with a quorum and apply the committed entries. This covers many elections
@@ -23,12 +23,12 @@ pub(crate) async fn livez(State(app): State<Arc<App>>) -> HandlerResult {
 /// `GET /readyz`: succeeds if a quorum confirms the leader and this node has applied the committed entries. A known leader is not
 /// enough: Raft keeps reporting it on a partitioned node, even if that node is the leader itself.
 pub(crate) async fn readyz(State(app): State<Arc<App>>) -> HandlerResult {
-    let unready = |detail: String| Err(ApiError::new(Code::Unready, detail));
+    let unready = |detail: String| Err(HttpError::new(ErrorCode::Unready, detail));
     if app.shutdown.is_cancelled() {
         return unready("this control node is stopping".into());
     }
     if app.is_removed() {
-        return Err(ApiError::removed());
+        return Err(HttpError::removed());
     }
     if app.published().founded().is_none() {
         let why = match &*app.node.phase().borrow() {

@@ -9,64 +9,41 @@ use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::{Plan, RebalancePolicy, RebalanceRequest};
 use serde_json::json;
 
+use crate::admission::migrations::{plan_rebalance, rebalance_options};
 use crate::api::app::App;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::Params;
+use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
+use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Command, MAX_BATCH, NewMigration};
-use crate::placement::{self, Extent, PlanOptions};
+use crate::metadata::{Answer, Command};
+use crate::placement;
 
 /// `POST /v1/rebalance`: computes a plan and, unless it is a dry run, queues its migrations.
-///
-/// A dry run returns the complete plan. A real run queues at most [`MAX_BATCH`] moves, and only one per shard, since a shard has
-/// one migration at a time. The response lists the queued moves, and the next request plans the rest. The plan is recorded with
-/// the outcome, so a retry under the same key gets the same plan.
+/// The response lists the queued moves, and the next request plans the rest.
 pub(crate) async fn rebalance(State(app): State<Arc<App>>, write: Write<RebalanceRequest>) -> HandlerResult {
-    let state = app.read_linearizable().await?;
+    let state = app.linearizable_state().await?;
     if let Some(recorded) = App::recorded_outcome(&state, write.key.as_ref())? {
         return queued(recorded, None);
     }
-    let RebalanceRequest { dry_run, max_moves, strategy } = write.body;
-    let leader_view = app.leader_view().ok_or_else(ApiError::no_leader)?;
-    let policy = state.policy();
-    let planned_from = state.clone();
-    let whole = PlanOptions {
-        max_moves,
-        strategy: strategy.unwrap_or(policy.strategy),
-        ..PlanOptions::for_operator(app.clock.wall_ms(), policy)
-    };
-    let plan = async |options: PlanOptions| {
-        app.plan(move || placement::plan(&planned_from, &leader_view, planned_from.policy(), &options)).await
-    };
-    if dry_run {
-        return response::ok(state.revision(), &plan(whole).await?);
+    let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
+    let (planned_from, options) =
+        (state.clone(), rebalance_options(&state, &write.body, app.clock.wall_ms()));
+    let plan = app
+        .plan(move || placement::plan(&planned_from, &leader_view, planned_from.policy(), &options))
+        .await?;
+    if write.body.dry_run {
+        return response::ok(state.revision(), &plan);
     }
-    let limit = u32::try_from(MAX_BATCH).unwrap_or(u32::MAX);
-    let max_moves = Some(max_moves.map_or(limit, |max| max.min(limit)));
-    let options = PlanOptions { extent: Extent::FirstOfEachShard, max_moves, ..whole };
-    let plan: Plan = plan(options).await?;
-    let migrations = plan.moves.iter().map(|planned| NewMigration {
-        shard: planned.shard,
-        kind: Some(planned.kind),
-        from: planned.from.clone(),
-        to: planned.to.clone(),
-        if_epoch: state.shard(planned.shard).map(|row| row.epoch),
-        reason: planned.reason.clone(),
-    });
-    let command = Command::Migrate {
-        migrations: migrations.collect(),
-        plan: write.key.is_some().then(|| plan.clone()),
-    };
+    let command = plan_rebalance(&state, &plan, write.key.as_ref());
     queued(app.propose_for(&write.caller, write.key, command).await?, Some(plan))
 }
 
 /// Returns the plan with only the moves that were queued. Uses `planned` if the outcome has no recorded plan.
 fn queued((revision, answer): (Revision, Answer), planned: Option<Plan>) -> HandlerResult {
     let Answer::Migrations { started, plan } = answer else {
-        return Err(ApiError::unexpected("a rebalance"));
+        return Err(HttpError::unexpected("a rebalance"));
     };
-    let mut plan = plan.or(planned).ok_or_else(|| ApiError::unexpected("a rebalance"))?;
+    let mut plan = plan.or(planned).ok_or_else(|| HttpError::unexpected("a rebalance"))?;
     let moves = plan.moves.into_iter().zip(&started);
     plan.moves = moves.filter(|(_, started)| started.is_ok()).map(|(planned, _)| planned).collect();
     response::json(StatusCode::ACCEPTED, revision, &plan)
@@ -84,7 +61,7 @@ pub(crate) async fn set_policy(State(app): State<Arc<App>>, write: Write<Rebalan
     let (revision, Answer::Policy { revision: of_policy }) =
         app.propose_for(&write.caller, write.key, command).await?
     else {
-        return Err(ApiError::unexpected("a policy"));
+        return Err(HttpError::unexpected("a policy"));
     };
     response::tagged(of_policy, response::ok(revision, &write.body))
 }

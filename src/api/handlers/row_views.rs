@@ -7,10 +7,10 @@ use axum::extract::State;
 
 use super::rows;
 use crate::api::app::App;
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
 use crate::api::extract::JsonBody;
+use crate::api::local::read_queue::{Row, RowView};
 use crate::api::peers::messages::{RowViewsRequest, RowViewsResponse};
-use crate::api::peers::read_queue::{Row, RowView};
 use crate::api::response::{self, HandlerResult};
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
@@ -20,13 +20,14 @@ pub(crate) async fn get(
     State(app): State<Arc<App>>,
     JsonBody(request): JsonBody<RowViewsRequest>,
 ) -> HandlerResult {
-    let leadership = app.node.leadership().borrow().mine.ok_or_else(ApiError::not_leading_any_more)?;
+    let leadership = app.node.leadership().borrow().mine.ok_or_else(HttpError::not_leading_any_more)?;
     let state = app.read_leading(leadership).await?;
     let boot_ms = app.clock.boot_ms();
     let collect = |leader_view: &LeaderView| {
         request.rows.iter().map(|row| view(&state, row, leader_view, boot_ms)).collect()
     };
-    let views = app.coordinator.look_under(leadership, collect).ok_or_else(ApiError::not_leading_any_more)?;
+    let views =
+        app.coordinator.look_under(leadership, collect).ok_or_else(HttpError::not_leading_any_more)?;
     response::ok(state.revision(), &RowViewsResponse { revision: state.revision(), views })
 }
 

@@ -6,8 +6,8 @@ use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
 use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails};
 
 use crate::api::app::App;
-use crate::api::extract::parameters::Params;
-use crate::api::peers::read_queue::NodeView;
+use crate::api::local::read_queue::NodeView;
+use crate::api::parameters::Params;
 use crate::coordinator::splits;
 use crate::health::{must_stop, newest_copy, vectors};
 use crate::leader_view::LeaderView;

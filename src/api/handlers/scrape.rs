@@ -13,7 +13,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_raft::ReadError;
 
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::handlers::health;
 use crate::api::handlers::health::self_report;
 use crate::api::handlers::probes::READY_TIMEOUT;
@@ -61,7 +61,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     add_findings(&mut scrape, &findings);
     app.metrics.observe_certificates(security::certificate_ends(&app));
     let accumulated =
-        app.metrics.encode(&levels(&app)).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
+        app.metrics.encode(&levels(&app)).map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
     Ok(response(&headers, scrape.text() + &accumulated).map(Body::from))
 }
 

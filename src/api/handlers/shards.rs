@@ -9,14 +9,15 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde::de::value::StrDeserializer;
 
+use crate::admission::shards::unconfirmed_force;
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::parameters::{Params, node_id, shard_id};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{JsonBody, Write};
 use crate::api::handlers::rows;
-use crate::api::peers::read_queue::RowView;
+use crate::api::local::read_queue::RowView;
+use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
-use crate::health::{must_stop, newest_copy};
+use crate::health::must_stop;
 use crate::metadata::{Answer, Command, Metadata, view};
 
 /// The maximum number of keys in one `POST /v1/route`.
@@ -53,17 +54,17 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
 fn shards_of<'s>(
     state: &'s Metadata,
     node: &'s NodeId,
-) -> Result<impl Iterator<Item = ShardId> + 's, ApiError> {
+) -> Result<impl Iterator<Item = ShardId> + 's, HttpError> {
     if state.node(node).is_none() {
-        return Err(ApiError::not_found(format!("data node {node}")));
+        return Err(HttpError::not_found(format!("data node {node}")));
     }
     Ok(state.shards_of(node))
 }
 
-fn status_of(text: &str) -> Result<ShardStatus, ApiError> {
+fn status_of(text: &str) -> Result<ShardStatus, HttpError> {
     let deserializer: StrDeserializer<'_, serde::de::value::Error> = text.into_deserializer();
     ShardStatus::deserialize(deserializer)
-        .map_err(|e| ApiError::malformed(format!("query parameter `status`: {e}")))
+        .map_err(|e| HttpError::malformed(format!("query parameter `status`: {e}")))
 }
 
 /// `GET /v1/shards/{id}`.
@@ -88,9 +89,9 @@ pub(crate) async fn get(
     response::tagged(row.revision, response::ok(state.revision(), &shard))
 }
 
-pub(crate) fn no_shard(state: &Metadata, id: ShardId) -> ApiError {
+pub(crate) fn no_shard(state: &Metadata, id: ShardId) -> HttpError {
     let gaps = if state.requires_splits() { ", possibly with gaps" } else { "" };
-    ApiError::not_found(format!(
+    HttpError::not_found(format!(
         "shard {id}: the cluster has {}, numbered from 0{gaps}",
         state.shard_counts().total
     ))
@@ -106,19 +107,12 @@ pub(crate) async fn force_primary(
     if !write.body.accept_data_loss {
         let state = app.published();
         let shard = state.shard(id).map(|row| rows::shard_now(&app, &state, row));
-        let mut detail = "forcing a primary loses every write that only other copies have: confirm with \
-                          \"accept_data_loss\": true"
-            .to_owned();
-        for sentence in shard.iter().flat_map(newest_copy::comparison) {
-            detail += &format!(". {}", sentence.trim_end_matches('.'));
-        }
-        let must_stop = shard.iter().flat_map(|shard| &shard.must_stop);
-        return Err(ApiError::invalid(must_stop::with_warning(&detail, must_stop)));
+        return Err(unconfirmed_force(shard.as_ref()).into());
     }
     let command = Command::ForcePrimary { shard: id, node: write.body.node };
     let (revision, Answer::Shard { shard: row }) = app.propose_for(&write.caller, write.key, command).await?
     else {
-        return Err(ApiError::unexpected("a forced primary"));
+        return Err(HttpError::unexpected("a forced primary"));
     };
     let state = app.published();
     let mut shard = rows::shard_now(&app, &state, &row);
@@ -129,15 +123,15 @@ pub(crate) async fn force_primary(
 
 /// `GET /v1/route`.
 pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
-    let key = params.text("key").ok_or_else(|| ApiError::malformed("query parameter `key` is missing"))?;
+    let key = params.text("key").ok_or_else(|| HttpError::malformed("query parameter `key` is missing"))?;
     let state = app.read(&params).await?;
     let route = view::route(&state, key).ok_or_else(no_route)?;
     response::ok(state.revision(), &route)
 }
 
-fn no_route() -> ApiError {
-    ApiError::new(
-        Code::Internal,
+fn no_route() -> HttpError {
+    HttpError::new(
+        ErrorCode::Internal,
         "a key maps to no shard although the cluster is bootstrapped; this is a bug",
     )
 }
@@ -150,7 +144,7 @@ pub(crate) async fn route_many(
 ) -> HandlerResult {
     let keys = body.0.keys;
     if keys.len() > MAX_KEYS {
-        return Err(ApiError::invalid(format!(
+        return Err(HttpError::invalid(format!(
             "{} keys are too many for one request: at most {MAX_KEYS}",
             keys.len()
         )));

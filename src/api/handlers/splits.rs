@@ -9,15 +9,13 @@ use ruvector_cluster_protocol::wire::SplitRequest;
 
 use super::rows;
 use super::shards::no_shard;
+use crate::admission::shards::{check_split, needs_split_check};
 use crate::api::app::App;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::shard_id;
+use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
+use crate::api::parameters::shard_id;
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator::splits::{node_without_space, unable_nodes};
-use crate::leader_view::LeaderView;
-use crate::metadata::{Answer, Extension, Metadata, Rejection, RejectionCode, SplitCommand};
-use crate::text::some;
+use crate::metadata::{Answer, Extension, SplitCommand};
 
 /// `POST /v1/shards/{id}/split`.
 pub(crate) async fn start(
@@ -25,12 +23,13 @@ pub(crate) async fn start(
     Path(id): Path<String>,
     write: Write<SplitRequest>,
 ) -> HandlerResult {
-    let (shard, state) = (shard_id(&id)?, app.read_linearizable().await?);
-    if state.split_of(shard).is_none()
-        && !state.is_suspended()
-        && App::recorded_outcome(&state, write.key.as_ref())?.is_none()
-    {
-        app.coordinator.look(|view| check_nodes(&state, view, shard)).ok_or_else(ApiError::no_leader)??;
+    let (shard, state) = (shard_id(&id)?, app.linearizable_state().await?);
+    if needs_split_check(&state, shard) && App::recorded_outcome(&state, write.key.as_ref())?.is_none() {
+        let check = |view: &_| {
+            Ok(check_split(&state, view, state.shard(shard).ok_or_else(|| no_shard(&state, shard))?)?)
+        };
+        let checked: Option<Result<(), HttpError>> = app.coordinator.look(check);
+        checked.ok_or_else(HttpError::no_leader)??;
     }
     let command = SplitCommand::Queue {
         shard,
@@ -40,30 +39,6 @@ pub(crate) async fn start(
     };
     let outcome = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
     accepted(&app, shard, outcome)
-}
-
-fn check_nodes(state: &Metadata, view: &LeaderView, id: ShardId) -> Result<(), ApiError> {
-    let shard = state.shard(id).ok_or_else(|| no_shard(state, id))?;
-    if let Some(node) = view.node_without_memory(state, shard) {
-        return Err(ApiError::invalid(format!(
-            "{node} lacks the memory to split shard {id}: the halves must fit below memory_watermark"
-        )));
-    }
-    let unable = unable_nodes(state, view);
-    if !state.requires_splits() && !unable.is_empty() {
-        let detail = format!(
-            "these data nodes have not reported that they can split shards: {}. Upgrade them to 0.1.7 or later. A node that is \
-             built on `ShardHandler` can't split. If they or the leader have just started, retry",
-            some(&unable)
-        );
-        return Err(Rejection { code: RejectionCode::Conflict, detail }.into());
-    }
-    match node_without_space(view, shard) {
-        Some((node, amounts)) => {
-            Err(ApiError::invalid(format!("{node} lacks the disk space to split shard {id}: {amounts}")))
-        }
-        None => Ok(()),
-    }
 }
 
 /// `DELETE /v1/shards/{id}/split`.

@@ -17,7 +17,7 @@ use crate::metadata::view;
 
 /// `GET /v1/status`.
 pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
-    let _permit = app.limits.stream()?;
+    let _permit = app.limits.stream_permit()?;
     let HealthCheck { state, health, members, reports, moving } = health::check(&app).await;
     let mut status = ClusterStatus::default();
     status.cluster_id = state.founded().map(|founded| founded.cluster_id.clone());

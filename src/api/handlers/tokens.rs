@@ -11,9 +11,9 @@ use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, TokenInfo};
 use serde_json::json;
 
 use crate::api::app::App;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::Params;
+use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
+use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult, Page};
 use crate::metadata::{Command, SecurityChange, TokenRow};
 
@@ -33,7 +33,7 @@ pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateToken
     let CreateTokenRequest { name, role, sha256, expires_in_ms } = write.body;
     check_name(&name)?;
     if expires_in_ms.is_some_and(|life_ms| !(1..=MAX_LIFE_MS).contains(&life_ms)) {
-        return Err(ApiError::invalid(
+        return Err(HttpError::invalid(
             "field `expires_in_ms`: a token's lifetime must be between 1 ms and 100 years",
         ));
     }
@@ -64,9 +64,9 @@ pub(crate) async fn revoke(
 
 /// Validates a token's name. The error doesn't quote it, since it may be a token pasted by mistake. A name of only dots can't be
 /// used in a URL path.
-fn check_name(name: &str) -> Result<(), ApiError> {
+fn check_name(name: &str) -> Result<(), HttpError> {
     if NodeId::new(name).is_err() || name.bytes().all(|byte| byte == b'.') {
-        return Err(ApiError::malformed(
+        return Err(HttpError::malformed(
             "a token's `name` must be 1 to 64 characters from A-Z a-z 0-9 . _ -, and not only dots",
         ));
     }

@@ -18,11 +18,12 @@ use ruvector_cluster_protocol::wire::WatchBookmark;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::admission::recovery::is_of_predecessor;
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code, bootstrapped};
-use crate::api::extract::parameters::Params;
-use crate::api::handlers::map::cache::Coding;
+use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::limits::Permit;
+use crate::api::local::map_cache::Coding;
+use crate::api::parameters::Params;
 use crate::api::response::{self, CLUSTER_REVISION};
 use crate::metadata::Metadata;
 use crate::state_machine::{ChangeLog, Compacted, Logged};
@@ -46,13 +47,13 @@ pub(crate) async fn watch(
     State(app): State<Arc<App>>,
     params: Params,
     headers: HeaderMap,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     if wants_json(&headers) {
         return poll(app, params).await;
     }
     // The route table also allows the long poll's parameters, which a stream doesn't accept.
     params.only(&["from", "consistency"])?;
-    let permit = app.limits.stream()?;
+    let permit = app.limits.stream_permit()?;
     // A reconnecting browser repeats its original URL, including `from`, and sends its actual position in the header.
     let from = last_event_id(&headers)?.or(params.integer("from")?).map(Revision);
     let (sent, published, map) = match from {
@@ -97,15 +98,15 @@ fn wants_json(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the changes after `from`. If there are none, waits for one until `wait_ms` elapses.
-async fn poll(app: Arc<App>, params: Params) -> Result<Response, ApiError> {
+async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
     params.consistency()?;
     let from = params.integer("from")?.map(Revision).ok_or_else(|| {
-        ApiError::malformed(
+        HttpError::malformed(
             "query parameter `from` is missing: pass the revision of your cached map, as returned by GET /v1/map",
         )
     })?;
     let wait = params.wait()?;
-    let _permit = app.limits.stream()?;
+    let _permit = app.limits.stream_permit()?;
     bootstrapped(&app.published())?;
     let has_changes = |state: &Metadata| {
         app.changes.after(from, state.revision(), 1).map_or(true, |changes| !changes.is_empty())
@@ -144,30 +145,27 @@ fn changes_after(
     Ok((sent, format!(r#"{{"revision":{sent},"events":[{events}]}}"#).into_bytes()))
 }
 
-fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
+fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, HttpError> {
     let Some(id) = headers.get("last-event-id") else { return Ok(None) };
     let id = id.to_str().ok().and_then(|id| id.parse().ok());
     id.map(Some).ok_or_else(|| {
-        ApiError::malformed("header `Last-Event-ID` must be a revision (a non-negative integer)")
+        HttpError::malformed("header `Last-Event-ID` must be a revision (a non-negative integer)")
     })
 }
 
-/// Rejects a `from` that is far ahead of a restored cluster. A cluster restored under a slow clock has lower revisions than its
-/// predecessor, so a watcher with an old revision would wait forever. No follower lags this much, and a false positive only costs
-/// the watcher a read of the map.
-fn check_not_of_predecessor(state: &Metadata, from: Revision) -> Result<(), ApiError> {
-    if state.restored().is_none() || from.0.saturating_sub(state.revision().0) < 1 << 20 {
+fn check_not_of_predecessor(state: &Metadata, from: Revision) -> Result<(), HttpError> {
+    if !is_of_predecessor(state, from) {
         return Ok(());
     }
-    Err(ApiError::new(
-        Code::Compacted,
+    Err(HttpError::new(
+        ErrorCode::Compacted,
         format!("revision {from} is from before the restore: read the map again"),
     ))
 }
 
-fn compacted(from: Revision, compacted: Compacted) -> ApiError {
-    ApiError::new(
-        Code::Compacted,
+fn compacted(from: Revision, compacted: Compacted) -> HttpError {
+    HttpError::new(
+        ErrorCode::Compacted,
         format!(
             "changes after revision {from} were compacted, and the history starts at revision {}: read the map again",
             compacted.known_since

@@ -21,24 +21,24 @@ use axum::response::Response;
 use futures::StreamExt;
 use http::header;
 use http::request::Parts;
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
 
 use crate::api::app::App;
-use crate::api::error::{AnyError, ApiError, Code, ExtendedError};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
-use crate::api::handlers::resume::recovery::explain_denial;
-use crate::api::routes::entry::Route;
+use crate::api::route::Route;
 use crate::security::{Security, enforcement};
 
 /// How often an open stream is checked for token expiry.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Rejects all requests except liveness probes if this node's security directory is missing or outdated.
-pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), ApiError> {
+pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), HttpError> {
     let checked = enforcement::check(app.security.get().map(Arc::as_ref), &app.state.borrow());
     match checked {
         Err(why) if route.path != "/livez" => {
-            Err(ApiError::new(Code::Unready, format!("this control node rejects all requests: {why}")))
+            Err(HttpError::new(ErrorCode::Unready, format!("this control node rejects all requests: {why}")))
         }
         Ok(()) | Err(_) => Ok(()),
     }
@@ -70,8 +70,8 @@ pub(super) struct Authorization {
 
 impl Authorization {
     /// Returns `None` if the request needs no authorization.
-    pub(super) fn of(request: &Incoming<'_>) -> Option<Self> {
-        let (security, route, parts) = (request.app.security.get()?, request.route, request.parts);
+    pub(super) fn of(route: &'static Route, request: &Incoming<'_>) -> Option<Self> {
+        let (security, parts) = (request.app.security.get()?, request.parts);
         if route.need == Need::Anyone || (route.path == "/metrics" && security.has_open_metrics()) {
             return None;
         }
@@ -91,7 +91,7 @@ impl Authorization {
     }
 
     /// Authorizes the request when it arrives. Returns `None` for a caller who is admitted only because security is not enforced.
-    pub(super) async fn admit(&self, path: &str) -> Result<Option<Identity>, AnyError> {
+    pub(super) async fn admit(&self, path: &str) -> Result<Option<Identity>, HttpError> {
         let mut verdict = self.check();
         if verdict.as_ref().is_err_and(Denied::may_be_outdated) && self.is_enforced() {
             Box::pin(self.catch_up()).await?;
@@ -107,19 +107,19 @@ impl Authorization {
     }
 
     /// Fails if the caller of a write has lost its permission since it was admitted.
-    pub(super) fn recheck_write(&self) -> Result<(), ExtendedError> {
-        self.recheck().map_err(|denied| ExtendedError::denied(&denied))
+    pub(super) fn recheck_write(&self) -> Result<(), HttpError> {
+        self.recheck().map_err(|denied| HttpError::from(&denied))
     }
 
     /// Runs a read, and aborts it or ends its stream when the caller loses its permission.
     pub(super) async fn guard_read(
         self,
-        read: impl Future<Output = Result<Response, AnyError>>,
-    ) -> Result<Response, AnyError> {
+        read: impl Future<Output = Result<Response, HttpError>>,
+    ) -> Result<Response, HttpError> {
         let result = tokio::select! {
             biased;
             result = read => result,
-            denied = self.until_denied() => return Err(self.error(&denied).into()),
+            denied = self.until_denied() => return Err(self.error(&denied)),
         };
         // A linearizable read may have caught up with a revocation.
         self.recheck().map_err(|denied| self.error(&denied))?;
@@ -131,8 +131,23 @@ impl Authorization {
         Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(denied))))
     }
 
-    fn error(&self, denied: &Denied) -> ExtendedError {
-        explain_denial(&self.app, &self.proof, denied)
+    /// Returns the error for a denied request. In a restored cluster, adds the remedy for a token, or records a data node for the
+    /// resume.
+    fn error(&self, denied: &Denied) -> HttpError {
+        let (state, mut error) = (self.app.published(), HttpError::from(denied));
+        if state.restored().is_none() || !denied.may_be_outdated() {
+            return error;
+        }
+        if self.proof.token.is_some() {
+            error.detail += ". The cluster was restored from a backup, which invalidates admin and operator tokens and \
+                all tokens created after the backup. Create a new one with `ruvector-cluster tokens create NAME \
+                --role ROLE --security-dir DIR`, where DIR is a control node's security directory";
+        } else if let Some(Ok(Identity::Node(name))) = &self.proof.certificate
+            && let Ok(node) = NodeId::new(name)
+        {
+            self.app.arrivals.observe_rejection(node, state.revision());
+        }
+        error
     }
 
     fn check(&self) -> Result<Identity, Denied> {
@@ -154,7 +169,7 @@ impl Authorization {
         }
     }
 
-    async fn catch_up(&self) -> Result<(), ApiError> {
+    async fn catch_up(&self) -> Result<(), HttpError> {
         let _permit = self.app.limits.unknown_caller()?;
         self.app.read_secure().await.map(drop)
     }

@@ -12,7 +12,7 @@ use http::{HeaderMap, StatusCode, header};
 use http_body_util::BodyExt;
 use ruvector_cluster_protocol::{BodyError, decode_json_body};
 
-use crate::api::error::{ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::limits::Reservation;
 
 /// The timeout for receiving or discarding a body: about the largest body at 0.5 MiB/s.
@@ -56,7 +56,7 @@ impl RequestBody {
         headers: &HeaderMap,
         limit: usize,
         reservation: &mut Reservation,
-    ) -> Result<Bytes, ApiError> {
+    ) -> Result<Bytes, HttpError> {
         let announced =
             headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
         if announced.is_some_and(|len| len > limit) {
@@ -67,8 +67,8 @@ impl RequestBody {
         }
         let too_slow = |_| {
             let within_s = BODY_WITHIN.as_secs();
-            ApiError::new(
-                Code::TooSlow,
+            HttpError::new(
+                ErrorCode::TooSlow,
                 format!("the body did not arrive within {within_s} s; nothing was done"),
             )
         };
@@ -76,18 +76,18 @@ impl RequestBody {
             tokio::time::timeout(BODY_WITHIN, self.receive(limit, reservation)).await.map_err(too_slow)??;
         decode_json_body(headers, received, limit, |bytes| reservation.grow(bytes).is_ok()).map_err(|error| {
             let code = match error {
-                BodyError::TooLarge(_) => Code::TooLarge,
-                BodyError::Overloaded => Code::Overloaded,
-                _ => Code::Malformed,
+                BodyError::TooLarge(_) => ErrorCode::TooLarge,
+                BodyError::Overloaded => ErrorCode::Overloaded,
+                _ => ErrorCode::Malformed,
             };
-            ApiError::new(code, format!("{error}; nothing was done"))
+            HttpError::new(code, format!("{error}; nothing was done"))
         })
     }
 
-    async fn receive(&mut self, limit: usize, reservation: &mut Reservation) -> Result<Bytes, ApiError> {
+    async fn receive(&mut self, limit: usize, reservation: &mut Reservation) -> Result<Bytes, HttpError> {
         let mut received = BytesMut::new();
         while let Some(chunk) = self.next_chunk().await {
-            let chunk = chunk.map_err(|_| ApiError::malformed("the body is truncated"))?;
+            let chunk = chunk.map_err(|_| HttpError::malformed("the body is truncated"))?;
             if received.len() + chunk.len() > limit {
                 return Err(too_large(limit));
             }
@@ -134,8 +134,11 @@ impl RequestBody {
     }
 }
 
-fn too_large(limit: usize) -> ApiError {
-    ApiError::new(Code::TooLarge, format!("the body is larger than this endpoint's limit of {limit} bytes"))
+fn too_large(limit: usize) -> HttpError {
+    HttpError::new(
+        ErrorCode::TooLarge,
+        format!("the body is larger than this endpoint's limit of {limit} bytes"),
+    )
 }
 
 #[cfg(test)]

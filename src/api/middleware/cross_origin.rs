@@ -4,12 +4,12 @@ use http::request::Parts;
 use ruvector_cluster_protocol::origin::{self, AllowedOrigins, ForeignPage};
 
 use crate::api::app::App;
-use crate::api::error::ExtendedError;
+use crate::api::error::{ErrorCode, HttpError};
 
 /// Rejects a cross-origin write before its body is read or it is forwarded.
-pub(super) fn check(app: &App, parts: &Parts, allowed: &AllowedOrigins) -> Result<(), ExtendedError> {
+pub(super) fn check(app: &App, parts: &Parts, allowed: &AllowedOrigins) -> Result<(), HttpError> {
     origin::check(&parts.method, &parts.headers, allowed, |host| is_advertised(app, host))
-        .map_err(|page| ExtendedError::cross_origin(&detail(&page)))
+        .map_err(|page| HttpError::new(ErrorCode::CrossOrigin, detail(&page)))
 }
 
 /// Returns whether a control node of this cluster advertises this host.

@@ -4,18 +4,15 @@
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ruvector_cluster_protocol::control::CONTROL_NODES;
 use tokio::time::Instant;
 
 use super::authorization::is_anonymous;
-use super::foreign_nodes::ClusterIdentity;
 use crate::api::app::App;
-use crate::api::error::{ApiError, Code, ExtendedError, PROBLEM_JSON};
-use crate::api::response::CLUSTER_REVISION;
-
-/// The request id header. A valid id from the client is reused.
-pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+use crate::api::error::{ErrorCode, HttpError, PROBLEM_JSON};
+use crate::api::local::foreign_nodes::ClusterIdentity;
+use crate::api::response::{CLUSTER_REVISION, REQUEST_ID};
 
 const READY_ROUTE: &str = "/readyz";
 const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
@@ -96,19 +93,15 @@ fn render_error(response: &mut Response, id: &str) {
     if response.headers().get(header::CONTENT_TYPE).is_some_and(|v| v == PROBLEM_JSON) {
         return;
     }
-    let problem = if let Some(error) = response.extensions_mut().remove::<ExtendedError>() {
-        error.problem(id)
-    } else {
-        let error = response.extensions_mut().remove::<ApiError>().unwrap_or_else(|| match status {
-            StatusCode::NOT_FOUND => ApiError::unknown_path(),
-            StatusCode::SERVICE_UNAVAILABLE => ApiError::stopping(),
-            status if status.is_client_error() => ApiError::malformed("the request is malformed"),
-            _ => ApiError::new(Code::Internal, "internal error; see this control node's log"),
-        });
-        *response.status_mut() = error.status();
-        error.problem(id)
-    };
-    if let Ok(bytes) = serde_json::to_vec(&problem) {
+    // A response without an error comes from axum itself.
+    let error = response.extensions_mut().remove::<HttpError>().unwrap_or_else(|| match status {
+        StatusCode::NOT_FOUND => HttpError::unknown_path(),
+        StatusCode::SERVICE_UNAVAILABLE => HttpError::stopping(),
+        status if status.is_client_error() => HttpError::malformed("the request is malformed"),
+        _ => HttpError::new(ErrorCode::Internal, "internal error; see this control node's log"),
+    });
+    *response.status_mut() = error.status();
+    if let Ok(bytes) = serde_json::to_vec(&error.problem(id)) {
         response.headers_mut().remove(header::CONTENT_LENGTH);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         *response.body_mut() = Body::from(bytes);

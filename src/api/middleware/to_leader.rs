@@ -12,12 +12,14 @@ use http::{HeaderName, Uri};
 
 use super::authorization::Authorization;
 use super::body::RequestBody;
-use crate::api::error::{AnyError, ApiError, Code};
+use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
 use crate::api::limits::Place;
+use crate::api::local::read_queue::Row;
+use crate::api::peers::Peers;
 use crate::api::peers::batched_reads;
 use crate::api::peers::leader_wait::{Leader, LeaderWait};
-use crate::api::peers::read_queue::Row;
+use crate::api::route::Route;
 
 /// A request header that forbids forwarding.
 const X_NO_FORWARD: HeaderName = HeaderName::from_static("x-no-forward");
@@ -31,11 +33,12 @@ pub(super) fn needs_leader(kind: Place, uri: &Uri) -> bool {
 
 /// Runs the request locally on the leader, or forwards it.
 pub(super) async fn serve(
+    route: &Route,
     request: &mut Incoming<'_>,
     body: &mut RequestBody,
     kind: Place,
     recheck: Option<&Authorization>,
-) -> Result<Response, AnyError> {
+) -> Result<Response, HttpError> {
     let (app, parts) = (request.app, request.parts);
     // Read the body first, so that a slow sender doesn't hold a permit.
     let mut reservation = kind.reservation(&app.limits);
@@ -46,29 +49,31 @@ pub(super) async fn serve(
     let mut failed_attempt = None;
     if leads {
         check_admissible(request, recheck)?;
-        let response = request.start_handler()?.await;
+        let response = route.start(request)?.await;
         if !has_lost_leadership(&response) {
             return Ok(response);
         }
         failed_attempt = Some(Box::new(response));
     }
-    Box::pin(forward_or_retry(request, kind, recheck, LeaderWait::until(app, deadline), failed_attempt)).await
+    let wait = LeaderWait::until(app, deadline);
+    Box::pin(forward_or_retry(route, request, kind, recheck, wait, failed_attempt)).await
 }
 
 /// The slow path: this node is not the leader, or has just lost leadership during `failed_attempt`.
 async fn forward_or_retry(
+    route: &Route,
     request: &mut Incoming<'_>,
     kind: Place,
     recheck: Option<&Authorization>,
     mut wait: LeaderWait<'_>,
     mut failed_attempt: Option<Box<Response>>,
-) -> Result<Response, AnyError> {
+) -> Result<Response, HttpError> {
     let (app, parts, is_forwarded) = (request.app, request.parts, request.is_forwarded());
     let is_read = kind == Place::LeaderRead;
     let row = if is_read { Row::of(&parts.method, &parts.uri) } else { None };
     let may_forward = !is_forwarded && (is_read || !parts.headers.contains_key(X_NO_FORWARD));
     // On 421, the forwarding node retries with the next leader.
-    let stopping = if is_forwarded { ApiError::not_leading_any_more } else { ApiError::stopping };
+    let stopping = if is_forwarded { HttpError::not_leading_any_more } else { HttpError::stopping };
     loop {
         if let Some(response) = failed_attempt.take() {
             if !may_forward && wait.has_expired() {
@@ -79,7 +84,7 @@ async fn forward_or_retry(
         check_admissible(request, recheck)?;
         match wait.leader() {
             Leader::ThisNode => {
-                let response = request.start_handler()?.await;
+                let response = route.start(request)?.await;
                 if !has_lost_leadership(&response) {
                     return Ok(response);
                 }
@@ -91,8 +96,8 @@ async fn forward_or_retry(
                     "this control node is not the leader: the leader is {}; nothing was done",
                     leader.name
                 );
-                let error = ApiError::new(Code::NotLeader, detail);
-                return Ok(ApiError { leader_url: Some(leader.client_url), ..error }.into_response());
+                let error = HttpError::new(ErrorCode::NotLeader, detail);
+                return Ok(HttpError { leader_url: Some(leader.client_url), ..error }.into_response());
             }
             Leader::Other(leader) => {
                 if let Some(row) = &row
@@ -100,9 +105,9 @@ async fn forward_or_retry(
                     && row.is_covered_by_view(&app.published())
                 {
                     request.row_view = Some(view);
-                    return Ok(request.start_handler()?.await);
+                    return Ok(route.start(request)?.await);
                 }
-                if let Some(response) = app.peers().forward(leader.raft_id, kind, request).await? {
+                if let Some(response) = Peers::new(app).forward(leader.raft_id, kind, request).await? {
                     return Ok(response.map(Body::from));
                 }
             }
@@ -113,14 +118,14 @@ async fn forward_or_retry(
 }
 
 /// Checks what may have changed while the request waited for its body or for a leader.
-fn check_admissible(request: &Incoming<'_>, recheck: Option<&Authorization>) -> Result<(), AnyError> {
+fn check_admissible(request: &Incoming<'_>, recheck: Option<&Authorization>) -> Result<(), HttpError> {
     if request.app.is_removed() {
-        return Err(ApiError::removed().into());
+        return Err(HttpError::removed());
     }
-    Ok(recheck.map_or(Ok(()), Authorization::recheck_write)?)
+    recheck.map_or(Ok(()), Authorization::recheck_write)
 }
 
 /// Returns whether leadership was lost before anything was appended, so that the request can be retried.
 fn has_lost_leadership(response: &Response) -> bool {
-    response.extensions().get::<ApiError>().is_some_and(|error| error.code == Code::NotLeader)
+    response.extensions().get::<HttpError>().is_some_and(|error| error.code == ErrorCode::NotLeader)
 }

@@ -21,10 +21,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::messages::RowViewsRequest;
-use super::read_queue::{Outcome, Row, RowView};
-use super::{CALL_TIMEOUT, RowViews};
+use super::{CALL_TIMEOUT, Peers, RowViews};
 use crate::api::app::App;
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
+use crate::api::local::read_queue::{Outcome, Row, RowView};
 
 /// The maximum number of messages in flight. With two, few reads wait for two round trips.
 const MAX_MESSAGES: usize = 2;
@@ -54,7 +54,7 @@ pub(crate) async fn read(app: &Arc<App>, leader: u64, row: Row) -> Outcome {
     match tokio::time::timeout(CALL_TIMEOUT + CATCH_UP, receiver).await {
         Ok(Ok(outcome)) => outcome,
         // The sender is dropped only when this control node shuts down.
-        Ok(Err(_)) => Err(ApiError::stopping()),
+        Ok(Err(_)) => Err(HttpError::stopping()),
         Err(_) => Err(ReadError::Timeout.into()),
     }
 }
@@ -76,10 +76,10 @@ async fn send_messages(app: Arc<App>) {
     }
 }
 
-async fn fetch(app: &App, rows: Vec<Row>) -> Result<Option<Vec<RowView>>, ApiError> {
+async fn fetch(app: &App, rows: Vec<Row>) -> Result<Option<Vec<RowView>>, HttpError> {
     let leader = app.node.leadership().borrow().leader.as_ref().map(|leader| leader.raft_id);
     let Some(leader) = leader.filter(|leader| *leader != app.node.raft_id()) else { return Ok(None) };
-    let fetched = match app.peers().row_views(leader, &RowViewsRequest { rows }).await? {
+    let fetched = match Peers::new(app).row_views(leader, &RowViewsRequest { rows }).await? {
         RowViews::Fetched(response) => response,
         RowViews::Unsupported => {
             app.leader_reads.lock().unsupported_by = Some((leader, Instant::now() + UNSUPPORTED_FOR));
@@ -101,22 +101,23 @@ mod tests {
     use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 
     use super::*;
-    use crate::api::error::Code;
+    use crate::api::error::ErrorCode;
+    use crate::api::local::read_queue::NodeView;
     use crate::api::peers::batch_error;
     use crate::api::peers::messages::RowViewsResponse;
-    use crate::api::peers::read_queue::NodeView;
     use crate::metadata::RejectionCode;
     use crate::metadata::view::{NodeSoft, ShardSoft};
 
     /// Otherwise the follower would forward each read of the batch separately.
     #[test]
     fn leader_overload_fails_the_whole_batch() {
-        for code in [Code::Overloaded, Code::NoLeader, Code::Rejected(RejectionCode::Founding)] {
-            let problem = ApiError::new(code, "why").problem("id");
+        for code in [ErrorCode::Overloaded, ErrorCode::NoLeader, ErrorCode::Rejected(RejectionCode::Founding)]
+        {
+            let problem = HttpError::new(code, "why").problem("id");
             let fetched = batch_error(&serde_json::to_vec(&problem).unwrap()).unwrap();
             assert_eq!((fetched.code, fetched.detail.as_str()), (code, "why"));
         }
-        let unknown = ApiError::new(Code::NotFound, "there is no such path").problem("id");
+        let unknown = HttpError::new(ErrorCode::NotFound, "there is no such path").problem("id");
         assert!(batch_error(&serde_json::to_vec(&unknown).unwrap()).is_none());
     }
 

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 
 use super::messages::ROW_VIEWS_PATH;
-use crate::api::error::{ApiError, Code};
-use crate::api::extract::{IDEMPOTENCY_KEY, Incoming};
-use crate::api::middleware::observe::REQUEST_ID;
+use crate::api::error::{ErrorCode, HttpError};
+use crate::api::extract::{Forwarded, IDEMPOTENCY_KEY, Incoming};
+use crate::api::response::REQUEST_ID;
 
 /// The buffer space for a message's head. Most heads are smaller, so the buffer seldom grows.
 const HEAD_BYTES: usize = 384;
@@ -26,10 +26,6 @@ const HEAD_BYTES: usize = 384;
 /// The maximum size of an urgent message, which parses in under a millisecond. A data node's full list of copies can be far
 /// larger, and parsing it would delay consensus.
 const URGENT_BYTES: usize = 64 << 10;
-
-/// Marks a request that another control node forwarded, so that it is not forwarded again.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Forwarded;
 
 /// Returns whether a forwarded message is a small heartbeat or a batch of follower reads. These don't queue behind client
 /// requests.
@@ -78,13 +74,13 @@ struct ResponseHead {
 const FORWARDED_HEADERS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY];
 
 /// Encodes a client's request, with its id, credentials and address.
-pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, ApiError> {
+pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, HttpError> {
     let parts = request.parts;
     let mut headers = Vec::new();
     let mut add = |name: &HeaderName, value: &HeaderValue| {
-        let invalid = |_| ApiError::malformed(format!("header `{name}` is not visible ASCII"));
+        let invalid = |_| HttpError::malformed(format!("header `{name}` is not visible ASCII"));
         headers.push((name.as_str().to_owned(), value.to_str().map_err(invalid)?.to_owned()));
-        Ok::<_, ApiError>(())
+        Ok::<_, HttpError>(())
     };
     for name in FORWARDED_HEADERS {
         parts.headers.get_all(&name).iter().try_for_each(|value| add(&name, value))?;
@@ -111,23 +107,25 @@ pub(super) fn encode_internal(
     request_id: String,
     proof: Option<Proof>,
     body: &[u8],
-) -> Result<Bytes, ApiError> {
+) -> Result<Bytes, HttpError> {
     let (method, uri) = (method.as_str().to_owned(), uri.to_owned());
     let headers = vec![(REQUEST_ID.as_str().to_owned(), request_id)];
     frame(&RequestHead { method, uri, proof, from: None, headers }, body)
 }
 
-fn frame(head: &impl Serialize, body: &[u8]) -> Result<Bytes, ApiError> {
+fn frame(head: &impl Serialize, body: &[u8]) -> Result<Bytes, HttpError> {
     let mut message = Vec::with_capacity(HEAD_BYTES + body.len());
-    serde_json::to_writer(&mut message, head).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
+    serde_json::to_writer(&mut message, head)
+        .map_err(|e| HttpError::new(ErrorCode::Internal, e.to_string()))?;
     message.push(b'\n');
     message.extend_from_slice(body);
     Ok(message.into())
 }
 
-fn unframe<T: serde::de::DeserializeOwned>(mut message: Bytes) -> Result<(T, Bytes), ApiError> {
-    let invalid =
-        |why: String| ApiError::new(Code::Internal, format!("cannot decode a forwarded message: {why}"));
+fn unframe<T: serde::de::DeserializeOwned>(mut message: Bytes) -> Result<(T, Bytes), HttpError> {
+    let invalid = |why: String| {
+        HttpError::new(ErrorCode::Internal, format!("cannot decode a forwarded message: {why}"))
+    };
     let end =
         message.iter().position(|b| *b == b'\n').ok_or_else(|| invalid("it has no header line".into()))?;
     let head = message.split_to(end);
@@ -135,9 +133,10 @@ fn unframe<T: serde::de::DeserializeOwned>(mut message: Bytes) -> Result<(T, Byt
     Ok((head, message.slice(1..)))
 }
 
-fn decode_request(message: Bytes) -> Result<Request<Body>, ApiError> {
-    let invalid =
-        |e: http::Error| ApiError::new(Code::Internal, format!("cannot decode a forwarded request: {e}"));
+fn decode_request(message: Bytes) -> Result<Request<Body>, HttpError> {
+    let invalid = |e: http::Error| {
+        HttpError::new(ErrorCode::Internal, format!("cannot decode a forwarded request: {e}"))
+    };
     let (head, body): (RequestHead, Bytes) = unframe(message)?;
     let mut builder = Request::builder().method(head.method.as_str()).uri(head.uri).extension(Forwarded);
     if let Some(proof) = head.proof {
@@ -163,11 +162,12 @@ async fn encode_response(response: Response) -> Bytes {
     frame(&head, &bytes).unwrap_or_default()
 }
 
-pub(super) fn decode_response(message: Bytes) -> Result<Response<Bytes>, ApiError> {
+pub(super) fn decode_response(message: Bytes) -> Result<Response<Bytes>, HttpError> {
     let (head, body): (ResponseHead, Bytes) = unframe(message)?;
     let mut response = Response::new(body);
-    *response.status_mut() = StatusCode::from_u16(head.status)
-        .map_err(|e| ApiError::new(Code::Internal, format!("cannot decode a forwarded response: {e}")))?;
+    *response.status_mut() = StatusCode::from_u16(head.status).map_err(|e| {
+        HttpError::new(ErrorCode::Internal, format!("cannot decode a forwarded response: {e}"))
+    })?;
     let mut headers = HeaderMap::new();
     for (name, value) in head.headers {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {

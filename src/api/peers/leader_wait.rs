@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::api::app::App;
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
 
 /// How long a request waits for a leader. This is longer than an election takes.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
@@ -60,9 +60,9 @@ impl<'a> LeaderWait<'a> {
     ///
     /// # Errors
     /// 503 after the deadline. `stopping` if this node is shutting down and knows no other leader.
-    pub(crate) async fn pause(&mut self, stopping: fn() -> ApiError) -> Result<(), ApiError> {
+    pub(crate) async fn pause(&mut self, stopping: fn() -> HttpError) -> Result<(), HttpError> {
         if self.has_expired() {
-            return Err(ApiError::no_leader());
+            return Err(HttpError::no_leader());
         }
         let changed = tokio::time::timeout(RETRY_PAUSE, self.leadership.changed()).await;
         // A node that has transferred leadership can still forward to the new leader while it stops.

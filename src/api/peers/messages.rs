@@ -1,12 +1,12 @@
 //! The bodies of the internal calls between control nodes. Their JSON must stay readable by released builds.
 
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::Member;
-use ruvector_cluster_protocol::wire::operator::{Finding, Moving};
+use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::CertificateEnd;
 use serde::{Deserialize, Serialize};
 
-use super::read_queue::{Row, RowView};
+use crate::api::local::read_queue::{Row, RowView};
 use crate::health::certificates::TlsReport;
 use crate::health::control_links::RoundTrips;
 
@@ -23,23 +23,6 @@ pub(crate) struct SelfReport {
     pub(crate) findings: Vec<Finding>,
     pub(crate) tls: Option<TlsReport>,
     pub(crate) round_trips: RoundTrips,
-}
-
-/// The leader's report about the data nodes.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct LeaderReport {
-    #[serde(rename = "troubles")]
-    pub(crate) findings: Vec<Finding>,
-    /// Nodes that announced their shutdown and have not returned.
-    #[serde(default)]
-    pub(crate) stopped: Vec<NodeId>,
-    #[serde(default)]
-    pub(crate) moving: Moving,
-    /// How many data nodes can receive copies.
-    #[serde(rename = "takers")]
-    pub(crate) eligible_targets: Option<usize>,
-    /// Names the newest copies of unavailable shards.
-    pub(crate) newest_copies: Option<String>,
 }
 
 /// The rows whose soft fields a follower requests.

@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::Member;
 use crate::api::app::App;
 use crate::api::handlers::resume::recovery;
 use crate::api::handlers::security;
+use crate::api::peers::Peers;
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
 use crate::health::control_links::{ControlLinks, RoundTrips};
@@ -62,5 +63,5 @@ async fn report_of(app: &App, member: &Member, skipped: &[&Member]) -> Option<Se
     if skipped.contains(&member) {
         return None;
     }
-    app.peers().self_report(member.raft_id).await
+    Peers::new(app).self_report(member.raft_id).await
 }

@@ -1,4 +1,4 @@
-//! Diagnoses why the drain of a data node makes no progress. The health and status endpoints show the diagnosis.
+//! Provides the progress of drains, with the diagnosis of those that are stalled. The health and status endpoints show it.
 //!
 //! A diagnosis runs the placement planner several times, so the result is cached and shared between requests.
 
@@ -19,10 +19,6 @@ use crate::metadata::Metadata;
 const FRESH_FOR: Duration = Duration::from_secs(2);
 /// How long a request waits for a fresh result before it uses the previous one.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How many shards are diagnosed for each of the first 8 stalled drains. Further drains are checked only for a pause and stuck
-/// migrations.
-const PLANS: [usize; 8] = [3, 1, 1, 1, 1, 1, 1, 1];
 
 /// Returns the progress of all drains.
 pub(crate) async fn drains(
@@ -51,13 +47,7 @@ async fn refresh(app: Arc<App>, state: Arc<Metadata>, leader_view: Arc<LeaderVie
     if fresh_until.is_some_and(|until| started < until) {
         return;
     }
-    let explain = move || {
-        quiet
-            .iter()
-            .zip(PLANS.into_iter().chain(std::iter::repeat(0)))
-            .map(|(node, plans)| (node.clone(), drains::blocked(&state, &leader_view, node, now, plans)))
-            .collect()
-    };
+    let explain = move || drains::diagnose(&state, &leader_view, &quiet, now);
     // A separate task, so that the computation continues after the request stops waiting.
     let task = app.node.clone().spawn(async move {
         if let Ok(blocked) = app.plan(explain).await {

@@ -9,13 +9,13 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse};
 use serde::Serialize;
 
-use super::ahead;
+use crate::admission::rollback;
 use crate::api::app::App;
 use crate::api::caller::Caller;
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::node_id;
+use crate::api::error::HttpError;
 use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::handlers::certificates::with_version;
+use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::health::storage_reports::StorageReport;
 
@@ -38,7 +38,7 @@ pub(crate) struct LeaseRenewal {
 pub(crate) struct HeartbeatWrite(Write<FullHeartbeat>);
 
 impl HeartbeatWrite {
-    fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, ApiError> {
+    fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, HttpError> {
         if body.contains(&b'N') || body.contains(&b'I') {
             return Write::parse(parts, caller, &null_for_non_finite(body)).map(Self);
         }
@@ -47,7 +47,7 @@ impl HeartbeatWrite {
 }
 
 impl Extract for HeartbeatWrite {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
         Self::parse(request.parts, &request.caller, &request.body)
     }
 }
@@ -83,7 +83,7 @@ pub(crate) async fn heartbeat(
         Box::pin(check_revision(&app, &node, &mut request)).await?;
     }
     if app.nodes_ahead.stopping(&node).is_some() {
-        return Err(ahead::end_of_session());
+        return Err(HttpError::rolled_back());
     }
     let storage = StorageReport {
         incarnation: request.incarnation,
@@ -131,31 +131,19 @@ pub(crate) async fn heartbeat(
 /// Reports a cut that the cluster lacks. Older data nodes name their cuts only in heartbeats. A quorum must
 /// have confirmed the published state since the heartbeat arrived.
 fn observe_split_off(app: &App, node: &NodeId, split_off: Option<ShardId>) {
-    if let Some(shard) = split_off.filter(|shard| app.published().has_lost_split(*shard)) {
-        app.nodes_ahead.observe(node, format!("split-off shard {shard}"), BTreeSet::new());
+    if let Some(evidence) = split_off.and_then(|shard| rollback::lost_cut(&app.published(), shard)) {
+        app.nodes_ahead.observe(node, evidence, BTreeSet::new());
     }
 }
 
-/// Rejects an `installed_revision` that the cluster has not reached. Otherwise the node would count as up to date forever, and
-/// get leases for shards of which it is no longer the primary.
-///
-/// The read is linearizable, because the node may have its assignments from a control node that is ahead of this one.
-async fn check_revision(app: &App, node: &NodeId, request: &mut FullHeartbeat) -> Result<(), ApiError> {
-    let state = app.read_linearizable().await?;
-    let (installed, current) = (request.installed_revision, state.revision());
-    let is_registered = state.node(node).is_some_and(|row| row.incarnation == request.incarnation);
-    if installed <= current || !is_registered || state.is_suspended() {
-        // The revision may be from before a restore. Such a node has to get the 404 or 409 that makes it register, and the suspended
-        // cluster needs its list of copies. Neither grants a lease.
-        request.installed_revision = installed.min(current);
-        return Ok(());
-    }
-    app.nodes_ahead.observe(node, format!("revision {installed}"), BTreeSet::new());
-    Err(ApiError::invalid(format!(
-        "field `installed_revision`: {installed} is in the future, the cluster is at revision {current}; no lease was extended. \
-         Send the `revision` of the assignments that you have installed. After you register, send 0 until you have read your \
-         assignments"
-    )))
+/// Checks an `installed_revision` above the published one. The read is linearizable, because the node may have its assignments
+/// from a control node that is ahead of this one.
+async fn check_revision(app: &App, node: &NodeId, request: &mut FullHeartbeat) -> Result<(), HttpError> {
+    let state = app.linearizable_state().await?;
+    let claimed = request.installed_revision;
+    request.installed_revision = rollback::installed_revision(&state, node, request)
+        .inspect_err(|_| app.nodes_ahead.observe(node, format!("revision {claimed}"), BTreeSet::new()))?;
+    Ok(())
 }
 
 #[cfg(test)]

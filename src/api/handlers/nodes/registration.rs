@@ -1,49 +1,154 @@
-//! Reads the body of a registration, and rejects a data node that can't work in a cluster with splits.
+//! `PUT /v1/nodes/{id}`: registers a data node.
 
-use ruvector_cluster_protocol::wire::{RegisterRequest, SeenState};
+use std::sync::Arc;
 
-use crate::api::error::ApiError;
+use axum::extract::{Path, State};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{
+    Checkpoints, FullRegistration, RegisterRequest, RegisterResponse, SeenState,
+};
+use serde::Serialize;
+
+use crate::admission::nodes::{self, Existence};
+use crate::admission::rollback;
+use crate::api::app::App;
+use crate::api::caller::Caller;
+use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::extract::{Extract, Incoming, Write};
-use crate::metadata::Metadata;
+use crate::api::handlers::resume::recovery;
+use crate::api::handlers::rows;
+use crate::api::parameters::node_id;
+use crate::api::response::{self, HandlerResult};
+use crate::health::newest_copy;
+use crate::metadata::{Answer, RejectionCode, RequestKey};
 
-/// A `FullRegistration`. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
-pub(crate) struct Registration {
-    write: Write<RegisterRequest>,
-    later: LaterFields,
-}
+/// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
+pub(crate) struct Registration(Write<FullRegistration>);
 
 /// The fields that `RegisterRequest` lacks.
-#[derive(Default, serde::Deserialize)]
+#[derive(serde::Deserialize)]
 struct LaterFields {
-    seen: Option<Box<SeenState>>,
+    seen: Option<SeenState>,
     splits: Option<bool>,
 }
 
 impl Extract for Registration {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
-        let mut write = Write::<RegisterRequest>::extract(request)?;
-        let mut later = LaterFields::default();
+    fn extract(request: &Incoming<'_>) -> Result<Self, HttpError> {
+        let Write { caller, key, if_match, existence, body, mut ignored } =
+            Write::<RegisterRequest>::extract(request)?;
+        let mut body = FullRegistration::from(body);
         let is_later = |field: &String| field == "splits" || field == "seen";
-        if write.ignored.iter().any(is_later) {
-            write.ignored.retain(|field| !is_later(field));
-            later = Write::<LaterFields>::extract(request)?.body;
+        if ignored.iter().any(is_later) {
+            ignored.retain(|field| !is_later(field));
+            let later = Write::<LaterFields>::extract(request)?.body;
+            (body.seen, body.splits) = (later.seen, later.splits.unwrap_or_default());
         }
-        Ok(Self { write, later })
+        Ok(Self(Write { caller, key, if_match, existence, body, ignored }))
     }
 }
 
-impl Registration {
-    pub(super) fn seen(&self) -> Option<&SeenState> {
-        self.later.seen.as_deref()
-    }
+/// The response to a registration. It lists the ignored fields, so that a misspelled field is noticed.
+#[derive(Serialize, schemars::JsonSchema)]
+pub(crate) struct Registered {
+    #[serde(flatten)]
+    response: RegisterResponse,
+    /// What the node must have on disk, unless its disk was rolled back.
+    checkpoints: Checkpoints,
+    /// After an accepted data loss: the address of the node's previous process. If that process still runs, cut off from the
+    /// control cluster, it acknowledges writes that are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    must_stop_addr: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
+}
 
-    pub(super) fn admit(self, state: &Metadata) -> Result<Write<RegisterRequest>, ApiError> {
-        if state.requires_splits() && self.later.splits != Some(true) {
-            return Err(ApiError::invalid(
-                "this cluster splits shards, and this data node can't: run vector-node 0.1.7 or later, or a node that is built on \
-                 `DataNode` of that version",
-            ));
-        }
-        Ok(self.write)
+/// `PUT /v1/nodes/{id}`.
+pub(crate) async fn register(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    Registration(write): Registration,
+) -> HandlerResult {
+    let id = node_id(&id)?;
+    check_not_ahead(&app, &id, write.body.seen.as_ref()).await?;
+    nodes::check_registration(&app.published(), &write.body)?;
+    if let Some(existence) = write.existence {
+        Box::pin(check_existence(&app, &write.caller, &id, existence, write.key.as_ref())).await?;
     }
+    // The state is a temporary, so that the request doesn't pin it while it waits for the commit.
+    let replaced = nodes::admit_store(&app.published(), &id, &write.body)?;
+    let lease_over = replaced.as_ref().and_then(|_| app.coordinator.lease_over(&id));
+    let (fence, lease_over_of) = lease_over.unzip();
+    let must_stop_addr = replaced.and_then(|store| store.must_stop_addr);
+    let caller = write.caller.or_node(&id);
+    let command = nodes::plan_registration(id.clone(), write.body, lease_over_of, write.if_match);
+    let proposed = app.propose_fenced(&caller, write.key, fence, command).await;
+    let (revision, answer) = proposed.map_err(|error| explain_loss(&app, &id, error))?;
+    let Answer::Registered { node: row } = answer else {
+        return Err(HttpError::unexpected("a registration"));
+    };
+    if let Some(addr) = &must_stop_addr {
+        tracing::warn!(
+            node = %row.id,
+            %addr,
+            "a data node registered with a new store and accepted the loss of data; stop its previous process, which may \
+             still acknowledge writes that will be lost"
+        );
+    }
+    let is_restored = app.state.borrow().restored().is_some();
+    if is_restored {
+        Box::pin(recovery::observe_registration(&app, &caller, &row.id, row.incarnation)).await?;
+    }
+    app.coordinator.observe_registration(&row.id, row.incarnation);
+    let state = app.published();
+    let founded = bootstrapped(&state)?;
+    let response = RegisterResponse {
+        node: rows::node_now(&app, &state, &row).node,
+        incarnation: row.incarnation,
+        lease_ms: founded.settings.lease_ms,
+        heartbeat_interval_ms: founded.settings.heartbeat_interval_ms,
+        generation: founded.generation,
+        revision,
+        assigned_revision: row.assigned_revision,
+    };
+    let checkpoints = app.coordinator.checkpoints_of(&row.id);
+    let registered = Registered { response, checkpoints, must_stop_addr, ignored: write.ignored };
+    response::tagged(row.revision, response::ok(revision, &registered))
+}
+
+/// Refuses a node that is ahead of the cluster, or that shares a shard with such a node.
+async fn check_not_ahead(app: &App, node: &NodeId, seen: Option<&SeenState>) -> Result<(), HttpError> {
+    // A new leader may not have applied everything yet, so only a linearizable read is proof.
+    if let Some(seen) = seen.filter(|seen| rollback::evidence(&app.published(), seen).is_some()) {
+        let state = Box::pin(app.linearizable_state()).await?;
+        if let Some(evidence) = rollback::evidence(&state, seen) {
+            app.nodes_ahead.observe(node, evidence, rollback::nodes_to_stop(&state, node));
+            return Err(rollback::refusal(node).into());
+        }
+    }
+    app.nodes_ahead.forget_refusal(node);
+    app.nodes_ahead.stopping(node).map_or(Ok(()), |ahead| Err(rollback::refusal(&ahead).into()))
+}
+
+/// Checks `If-Match: *` and `If-None-Match: *`, unless the request is a retry.
+async fn check_existence(
+    app: &App,
+    caller: &Caller,
+    id: &NodeId,
+    existence: Existence,
+    key: Option<&RequestKey>,
+) -> Result<(), HttpError> {
+    let state = app.linearizable_state().await?;
+    let Err(rejection) = nodes::check_existence(&state, id, existence) else { return Ok(()) };
+    if App::recorded_outcome(&state, key)?.is_some() {
+        return Ok(());
+    }
+    app.reject(caller, key.cloned(), rejection).await.map(drop)
+}
+
+fn explain_loss(app: &App, node: &NodeId, mut error: HttpError) -> HttpError {
+    if error.code == ErrorCode::Rejected(RejectionCode::LastCopy) {
+        error.detail =
+            newest_copy::explain_loss(&app.published(), app.leader_view().as_deref(), node, error.detail);
+    }
+    error
 }

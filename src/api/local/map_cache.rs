@@ -17,7 +17,7 @@ use flate2::write::GzEncoder;
 use ruvector_cluster_protocol::ids::Revision;
 use tokio::sync::watch;
 
-use crate::api::error::{ApiError, Code, bootstrapped};
+use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::coordinator::aside;
 use crate::metadata::{Metadata, view};
 
@@ -49,7 +49,7 @@ pub(crate) struct EncodedMap {
 }
 
 impl EncodedMap {
-    fn of(state: &Metadata) -> Result<Self, ApiError> {
+    fn of(state: &Metadata) -> Result<Self, HttpError> {
         bootstrapped(state)?;
         let mut json = serde_json::to_vec(&view::map(state)).map_err(failed)?;
         // The buffer grew by doubling, and may stay cached for a long time.
@@ -57,7 +57,7 @@ impl EncodedMap {
         Ok(Self { revision: state.revision(), json: json.into(), gzip: None })
     }
 
-    fn gzipped(self) -> Result<Self, ApiError> {
+    fn gzipped(self) -> Result<Self, HttpError> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(&self.json).map_err(failed)?;
         let mut gzip = encoder.finish().map_err(failed)?;
@@ -74,8 +74,8 @@ impl EncodedMap {
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> ApiError {
-    ApiError::new(Code::Internal, format!("cannot encode the map: {error}"))
+fn failed(error: impl std::fmt::Display) -> HttpError {
+    HttpError::new(ErrorCode::Internal, format!("cannot encode the map: {error}"))
 }
 
 /// The cache of the most recently requested map.
@@ -95,17 +95,17 @@ impl MapCache {
         revision: Revision,
         coding: Coding,
         published: &watch::Receiver<Arc<Metadata>>,
-    ) -> Result<EncodedMap, ApiError> {
+    ) -> Result<EncodedMap, HttpError> {
         self.encode_with(EncodedMap::of, revision, coding, published).await
     }
 
     async fn encode_with(
         &self,
-        encode: impl FnOnce(&Metadata) -> Result<EncodedMap, ApiError> + Send + 'static,
+        encode: impl FnOnce(&Metadata) -> Result<EncodedMap, HttpError> + Send + 'static,
         revision: Revision,
         coding: Coding,
         published: &watch::Receiver<Arc<Metadata>>,
-    ) -> Result<EncodedMap, ApiError> {
+    ) -> Result<EncodedMap, HttpError> {
         if let Some(cached) = self.cached_at(revision, coding) {
             return Ok(cached);
         }

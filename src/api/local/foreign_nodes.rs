@@ -12,21 +12,16 @@ use http::{HeaderMap, HeaderValue};
 use ruvector_cluster_protocol::control::{CLUSTER_ID, NODE_ID, RESTORED_FROM};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{HealthStatus, Lineage};
 use tokio::time::Instant;
 
-use crate::api::error::ExtendedError;
-use crate::api::handlers::resume::findings;
-use crate::health::Remedy;
+use crate::api::error::{ErrorCode, HttpError};
+use crate::health::foreign_nodes;
 use crate::metadata::Metadata;
-use crate::text::quoted;
 
 /// A rejected data node retries within seconds, so one that is silent for this long is gone.
 const RETAINED_FOR: Duration = Duration::from_secs(20);
 /// Bounds the memory that made-up node names can use.
 const MAX_RETAINED: usize = 1_000;
-/// The maximum number of foreign nodes that health lists.
-const MAX_LISTED: usize = 10;
 
 /// Recently rejected data nodes of other clusters.
 #[derive(Debug, Default)]
@@ -48,7 +43,7 @@ pub(crate) struct ClusterIdentity {
 
 impl ClusterIdentity {
     /// Returns `None` before the cluster is bootstrapped.
-    pub(super) fn of(state: &Metadata, request: &HeaderMap, cache: &OnceLock<HeaderValue>) -> Option<Self> {
+    pub(crate) fn of(state: &Metadata, request: &HeaderMap, cache: &OnceLock<HeaderValue>) -> Option<Self> {
         let value = |id: &str| HeaderValue::from_str(id).ok();
         let cluster_id = state.founded()?.cluster_id.as_str();
         let id = match cache.get().filter(|cached| cached.as_bytes() == cluster_id.as_bytes()) {
@@ -91,7 +86,7 @@ impl ForeignNodes {
         headers: &HeaderMap,
         own: Option<&ClusterIdentity>,
         is_credible: impl FnOnce() -> bool,
-    ) -> Result<(), ExtendedError> {
+    ) -> Result<(), HttpError> {
         let (Some(theirs), Some(own)) = (headers.get(CLUSTER_ID), own) else { return Ok(()) };
         if theirs == own.id || Some(theirs) == own.restored_from.as_ref() {
             return Ok(());
@@ -108,42 +103,20 @@ impl ForeignNodes {
                 }
             }
         }
-        Err(ExtendedError::other_cluster(format!(
+        let detail = format!(
             "this control node belongs to cluster {own}, but the request is for cluster {theirs}; nothing was done"
-        )))
+        );
+        Err(HttpError::new(ErrorCode::OtherCluster, detail))
     }
 
     /// Returns the health finding about foreign nodes, if there are any.
     pub(crate) fn finding(&self, state: &Metadata) -> Option<Finding> {
         let mut recent = self.recent();
         recent.retain(|_, foreign| !state.succeeds(&foreign.cluster));
-        let (_, ForeignNode { cluster, .. }) = recent.first_key_value()?;
-        let own = state.founded().filter(|_| state.is_suspended()).map(|own| Lineage::of(&own.cluster_id));
-        let is_related = |id: &&String| own.is_some_and(|own| own.origin == Lineage::of(id).origin);
-        if let Some(other) = recent.values().map(|foreign| &foreign.cluster).find(is_related) {
-            let nodes = recent.iter().filter(|(_, foreign)| foreign.cluster == *other);
-            return Some(findings::other_restore(
-                other,
-                &nodes.map(|(node, _)| node.clone()).collect::<Vec<_>>(),
-            ));
-        }
-        let names: Vec<&str> = recent.keys().take(MAX_LISTED).map(NodeId::as_str).collect();
-        let more = recent.len() - names.len();
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let detail = format!(
-            "these data nodes hold shard copies that belong to another cluster ({cluster}), so the nodes are rejected: \
-             {}{more}. If that cluster lost its control nodes, replace this cluster with a restore of that cluster's backup \
-             (`ruvector-cluster snapshot restore`). To discard the copies instead, start these data nodes with \
-             empty data directories",
-            names.join(", ")
-        );
-        let finding = Finding::new(HealthStatus::Healthy, "foreign_data_nodes", detail);
-        if own.is_some() && recent.keys().any(|node| state.node(node).is_some()) {
-            let advice = "The backup has nodes with these names. If that cluster is an earlier restore of this one, made by version \
-                          0.1.0, and only then, adopt its nodes";
-            return Some(finding.remedy(advice, &format!("cluster adopt {}", quoted(cluster))));
-        }
-        Some(finding.remedy("To see the steps of a restore", "snapshot restore --help"))
+        foreign_nodes::finding(
+            state,
+            &recent.iter().map(|(node, foreign)| (node, foreign.cluster.as_str())).collect(),
+        )
     }
 }
 
@@ -168,7 +141,7 @@ mod tests {
         assert_eq!(foreign_nodes.finding(&Metadata::new()), None);
         let refused = foreign_nodes.check(&request("c1", "d1"), Some(&own), || true).unwrap_err();
         assert_eq!(refused.problem("r").status, 421);
-        assert!(format!("{refused:?}").contains("other_cluster"), "{refused:?}");
+        assert_eq!(refused.problem("r").code, "other_cluster");
         let finding = foreign_nodes.finding(&Metadata::new()).unwrap().detail;
         assert!(finding.contains("c1") && finding.contains("d1") && finding.contains("backup"), "{finding}");
         tokio::time::advance(RETAINED_FOR).await;

@@ -1,18 +1,59 @@
 //! Describes the problems that `GET /v1/health` lists after a restore from a backup. The descriptions say which data nodes have
 //! not returned, which data nodes the cluster rejects, and what the operator should do next.
 
+use std::collections::BTreeSet;
+
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
-use crate::health::Remedy;
-use crate::health::state::{BACK, MISSING};
+use super::Remedy;
+use super::returns::Returns;
+use super::state::{BACK, MISSING};
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 use crate::text::{quoted, some};
 
 /// The codes of [`refused`] and [`other_restore`]. The resume waits for the nodes of both findings.
-pub(crate) const REFUSALS: [&str; 2] = ["data_nodes_refused", "other_restore"];
+const REFUSALS: [&str; 2] = ["data_nodes_refused", "other_restore"];
+
+/// Returns the leader's findings about a restore. `refusals` are the findings about the data nodes that the leader rejects.
+pub(crate) fn findings(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    returns: &Returns,
+    refusals: &[Finding],
+) -> Vec<Finding> {
+    if !state.is_suspended() {
+        return Vec::from_iter(stale_epochs(state, leader_view));
+    }
+    let mut missing = returns.unregistered(state, refused_nodes(refusals));
+    let away = state.nodes().filter(|row| {
+        !returns.has_returned(state, leader_view, row) || returns.awaits_roster(state, &row.id)
+    });
+    missing.extend(away.map(|row| row.id.clone()));
+    let wrong_disks = wrong_disks(state, leader_view);
+    missing.extend(wrong_disks.iter().flat_map(|finding| finding.nodes.iter().cloned()));
+    wrong_disks.into_iter().chain([progress(state, &Vec::from_iter(missing))]).collect()
+}
+
+/// Selects the findings that say why a control node rejects data nodes, without duplicates.
+pub(crate) fn refusals(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
+    let mut refusals = Vec::new();
+    for finding in findings {
+        let is_refusal = REFUSALS.contains(&&*finding.code) || finding.code == "foreign_data_nodes";
+        if is_refusal && !refusals.contains(&finding) {
+            refusals.push(finding);
+        }
+    }
+    refusals
+}
+
+/// Returns the rejected nodes that the resume waits for.
+pub(crate) fn refused_nodes(findings: &[Finding]) -> BTreeSet<NodeId> {
+    let refusals = findings.iter().filter(|finding| REFUSALS.contains(&&*finding.code));
+    refusals.flat_map(|finding| finding.nodes.iter().cloned()).collect()
+}
 
 /// Reports the nodes that are back with an empty disk, or with one that is older than the backup.
 pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
@@ -33,7 +74,7 @@ pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<
 }
 
 /// Returns the leader's finding for a suspended cluster.
-pub(crate) fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
+fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
     if missing.is_empty() {
         let detail = "all known data nodes have reported their copies".to_owned();
         return Finding::new(Unavailable, BACK, detail).remedy("Resume service", "cluster resume");
@@ -70,7 +111,7 @@ pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
 }
 
 /// Reports data nodes that belong to another, apparently later, restore of this cluster.
-pub(crate) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
+pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
     let detail = format!(
         "data nodes belong to another restore of this cluster: {}. That restore has the cluster id {cluster_id}, and a later \
          timestamp than this restore",
@@ -83,7 +124,7 @@ pub(crate) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
 }
 
 /// Reports primaries that have written under a higher epoch than their shard's. They ignore their assignment.
-pub(crate) fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     state.restored().filter(|restored| !restored.suspended)?;
     let stuck = state.shards().filter(|row| {
         let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));

@@ -12,8 +12,7 @@ use http::Uri;
 use percent_encoding::percent_decode_str;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 
-use super::{Extract, Incoming};
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
 
 /// The maximum wait of a long poll. nginx times out after 60 s, and the requests to the leader around the wait may take 15 s.
 pub(crate) const MAX_WAIT_MS: u64 = 45_000;
@@ -31,24 +30,18 @@ pub(crate) enum Consistency {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Params(Vec<(String, String)>);
 
-impl Extract for Params {
-    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
-        Self::of(&request.parts.uri)
-    }
-}
-
 impl Params {
     /// Parses the query of `uri`.
     ///
     /// # Errors
     /// 400 if the query is malformed.
-    pub(crate) fn of(uri: &Uri) -> Result<Self, ApiError> {
+    pub(crate) fn of(uri: &Uri) -> Result<Self, HttpError> {
         let query = uri.query().unwrap_or_default();
         if percent_decode_str(query).decode_utf8().is_err() {
-            return Err(ApiError::malformed("the query string is not UTF-8"));
+            return Err(HttpError::malformed("the query string is not UTF-8"));
         }
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
-            .map_err(|e| ApiError::malformed(format!("cannot parse the query string: {e}")))?;
+            .map_err(|e| HttpError::malformed(format!("cannot parse the query string: {e}")))?;
         Ok(Self(pairs))
     }
 
@@ -56,16 +49,16 @@ impl Params {
     ///
     /// # Errors
     /// 400 naming the parameter.
-    pub(crate) fn only(&self, names: &[&str]) -> Result<(), ApiError> {
+    pub(crate) fn only(&self, names: &[&str]) -> Result<(), HttpError> {
         for (at, (name, _)) in self.0.iter().enumerate() {
             if !names.contains(&name.as_str()) {
                 let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(ApiError::malformed(format!(
+                return Err(HttpError::malformed(format!(
                     "unknown query parameter `{name}`; this endpoint accepts: {known}"
                 )));
             }
             if self.0.iter().take(at).any(|(earlier, _)| earlier == name) {
-                return Err(ApiError::malformed(format!("query parameter `{name}` is given twice")));
+                return Err(HttpError::malformed(format!("query parameter `{name}` is given twice")));
             }
         }
         Ok(())
@@ -85,10 +78,15 @@ impl Params {
     ///
     /// # Errors
     /// 400 naming the parameter and what it should be.
-    pub(crate) fn parsed<T: std::str::FromStr>(&self, name: &str, what: &str) -> Result<Option<T>, ApiError> {
+    pub(crate) fn parsed<T: std::str::FromStr>(
+        &self,
+        name: &str,
+        what: &str,
+    ) -> Result<Option<T>, HttpError> {
         let parse = |text: &str| {
-            text.parse()
-                .map_err(|_| ApiError::malformed(format!("query parameter `{name}` is not {what}: {text:?}")))
+            text.parse().map_err(|_| {
+                HttpError::malformed(format!("query parameter `{name}` is not {what}: {text:?}"))
+            })
         };
         self.given(name).map(parse).transpose()
     }
@@ -97,7 +95,7 @@ impl Params {
     ///
     /// # Errors
     /// 400 naming the parameter.
-    pub(crate) fn integer(&self, name: &str) -> Result<Option<u64>, ApiError> {
+    pub(crate) fn integer(&self, name: &str) -> Result<Option<u64>, HttpError> {
         self.parsed(name, "a non-negative integer")
     }
 
@@ -105,7 +103,7 @@ impl Params {
     ///
     /// # Errors
     /// 400 naming the parameter.
-    pub(crate) fn switch(&self, name: &str) -> Result<bool, ApiError> {
+    pub(crate) fn switch(&self, name: &str) -> Result<bool, HttpError> {
         Ok(self.parsed(name, "true or false")?.unwrap_or(false))
     }
 
@@ -113,7 +111,7 @@ impl Params {
     ///
     /// # Errors
     /// 400 if it is not an integer.
-    pub(crate) fn wait(&self) -> Result<Duration, ApiError> {
+    pub(crate) fn wait(&self) -> Result<Duration, HttpError> {
         let ms = self.integer("wait_ms")?.unwrap_or(0).min(MAX_WAIT_MS);
         Ok(Duration::from_millis(ms))
     }
@@ -122,11 +120,11 @@ impl Params {
     ///
     /// # Errors
     /// 400 if it is neither `linearizable` nor `stale`.
-    pub(crate) fn consistency(&self) -> Result<Consistency, ApiError> {
+    pub(crate) fn consistency(&self) -> Result<Consistency, HttpError> {
         match self.text("consistency") {
             None | Some("" | "linearizable") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
-            Some(other) => Err(ApiError::malformed(format!(
+            Some(other) => Err(HttpError::malformed(format!(
                 "query parameter `consistency` must be `linearizable` or `stale`, not {other:?}"
             ))),
         }
@@ -137,16 +135,16 @@ impl Params {
 ///
 /// # Errors
 /// 400 if it is not a valid name.
-pub(crate) fn node_id(text: &str) -> Result<NodeId, ApiError> {
-    NodeId::new(text).map_err(|e| ApiError::malformed(e.to_string()))
+pub(crate) fn node_id(text: &str) -> Result<NodeId, HttpError> {
+    NodeId::new(text).map_err(|e| HttpError::malformed(e.to_string()))
 }
 
 /// Parses a shard number.
 ///
 /// # Errors
 /// 400 if it is not an integer.
-pub(crate) fn shard_id(text: &str) -> Result<ShardId, ApiError> {
-    let refuse = |_| ApiError::malformed(format!("a shard id must be a non-negative integer, not {text:?}"));
+pub(crate) fn shard_id(text: &str) -> Result<ShardId, HttpError> {
+    let refuse = |_| HttpError::malformed(format!("a shard id must be a non-negative integer, not {text:?}"));
     text.parse().map(ShardId).map_err(refuse)
 }
 

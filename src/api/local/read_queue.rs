@@ -1,5 +1,5 @@
 //! Queues reads on a follower. The reads wait until the follower sends its next batched message to the leader
-//! (`batched_reads.rs`). Each read requests one *row*: the record of a single data node, shard or migration.
+//! (`peers/batched_reads.rs`). Each read requests one *row*: the record of a single data node, shard or migration.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::error::ApiError;
-use crate::api::extract::parameters::{node_id, shard_id};
+use crate::api::error::HttpError;
+use crate::api::parameters::{node_id, shard_id};
 use crate::health::newest_copy::may_be_forced;
 use crate::metadata::Metadata;
 use crate::metadata::view::{NodeSoft, ShardSoft};
@@ -75,7 +75,7 @@ pub(crate) enum RowView {
 }
 
 /// The result of a queued read. `None` means that the whole request must be forwarded.
-pub(crate) type Outcome = Result<Option<RowView>, ApiError>;
+pub(crate) type Outcome = Result<Option<RowView>, HttpError>;
 
 /// A queued read and the channel for its result.
 pub(crate) type Reader = (Row, oneshot::Sender<Outcome>);

@@ -4,10 +4,10 @@ use axum::routing::MethodFilter;
 use ruvector_cluster_security::Need;
 use schemars::{Schema, SchemaGenerator};
 
-use crate::api::error::ApiError;
+use crate::api::error::HttpError;
 use crate::api::extract::{HandlerFuture, Incoming};
 use crate::api::limits::Place;
-use crate::api::openapi::shapes::Responses;
+use crate::api::shapes::Responses;
 
 /// One endpoint.
 #[derive(Clone, Copy, Debug)]
@@ -35,10 +35,18 @@ pub struct Route {
     pub(crate) describe_response: fn(&mut Responses<'_>),
     pub(crate) method_filter: MethodFilter,
     /// Extracts the handler's arguments and calls it.
-    pub(crate) handler: fn(&Incoming<'_>) -> Result<HandlerFuture, ApiError>,
+    pub(crate) handler: fn(&Incoming<'_>) -> Result<HandlerFuture, HttpError>,
 }
 
 impl Route {
+    /// Calls the handler.
+    ///
+    /// # Errors
+    /// 400 or 412 if an argument of the handler is invalid.
+    pub(crate) fn start(&self, request: &Incoming<'_>) -> Result<HandlerFuture, HttpError> {
+        (self.handler)(request)
+    }
+
     /// Returns whether requests have a JSON body.
     pub(crate) fn has_body(&self) -> bool {
         (self.body)() != std::any::type_name::<()>()

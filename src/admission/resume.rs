@@ -1,0 +1,160 @@
+//! Plans the commands that let a restored cluster serve again, and decides when that needs the operator's consent.
+//!
+//! [`plan_resume`] chooses the primaries. This module first decides whose reports it may use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ruvector_cluster_protocol::hashing::Cut;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use super::recovery::bounded_epoch;
+use crate::coordinator::{ResumePlan, cuts_to_restore, plan_resume};
+use crate::health::returns::Returns;
+use crate::health::{must_stop, restore};
+use crate::leader_view::LeaderView;
+use crate::metadata::{
+    Entry, Extension, MAX_BATCH, Metadata, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
+    apply_entry,
+};
+use crate::text::some;
+
+/// The maximum number of shards or nodes that a response lists.
+pub(crate) const MAX_LISTED: usize = 100;
+
+/// The body of `POST /v1/cluster/resume`: the client's `ResumeRequest` plus fields added since.
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "ResumeRequest")]
+pub(crate) struct ResumeOptions {
+    /// Returns the expected result without changing anything.
+    pub(crate) dry_run: bool,
+    /// Data nodes that will not come back. The cluster resumes without their reports.
+    pub(crate) without: Vec<NodeId>,
+    /// Resumes without the reports of any data node. Shards without a copy start empty.
+    pub(crate) accept_data_loss: bool,
+    /// Keeps the backup's tokens, although no data node could report which were revoked later.
+    pub(crate) keep_tokens: bool,
+}
+
+/// What a resume would do now.
+pub(crate) struct Survey {
+    /// Has only the nodes whose reports count.
+    leader_view: LeaderView,
+    /// The cuts that the backup lacks. The plan includes their shards.
+    cuts: Vec<Cut>,
+    pub(crate) plan: ResumePlan,
+    /// Why data nodes are rejected, or why their reports don't count.
+    pub(crate) refusals: Vec<Finding>,
+}
+
+impl Survey {
+    /// Plans the resume of a suspended cluster. `refusals` come from all control nodes.
+    pub(crate) fn new(
+        state: &Metadata,
+        mut leader_view: LeaderView,
+        returns: &Returns,
+        mut refusals: Vec<Finding>,
+        options: &ResumeOptions,
+    ) -> Self {
+        let without: BTreeSet<NodeId> = options.without.iter().cloned().collect();
+        // A node that has reported may have lost its key since, along with the token that authorized its signing.
+        let is_keyless = |node: &NodeId| {
+            state.security().key_of(node).is_none()
+                && refusals.iter().any(|finding| finding.nodes.contains(node))
+        };
+        let wrong_disks = restore::wrong_disks(state, &leader_view);
+        let has_wrong_disk = |node: &NodeId| wrong_disks.iter().any(|finding| finding.nodes.contains(node));
+        for row in state.nodes() {
+            let is_awaited = !options.accept_data_loss && !without.contains(&row.id);
+            if !returns.has_returned(state, &leader_view, row)
+                || is_keyless(&row.id)
+                || (is_awaited && (has_wrong_disk(&row.id) || returns.awaits_roster(state, &row.id)))
+            {
+                leader_view.nodes.remove(&row.id);
+            }
+        }
+        // The cuts are committed before the resume, so the plan needs a state that has them.
+        let (cuts, mut with_cuts) = (cuts_to_restore(state, &leader_view), state.clone());
+        for (command, index) in restoring(&cuts).zip(state.revision().0 + 1..) {
+            apply_entry(&mut with_cuts, index, 0, &Entry::new("coordinator", None, command));
+        }
+        let mut plan = plan_resume(&with_cuts, &leader_view, &without);
+        for node in returns.unregistered(state, restore::refused_nodes(&refusals)) {
+            if without.contains(&node) { &mut plan.without } else { &mut plan.missing }.push(node);
+        }
+        plan.missing.sort();
+        refusals.extend(wrong_disks);
+        Self { leader_view, cuts, plan, refusals }
+    }
+
+    /// Counts the full copies above the replication factor, which the resume drops.
+    pub(crate) fn count_surplus(&self, state: &Metadata) -> u64 {
+        let mut copies = BTreeMap::<_, usize>::new();
+        let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
+        for held in held.filter(|held| !held.filling) {
+            *copies.entry(held.id).or_default() += 1;
+        }
+        copies.values().map(|count| count.saturating_sub(state.replication_factor()) as u64).sum()
+    }
+
+    /// Returns the commands that precede the resume. They record the highest reported epoch, and the cuts that the backup lacks.
+    pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Extension> {
+        let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
+        let epoch = held.map(|held| held.epoch).chain(self.cuts.iter().map(|cut| cut.epoch)).max();
+        let epoch = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering());
+        let seen =
+            epoch.map(|epoch| Extension::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
+        seen.into_iter().chain(restoring(&self.cuts)).collect()
+    }
+}
+
+/// Returns the batches of the resume. There is at least one, and only the last ends the suspension.
+pub(crate) fn plan_batches(plan: &ResumePlan, options: &ResumeOptions) -> impl Iterator<Item = Resume> {
+    let batches = plan.batches();
+    let count = batches.len();
+    (1..).zip(batches).map(move |(number, choices)| Resume {
+        heard: plan.heard.clone(),
+        without: plan.without.clone(),
+        accept_data_loss: options.accept_data_loss,
+        choices: choices.to_vec(),
+        last: number == count,
+    })
+}
+
+fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Extension> {
+    cuts.chunks(MAX_BATCH).map(|cuts| Extension::Split(SplitCommand::Restore(cuts.to_vec())))
+}
+
+/// Returns why the resume needs the operator's explicit consent, if it does.
+pub(crate) fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOptions) -> Option<Rejection> {
+    let (code, detail) = if !plan.missing.is_empty() && !options.accept_data_loss {
+        let names: Vec<&str> = plan.missing.iter().take(MAX_LISTED).map(NodeId::as_str).collect();
+        let detail = format!(
+            "waiting for data nodes that have not reported their copies ({} in total): {}. Wait for them. If some of them \
+             will not come back, list those nodes in the field `without`, or set `accept_data_loss`",
+            plan.missing.len(),
+            names.join(", ")
+        );
+        (RejectionCode::NodesMissing, must_stop::with_warning(&detail, nodes_to_stop(plan)))
+    } else if !plan.unheld.is_empty() && !options.accept_data_loss {
+        let shards = some(&plan.unheld);
+        let detail = format!(
+            "no data node has a complete, up-to-date copy of these shards: {shards}. Bring back the nodes that held these \
+             shards, or set `accept_data_loss`"
+        );
+        (RejectionCode::LastCopy, must_stop::with_warning(&detail, nodes_to_stop(plan)))
+    } else if state.has_unconfirmed_tokens() && !options.keep_tokens {
+        let detail = "tokens or keys changed after the backup, and the data nodes run a version that can't report the changes. \
+                      Repeat each token revocation and each rekey that was done after the backup, then set `keep_tokens`";
+        (RejectionCode::Conflict, detail.to_owned())
+    } else {
+        return None;
+    };
+    Some(Rejection { code, detail })
+}
+
+/// Returns all absent nodes. The backup can't say which of them still serve, because `without_quorum` may have changed since.
+pub(crate) fn nodes_to_stop(plan: &ResumePlan) -> Vec<NodeId> {
+    plan.without.iter().chain(&plan.missing).cloned().collect()
+}

@@ -1,0 +1,46 @@
+//! Turns a change of the run-time settings into a command.
+
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::PatchSettingsRequest;
+
+use super::Refusal;
+use crate::metadata::{SettingsCommand, SplitPolicyChange};
+
+/// Returns the oldest command that can express the request.
+pub(crate) fn plan_change(
+    request: &PatchSettingsRequest,
+    if_match: Option<Revision>,
+) -> Result<SettingsCommand, Refusal> {
+    let PatchSettingsRequest { without_quorum, replication_factor, min_in_sync, memory_watermark, .. } =
+        *request;
+    // The command uses 0 for "off".
+    if request.split_bytes == Some(Some(0)) {
+        return Err(Refusal::invalid("field `split_bytes` must be above 0, or null to turn it off"));
+    }
+    let splits = SplitPolicyChange {
+        bytes: request.split_bytes.map(Option::unwrap_or_default),
+        hot: request.split_hot,
+        interval_ms: request.split_interval_ms,
+    };
+    let has_others = replication_factor.is_some()
+        || min_in_sync.is_some()
+        || memory_watermark.is_some()
+        || splits != SplitPolicyChange::default();
+    match (without_quorum, has_others) {
+        (None, false) => Err(Refusal::invalid(
+            "the request has no setting: set `replication_factor`, `min_in_sync`, `memory_watermark`, \
+             `split_bytes`, `split_hot` or `split_interval_ms`, or set `without_quorum` to `serve` \
+             or `stop`",
+        )),
+        // The older command also works during an upgrade.
+        (Some(value), false) => Ok(SettingsCommand::SetWithoutQuorum { value, if_match }),
+        (_, true) => Ok(SettingsCommand::Set {
+            without_quorum,
+            replication_factor,
+            min_in_sync,
+            memory_watermark,
+            splits,
+            if_match,
+        }),
+    }
+}

@@ -1,0 +1,53 @@
+//! Admits an operator's requests about one shard: a split, and a forced primary.
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::ShardDetails;
+
+use super::Refusal;
+use crate::coordinator::splits::{node_without_space, unable_nodes};
+use crate::health::{must_stop, newest_copy};
+use crate::leader_view::LeaderView;
+use crate::metadata::{Metadata, Rejection, RejectionCode, ShardRow};
+use crate::text::some;
+
+/// Returns whether the request could queue a new split. Otherwise the state machine's response is the accurate one.
+pub(crate) fn needs_split_check(state: &Metadata, shard: ShardId) -> bool {
+    state.split_of(shard).is_none() && !state.is_suspended()
+}
+
+/// Refuses a split unless the data nodes support it, and have the memory and the disk space for it.
+pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow) -> Result<(), Refusal> {
+    let id = shard.id;
+    if let Some(node) = view.node_without_memory(state, shard) {
+        return Err(Refusal::invalid(format!(
+            "{node} lacks the memory to split shard {id}: the halves must fit below memory_watermark"
+        )));
+    }
+    let unable = unable_nodes(state, view);
+    if !state.requires_splits() && !unable.is_empty() {
+        let detail = format!(
+            "these data nodes have not reported that they can split shards: {}. Upgrade them to 0.1.7 or later. A node that is \
+             built on `ShardHandler` can't split. If they or the leader have just started, retry",
+            some(&unable)
+        );
+        return Err(Refusal::Rejected(Rejection { code: RejectionCode::Conflict, detail }));
+    }
+    match node_without_space(view, shard) {
+        Some((node, amounts)) => {
+            Err(Refusal::invalid(format!("{node} lacks the disk space to split shard {id}: {amounts}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the refusal of a forced primary without `accept_data_loss`. It says what would be lost, if the shard exists.
+pub(crate) fn unconfirmed_force(shard: Option<&ShardDetails>) -> Refusal {
+    let mut detail = "forcing a primary loses every write that only other copies have: confirm with \
+                      \"accept_data_loss\": true"
+        .to_owned();
+    for sentence in shard.into_iter().flat_map(newest_copy::comparison) {
+        detail += &format!(". {}", sentence.trim_end_matches('.'));
+    }
+    let must_stop = shard.into_iter().flat_map(|shard| &shard.must_stop);
+    Refusal::Invalid(must_stop::with_warning(&detail, must_stop))
+}

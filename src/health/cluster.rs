@@ -1,0 +1,108 @@
+//! Assesses the whole cluster's health from three sources: the replicated state, the leader's report about the data nodes, and
+//! what the control nodes report about themselves.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::{DrainProgress, Finding, HealthReport, Moving};
+use ruvector_cluster_protocol::wire::{HealthStatus, Member};
+use serde::{Deserialize, Serialize};
+
+use super::certificates::{self, TlsReport};
+use super::control_links::ControlLinks;
+use super::storage_reports::StorageReports;
+use super::{control_nodes, damage, data_nodes, drains, newest_copy, splits, state};
+use crate::leader_view::{HeardOf, LeaderView, Now};
+use crate::metadata::Metadata;
+
+/// The leader's report about the data nodes. Followers fetch it, so its JSON must stay readable by released builds.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct LeaderReport {
+    #[serde(rename = "troubles")]
+    pub(crate) findings: Vec<Finding>,
+    /// Nodes that announced their shutdown and have not returned.
+    #[serde(default)]
+    pub(crate) stopped: Vec<NodeId>,
+    #[serde(default)]
+    pub(crate) moving: Moving,
+    /// How many data nodes can receive copies.
+    #[serde(rename = "takers")]
+    pub(crate) eligible_targets: Option<usize>,
+    /// Names the newest copies of unavailable shards.
+    pub(crate) newest_copies: Option<String>,
+}
+
+impl LeaderReport {
+    /// Builds the report from what the data nodes' heartbeats say.
+    pub(crate) fn new(
+        state: &Metadata,
+        leader_view: &LeaderView,
+        draining: &BTreeMap<NodeId, DrainProgress>,
+        storage: &StorageReports,
+        now: Now,
+    ) -> Self {
+        let mut findings = data_nodes::findings(state, leader_view);
+        findings.extend(data_nodes::behind(state, leader_view, now.wall_ms));
+        for (node, drain) in draining {
+            findings.extend(drains::stalled(state, node, &drain.blocked));
+        }
+        findings.extend(drains::stalled_migrations(state, leader_view, now));
+        findings.extend(splits::findings(state, leader_view, now));
+        findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
+        Self {
+            findings,
+            eligible_targets: Some(data_nodes::eligible_targets(state, leader_view)),
+            newest_copies: newest_copy::summary(state, leader_view, state.shards()),
+            stopped: data_nodes::stopped(state, leader_view),
+            moving: drains::moving(state, leader_view),
+        }
+    }
+}
+
+/// What is known about the control nodes.
+pub(crate) struct ControlCluster<'a> {
+    /// The leader, or the finding that says why there is none.
+    pub(crate) leader: Result<NodeId, Finding>,
+    pub(crate) members: &'a [Member],
+    pub(crate) links: &'a ControlLinks,
+    pub(crate) tls: &'a BTreeMap<&'a NodeId, &'a TlsReport>,
+}
+
+/// Assesses the cluster. `heard_of` comes from this control node's gossip.
+pub(crate) fn assess(
+    state: &Metadata,
+    ControlCluster { leader, members, links, tls }: ControlCluster<'_>,
+    from_leader: LeaderReport,
+    heard_of: HeardOf,
+    now_ms: u64,
+) -> HealthReport {
+    let heard_of = heard_of.without(&from_leader.stopped);
+    // Without the leader's count, only the replicated state can exclude a node.
+    let targets = from_leader
+        .eligible_targets
+        .unwrap_or_else(|| data_nodes::eligible_targets(state, &LeaderView::default()));
+    let reported = (from_leader.findings, targets);
+    let mut health =
+        state::assess(state, leader.as_ref().ok().cloned(), members, links, &heard_of, reported, now_ms);
+    let unavailable = health.reasons.iter_mut().find(|reason| reason.code == "shards_unavailable");
+    if let Some((reason, copies)) = unavailable.zip(from_leader.newest_copies) {
+        reason.detail += &format!("; {copies}");
+    }
+    // A rollback comes first, since it causes the other problems, and their remedies don't apply.
+    health.reasons.sort_by_key(|reason| reason.code != "nodes_ahead");
+    let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
+    health.extend(findings);
+    lost.extend(control_nodes::out_of_contact(health.leader.as_ref(), members));
+    health.failures_tolerated = control_nodes::failures_tolerated(members, &lost);
+    match leader {
+        Ok(_) => {
+            let most_voters = state.members().map_or(0, |row| row.most_voters);
+            health.extend(control_nodes::redundancy(members, health.failures_tolerated, most_voters));
+        }
+        Err(leaderless) => {
+            (health.status, health.failures_tolerated) = (HealthStatus::Unavailable, 0);
+            health.reasons.insert(0, leaderless);
+        }
+    }
+    health
+}
