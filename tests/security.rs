@@ -2,9 +2,9 @@
 
 mod bad_input;
 mod certificates;
+mod clients;
 mod clocks;
 mod embedded;
-mod load;
 mod restored;
 mod roles;
 mod rotation;

@@ -21,5 +21,5 @@ pub use data::DataNode;
 pub use http::Api;
 pub use ruvector_cluster_local::ports;
 pub use scripted::ScriptedNode;
-pub use wait::{DEADLINE, wait_for};
+pub use wait::{DEADLINE, wait_for, wait_for_writes};
 pub use watch::Watcher;

@@ -17,7 +17,7 @@ const MAX_FUNCTION_LINES: usize = 70;
 /// Which packages each package may name in its Cargo.toml, of those that the rules are about.
 /// The workspace's packages stand without their prefix `ruvector-cluster-`.
 const PACKAGES: &[(&str, &[&str])] = &[
-    (".", &["check", "client", "data-node", "protocol", "raft", "storage", "axum"]),
+    (".", &["check", "client", "data-node", "protocol", "raft", "storage", "witness", "axum"]),
     ("raft", &["openraft", "storage", "axum"]),
     ("storage", &["sled"]),
     ("crates/data-node", &["protocol"]),
@@ -25,7 +25,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("crates/process", &["axum"]),
     ("crates/protocol", &[]),
     ("crates/security", &[]),
-    ("crates/vector-node", &["data-node", "protocol", "axum"]),
+    ("crates/vector-node", &["data-node", "protocol", "witness", "axum"]),
     ("clients/rust", &["data-node", "protocol"]),
     ("examples/data-node", &["client", "data-node", "protocol", "axum"]),
     ("bench", &["ruvector-cluster", "check", "protocol", "witness", "axum"]),

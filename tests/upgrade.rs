@@ -4,11 +4,11 @@
 //! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
 
 mod clients;
-mod load;
 mod mixed;
 mod rolling;
 mod splits;
 mod stored;
+mod traffic;
 
 use std::path::{Path, PathBuf};
 

@@ -1,42 +1,45 @@
-//! The leader killed with SIGKILL under writes loses no acknowledged write.
+//! Killing the leader with SIGKILL under writes loses no acknowledged write.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ruvector_cluster_witness::balancer::{Balancer, Retry};
+use ruvector_cluster_witness::requests::Kind;
+use ruvector_cluster_witness::workload::{Pace, Turns, Workload};
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
-use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for, wait_for_writes};
 
-/// Writers at once.
+/// The number of concurrent writers.
 const WRITERS: usize = 4;
 /// Acknowledged writes before each kill.
 const WRITES: usize = 40;
+const RETRY: Retry = Retry::Until { timeout: DEADLINE, pause: Duration::from_millis(10) };
 
-/// Registers nodes without pause, each until it is acknowledged, under one Idempotency-Key.
-async fn write_on(writer: usize, apis: Vec<Api>, acknowledged: Arc<Mutex<BTreeSet<String>>>) {
-    for n in 0.. {
-        let name = format!("w{writer}-{n}");
-        let body = json!({"addr": "127.0.0.1:1", "store_id": format!("store-{name}")});
-        for attempt in 0.. {
-            let api = &apis[(writer + attempt) % apis.len()];
+/// Registers one data node after another. Retries each registration with the same idempotency key until it is acknowledged.
+async fn register_nodes(
+    nodes: Balancer<Api>,
+    writer: usize,
+    acknowledged: Arc<Mutex<BTreeSet<String>>>,
+    mut turns: Turns,
+) -> anyhow::Result<()> {
+    while let Some(n) = turns.next().await {
+        let name = &format!("w{writer}-{n}");
+        let body = &json!({"addr": "127.0.0.1:1", "store_id": format!("store-{name}")});
+        let attempt = |api: Api| async move {
             let key = [("Idempotency-Key", name.as_str())];
-            let answer = api.send("PUT", &format!("/v1/nodes/{name}"), &key, Some(&body)).await;
-            match answer {
-                Ok(answer) if answer.status == 200 => break,
-                Ok(answer) => assert!(
-                    [503, 504].contains(&answer.status),
-                    "a write under a killed leader was answered {} {}",
-                    answer.status,
-                    answer.body
-                ),
-                Err(_) => {}
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        acknowledged.lock().unwrap().insert(name);
+            let response = api.send("PUT", &format!("/v1/nodes/{name}"), &key, Some(body)).await?;
+            assert!(
+                [200, 503, 504].contains(&response.status),
+                "unexpected response to a write: {response:?}"
+            );
+            response.ok::<Value>()
+        };
+        nodes.send(Kind::Write, writer, attempt).await.map_err(anyhow::Error::msg)?;
+        acknowledged.lock().unwrap().insert(name.clone());
     }
+    Ok(())
 }
 
 async fn listed(api: &Api) -> Result<BTreeSet<String>, String> {
@@ -59,17 +62,14 @@ async fn a_leader_killed_under_writes_loses_no_acknowledged_write() {
     let mut cluster = ControlCluster::start_with(Options::default().shards(1)).await;
     let apis: Vec<Api> = (0..cluster.len()).map(|node| cluster.api(node)).collect();
     let acknowledged = Arc::new(Mutex::new(BTreeSet::new()));
-    let mut writers = JoinSet::new();
+    let (nodes, mut writers) = (Balancer::new(apis, RETRY), Workload::default());
     for writer in 0..WRITERS {
-        writers.spawn(write_on(writer, apis.clone(), Arc::clone(&acknowledged)));
+        writers.spawn(Pace::Unpaced, |turns| {
+            register_nodes(nodes.clone(), writer, Arc::clone(&acknowledged), turns)
+        });
     }
     for kill in 1..=3 {
-        let enough = acknowledged.lock().unwrap().len() + WRITES;
-        wait_for(&format!("{enough} acknowledged writes"), DEADLINE, async || {
-            let count = acknowledged.lock().unwrap().len();
-            if count >= enough { Ok(()) } else { Err(count) }
-        })
-        .await;
+        wait_for_writes(nodes.log(), WRITES).await;
         let leader = cluster.wait_for_leader().await;
         let killed = tokio::time::Instant::now();
         cluster.kill(leader);
@@ -83,7 +83,7 @@ async fn a_leader_killed_under_writes_loses_no_acknowledged_write() {
         cluster.spawn(leader);
         cluster.wait_for_leader().await;
     }
-    writers.shutdown().await;
+    writers.stop().await.unwrap();
     let before = acknowledged.lock().unwrap().clone();
     for node in 0..cluster.len() {
         let found = wait_for("the nodes", DEADLINE, async || listed(&cluster.api(node)).await).await;

@@ -1,13 +1,12 @@
 //! Membership changes while the cluster serves: a dead member is replaced, a node with an empty directory joins, and a removed
 //! node reports its removal.
 
-use std::sync::{Arc, Mutex};
-
 use ruvector_cluster_protocol::wire::{Member, MemberRole};
+use ruvector_cluster_witness::balancer::{Balancer, Operation, Retry};
+use ruvector_cluster_witness::workload::{Pace, Turns, Workload};
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
 
-use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for, wait_for_writes};
 
 #[derive(serde::Deserialize)]
 struct MemberList {
@@ -33,37 +32,15 @@ async fn wait_for_roles(api: &Api, voters: &[&str], learners: &[&str], (fewest, 
     .await;
 }
 
-/// Registers nodes without pause, each tried once more where it fails, at nodes that stay.
-fn write_on(apis: Vec<Api>) -> (JoinHandle<()>, Arc<Mutex<usize>>) {
-    let acknowledged = Arc::new(Mutex::new(0));
-    let counted = Arc::clone(&acknowledged);
-    let writing = tokio::spawn(async move {
-        for n in 0_usize.. {
-            let body = json!({"addr": "127.0.0.1:1", "store_id": format!("store-{n}")});
-            let mut answers = Vec::new();
-            for attempt in 0..2 {
-                let api = &apis[(n + attempt) % apis.len()];
-                let key = format!("w{n}");
-                let path = format!("/v1/nodes/w{n}");
-                answers.push(api.send("PUT", &path, &[("Idempotency-Key", &key)], Some(&body)).await);
-                if matches!(answers.last(), Some(Ok(answer)) if answer.status == 200) {
-                    break;
-                }
-            }
-            assert!(matches!(answers.last(), Some(Ok(answer)) if answer.status == 200), "{answers:?}");
-            *counted.lock().unwrap() += 1;
-        }
-    });
-    (writing, acknowledged)
-}
-
-async fn wait_for_writes(acknowledged: &Mutex<usize>) {
-    let enough = *acknowledged.lock().unwrap() + 20;
-    wait_for("writes to go on", DEADLINE, async || {
-        let count = *acknowledged.lock().unwrap();
-        if count >= enough { Ok(()) } else { Err(count) }
-    })
-    .await;
+/// Registers one data node after another. A retry has the same idempotency key.
+async fn register_nodes(nodes: Balancer<Api>, mut turns: Turns) -> anyhow::Result<()> {
+    while let Some(n) = turns.next().await {
+        let body = json!({"addr": "127.0.0.1:1", "store_id": format!("store-{n}")});
+        nodes
+            .request(n, Operation::write("PUT", format!("/v1/nodes/w{n}"), body).with_key(format!("w{n}")))
+            .await;
+    }
+    Ok(())
 }
 
 /// Waits until a control node says of itself, in `/readyz`, that it was removed.
@@ -101,8 +78,10 @@ async fn a_dead_voter_is_replaced_under_writes_and_refuses_to_start_when_it_is_b
     let mut cluster = ControlCluster::start_with(options).await;
     let leader = cluster.wait_for_leader().await;
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (writing, acknowledged) = write_on(vec![cluster.api(leader), cluster.api(other)]);
-    wait_for_writes(&acknowledged).await;
+    let survivors = Balancer::new(vec![cluster.api(leader), cluster.api(other)], Retry::Once);
+    let mut writer = Workload::default();
+    writer.spawn(Pace::Unpaced, |turns| register_nodes(survivors.clone(), turns));
+    wait_for_writes(survivors.log(), 20).await;
     cluster.kill(dead);
     let new = cluster.add();
     cluster.spawn(new);
@@ -119,15 +98,15 @@ async fn a_dead_voter_is_replaced_under_writes_and_refuses_to_start_when_it_is_b
     let voters: Vec<&str> = voters.iter().map(String::as_str).collect();
     // Four vote while the joint change is under way; never two.
     wait_for_roles(&api, &voters, &[], (3, 4)).await;
-    wait_for_writes(&acknowledged).await;
+    wait_for_writes(survivors.log(), 20).await;
 
     // With the directory it had, in which it is a voter.
     cluster.spawn(dead);
     refuses_to_start(&mut cluster, dead).await;
-    wait_for_writes(&acknowledged).await;
+    wait_for_writes(survivors.log(), 20).await;
     wait_for_roles(&api, &voters, &[], (3, 3)).await;
-    writing.abort();
-    assert!(writing.await.unwrap_err().is_cancelled(), "a writer met an error twice");
+    writer.stop().await.unwrap();
+    assert_eq!(survivors.log().errors(), Vec::<String>::new(), "a write failed twice");
 }
 
 /// The new node can't join by itself, since its address belongs to a member. The leader must still accept it as a replacement.

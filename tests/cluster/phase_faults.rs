@@ -8,13 +8,13 @@
 //! - Every acknowledged vector is found, and the cluster has kept accepting writes.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::wire::{Migration, Phase, Shard, ShardMap};
+use ruvector_cluster_witness::balancer::{Balancer, Operation, Retry};
+use ruvector_cluster_witness::workload::{Pace, Turns, Workload};
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::support::data::DIMENSIONS;
@@ -80,43 +80,13 @@ fn held_back<'a>(
     }
 }
 
-/// A writer that never pauses; it writes a vector until it is taken.
-struct Writer {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicUsize>,
-    task: JoinHandle<()>,
-}
-
-impl Writer {
-    fn start(apis: Vec<Api>) -> Self {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (stopped, done) = (stop.clone(), acknowledged.clone());
-        let task = tokio::spawn(async move {
-            for n in 0.. {
-                let body = json!({"points": [{"id": format!("v{n}"), "vector": vector(n)}]});
-                let mut tries = apis.iter().cycle();
-                while tries.next().unwrap().post_as::<Value>("/v1/vectors", &body).await.is_err() {
-                    tokio::time::sleep(PAUSE).await;
-                }
-                done.store(n + 1, Ordering::SeqCst);
-                if stopped.load(Ordering::SeqCst) {
-                    return;
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        });
-        Self { stop, acknowledged, task }
+/// Writes the vectors `v0`, `v1` and so on. Retries each until it is acknowledged.
+async fn write_vectors(nodes: Balancer<Api>, mut turns: Turns) -> anyhow::Result<()> {
+    while let Some(n) = turns.next().await {
+        let write = Operation::write_point(json!({"id": format!("v{n}"), "vector": vector(n)}));
+        anyhow::ensure!(nodes.request(0, write).await.is_some(), "{:?}", nodes.log().errors());
     }
-
-    fn count(&self) -> usize {
-        self.acknowledged.load(Ordering::SeqCst)
-    }
-
-    async fn end(self) -> usize {
-        self.stop.store(true, Ordering::SeqCst);
-        self.task.await.unwrap();
-        self.acknowledged.load(Ordering::SeqCst)
-    }
+    Ok(())
 }
 
 fn vector(n: usize) -> [f32; DIMENSIONS] {
@@ -324,19 +294,22 @@ impl World {
 /// Every phase under each of `faults`, while a writer goes on; afterwards every acknowledged vector is there.
 async fn run_all(faults: &[Dies], phases: &[Phase]) {
     let mut world = World::start().await;
-    let writer = Writer::start(world.nodes.iter().map(DataNode::api).collect());
+    let retry = Retry::Until { timeout: DEADLINE * 10, pause: PAUSE };
+    let nodes = Balancer::new(world.nodes.iter().map(DataNode::api).collect(), retry);
+    let mut writer = Workload::default();
+    writer.spawn(Pace::Pause(PAUSE), |turns| write_vectors(nodes.clone(), turns));
     for phase in phases {
         for dies in faults {
-            let before = writer.count();
+            let before = nodes.log().total();
             world.run(*phase, *dies).await;
             wait_for("writes to go on", DEADLINE, async || {
-                if writer.count() > before { Ok(()) } else { Err("none was taken") }
+                if nodes.log().total() > before { Ok(()) } else { Err("none was acknowledged") }
             })
             .await;
         }
     }
-    let written = writer.end().await;
-    for n in 0..written {
+    writer.stop().await.unwrap();
+    for n in 0..nodes.log().total() {
         let node = &world.nodes[n % world.nodes.len()];
         let found =
             wait_for(&format!("vector v{n}"), DEADLINE, async || node.read(&format!("v{n}")).await).await;

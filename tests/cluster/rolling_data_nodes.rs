@@ -1,59 +1,36 @@
 //! All data nodes are restarted, one after the other, under writes, by a script that waits for health between them.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::wire::{Health, HealthReason, HealthStatus, MapShard, ShardMap};
+use ruvector_cluster_witness::balancer::{Balancer, Operation, Retry};
+use ruvector_cluster_witness::requests::RequestLog;
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for, wait_for_writes};
 
-/// Writers at once.
+/// The number of concurrent writers.
 const WRITERS: usize = 4;
 
-/// What the writers saw.
-#[derive(Default)]
-struct Seen {
-    acknowledged: usize,
-    /// The longest that a write took, its repetition included, since this was last asked.
-    slowest: Duration,
-    /// Writes that were repeated, and why.
-    repeated: Vec<String>,
-    /// Writes that met an error twice.
-    failed: Vec<String>,
-}
+/// The number of writes that show that the cluster still serves.
+const WRITES: usize = 20 * WRITERS;
 
-/// Writes without pause, each vector through the next data node, and where that fails once more through the one behind it.
-async fn write_on(writer: usize, apis: Vec<Api>, seen: Arc<Mutex<Seen>>) {
-    for n in 0.. {
-        let vector = json!({"id": format!("w{writer}-{n}"), "vector": [writer, n, 0, 1]});
-        let body = json!({"points": [vector]});
-        let write = async |attempt: usize| {
-            let api = &apis[(writer + n + attempt) % apis.len()];
-            api.post_as::<Value>("/v1/vectors", &body).await.map_err(|why| format!("{}: {why}", api.base()))
-        };
-        let begun = Instant::now();
-        let first = write(0).await;
-        let answered = if first.is_ok() { Ok(()) } else { write(1).await.map(|_| ()) };
-        let mut seen = seen.lock().unwrap();
-        seen.slowest = seen.slowest.max(begun.elapsed());
-        seen.repeated.extend(first.err());
-        match answered {
-            Ok(()) => seen.acknowledged += 1,
-            Err(why) => seen.failed.push(why),
-        }
+/// Starts writers that send each vector to the next data node, without pausing, and retry once.
+fn start_writers(count: usize, apis: Vec<Api>) -> (Workload, RequestLog) {
+    let (nodes, mut writers) = (Balancer::new(apis, Retry::Once), Workload::default());
+    for writer in 0..count {
+        let nodes = nodes.clone();
+        writers.spawn(Pace::Unpaced, async move |mut turns| {
+            while let Some(n) = turns.next().await {
+                let point = json!({"id": format!("w{writer}-{n}"), "vector": [writer, n, 0, 1]});
+                nodes.request(writer + n, Operation::write_point(point)).await;
+            }
+            Ok(())
+        });
     }
-}
-
-async fn wait_for_writes(seen: &Mutex<Seen>) {
-    let enough = seen.lock().unwrap().acknowledged + 20 * WRITERS;
-    wait_for("writes to go on", DEADLINE, async || {
-        let count = seen.lock().unwrap().acknowledged;
-        if count >= enough { Ok(()) } else { Err(format!("{count} of {enough}")) }
-    })
-    .await;
+    (writers, nodes.log().clone())
 }
 
 /// Whether every control node says that the node is missing, and nobody waits for it.
@@ -95,12 +72,8 @@ async fn start_with_long_lease(count: usize, shards: u32) -> (ControlCluster, [D
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_that_stalls_while_it_hands_over_fails_no_write() {
     let (cluster, [slow, gateway, _third]) = start_with_long_lease(1, 24).await;
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let mut writers = JoinSet::new();
-    for writer in 0..3 * WRITERS {
-        writers.spawn(write_on(writer, vec![gateway.api()], Arc::clone(&seen)));
-    }
-    wait_for_writes(&seen).await;
+    let (writers, log) = start_writers(3 * WRITERS, vec![gateway.api()]);
+    wait_for_writes(&log, WRITES).await;
     let maintenance = json!({"duration_ms": 600_000});
     cluster.any().post_as::<Value>("/v1/nodes/d1/maintenance", &maintenance).await.unwrap();
     wait_for("d1 to hand over", DEADLINE * 2, async || {
@@ -112,9 +85,9 @@ async fn a_primary_that_stalls_while_it_hands_over_fails_no_write() {
         if node["primaries"] == 0 { Ok(()) } else { Err(node.to_string()) }
     })
     .await;
-    wait_for_writes(&seen).await;
-    writers.shutdown().await;
-    assert_eq!(seen.lock().unwrap().repeated, Vec::<String>::new());
+    wait_for_writes(&log, WRITES).await;
+    writers.stop().await.unwrap();
+    assert!(log.failures().is_empty(), "{:#?}", log.failures());
 }
 
 /// Writes stalled, and health was `healthy` until the lease had run out: the script stopped the next node too early. The lease outlasts
@@ -122,15 +95,9 @@ async fn a_primary_that_stalls_while_it_hands_over_fails_no_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_data_nodes_by_health_fails_and_stalls_no_write() {
     let (cluster, mut nodes) = start_with_long_lease(3, 12).await;
-    let apis: Vec<Api> = nodes.iter().map(DataNode::api).collect();
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let mut writers = JoinSet::new();
-    for writer in 0..WRITERS {
-        writers.spawn(write_on(writer, apis.clone(), Arc::clone(&seen)));
-    }
+    let (writers, log) = start_writers(WRITERS, nodes.iter().map(DataNode::api).collect());
     for node in &mut nodes {
-        wait_for_writes(&seen).await;
-        seen.lock().unwrap().slowest = Duration::ZERO;
+        wait_for_writes(&log, WRITES).await;
         let begun = Instant::now();
         node.stop().await;
         let stopped = begun.elapsed();
@@ -141,17 +108,21 @@ async fn a_rolling_restart_of_data_nodes_by_health_fails_and_stalls_no_write() {
         assert_eq!((healthy.status, healthy.healthy_nodes), (HealthStatus::Healthy, 3), "{healthy:?}");
         let map: ShardMap = cluster.map().await;
         assert!(map.shards.iter().all(|row| row.in_sync.len() == 3), "{map:?}");
-        wait_for_writes(&seen).await;
-        let slowest = seen.lock().unwrap().slowest;
+        wait_for_writes(&log, WRITES).await;
+        let slowest = log.max_latency(begun..);
         println!(
             "{} stopped in {stopped:?}, healthy after {:?}; slowest write {slowest:?}",
             node.name(),
             begun.elapsed()
         );
     }
-    writers.shutdown().await;
-    let seen = seen.lock().unwrap();
-    let refused = seen.repeated.iter().filter(|why| why.contains("ConnectionRefused")).count();
-    println!("{} writes, {} repeated, {refused} as nobody listened", seen.acknowledged, seen.repeated.len());
-    assert!(seen.failed.is_empty(), "{:#?}", seen.failed);
+    writers.stop().await.unwrap();
+    let failures = log.failures();
+    let refused = failures.iter().filter(|failure| failure.description.contains("ConnectionRefused")).count();
+    println!(
+        "{} writes, {} retries, {refused} of them after a refused connection",
+        log.total(),
+        failures.len()
+    );
+    assert_eq!(log.errors(), Vec::<String>::new());
 }

@@ -1,69 +1,26 @@
-//! All control nodes are restarted, one after the other, under writes: a client that retries once sees no error.
+//! Restarts all control nodes one after another, under writes. A client that retries once sees no error.
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
+use ruvector_cluster_witness::balancer::{Balancer, Operation, Retry};
+use ruvector_cluster_witness::workload::{Pace, Turns, Workload};
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::support::http::Answer;
-use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for, wait_for_writes};
 
-/// Writers at once.
+/// The number of concurrent writers.
 const WRITERS: usize = 8;
 
-/// What the writers saw.
-#[derive(Default)]
-struct Seen {
-    /// When a write was acknowledged.
-    acknowledged: Vec<Instant>,
-    /// Writes that were repeated, and why.
-    retried: Vec<String>,
-    /// Writes that met an error twice.
-    failed: Vec<String>,
-}
-
-impl Seen {
-    /// The longest time without an acknowledged write since `from`, and when it began.
-    fn longest_pause(&self, from: Instant) -> (Duration, Duration) {
-        let since: Vec<Instant> = self.acknowledged.iter().copied().filter(|at| *at >= from).collect();
-        let pauses = since.windows(2).map(|pair| (pair[1] - pair[0], pair[0] - from));
-        pauses.max().unwrap_or_default()
+/// Edits a node's labels through each control node in turn. A retry has the same idempotency key.
+async fn edit_labels(nodes: Balancer<Api>, writer: usize, mut turns: Turns) -> anyhow::Result<()> {
+    while let Some(n) = turns.next().await {
+        let edit = Operation::write(
+            "PATCH",
+            format!("/v1/nodes/d{writer}"),
+            json!({"labels": {"n": n.to_string()}}),
+        );
+        nodes.request(writer + n, edit.with_key(format!("{writer}-{n}"))).await;
     }
-}
-
-fn judge(answer: Result<Answer, String>) -> Result<(), String> {
-    match answer {
-        Ok(answer) if answer.status == 200 => Ok(()),
-        Ok(answer) => Err(format!("{} {}", answer.status, answer.body)),
-        Err(error) => Err(error),
-    }
-}
-
-/// Edits a node's labels without pause, each time through the next control node, and where that fails once more through the one
-/// behind it, under the same key.
-async fn write_on(writer: usize, apis: Vec<Api>, seen: Arc<Mutex<Seen>>) {
-    let path = format!("/v1/nodes/d{writer}");
-    for n in 0.. {
-        let (key, body) = (format!("{writer}-{n}"), json!({"labels": {"n": n.to_string()}}));
-        let write = async |attempt: usize| {
-            let api = &apis[(writer + n + attempt) % apis.len()];
-            let headers = [("Idempotency-Key", key.as_str())];
-            judge(api.send("PATCH", &path, &headers, Some(&body)).await)
-                .map_err(|e| format!("{}: {e}", api.base()))
-        };
-        if let Err(first) = write(0).await {
-            let again = write(1).await;
-            let mut seen = seen.lock().unwrap();
-            seen.retried.push(first.clone());
-            if let Err(second) = again {
-                seen.failed.push(format!("{first}, then {second}"));
-                continue;
-            }
-        }
-        seen.lock().unwrap().acknowledged.push(Instant::now());
-    }
+    Ok(())
 }
 
 async fn restart(cluster: &mut ControlCluster, node: usize) {
@@ -71,17 +28,8 @@ async fn restart(cluster: &mut ControlCluster, node: usize) {
     cluster.forget(node);
     cluster.spawn(node);
     let api = cluster.api(node);
-    wait_for("it to be back", DEADLINE, async || api.get("/readyz").await?.ok::<Value>()).await;
+    wait_for("the node to be ready", DEADLINE, async || api.get("/readyz").await?.ok::<Value>()).await;
     cluster.wait_for_leader().await;
-}
-
-async fn wait_for_writes(seen: &Mutex<Seen>) {
-    let enough = seen.lock().unwrap().acknowledged.len() + 10 * WRITERS;
-    wait_for("writes to go on", DEADLINE, async || {
-        let count = seen.lock().unwrap().acknowledged.len();
-        if count >= enough { Ok(()) } else { Err(format!("{count} of {enough}")) }
-    })
-    .await;
 }
 
 /// The pauses are printed and not asserted, since a machine that runs other tests may hold a process up for longer.
@@ -94,33 +42,32 @@ async fn a_client_with_one_retry_sees_no_error_while_all_control_nodes_restart()
         let path = format!("/v1/nodes/d{writer}");
         wait_for("a registration", DEADLINE, async || apis[0].put_as::<Value>(&path, &body).await).await;
     }
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let mut writers = JoinSet::new();
+    let (nodes, mut writers) = (Balancer::new(apis, Retry::Once), Workload::default());
     for writer in 0..WRITERS {
-        writers.spawn(write_on(writer, apis.clone(), Arc::clone(&seen)));
+        writers.spawn(Pace::Unpaced, |turns| edit_labels(nodes.clone(), writer, turns));
     }
-    // As it is to be done: the leader last.
+    let log = nodes.log();
+    // The documented order restarts the leader last.
     let last = cluster.wait_for_leader().await;
     for node in [(last + 1) % 3, (last + 2) % 3, last] {
-        wait_for_writes(&seen).await;
+        wait_for_writes(log, 10 * WRITERS).await;
         let leads = cluster.wait_for_leader().await == node;
         let begun = Instant::now();
         restart(&mut cluster, node).await;
-        wait_for_writes(&seen).await;
-        let seen = seen.lock().unwrap();
-        let (pause, at) = seen.longest_pause(begun);
+        wait_for_writes(log, 10 * WRITERS).await;
+        let (pause, at) = log.longest_gap(begun..).map(|(pause, at)| (pause, at - begun)).unwrap();
         println!(
             "n{} restarted (leader: {leads}): writes paused for {pause:?}, {at:?} after SIGTERM",
             node + 1
         );
     }
-    writers.shutdown().await;
-    let seen = seen.lock().unwrap();
-    let refused = seen.retried.iter().filter(|why| why.contains("ConnectionRefused")).count();
+    writers.stop().await.unwrap();
+    let failures = log.failures();
+    let refused = failures.iter().filter(|failure| failure.description.contains("ConnectionRefused")).count();
     println!(
-        "{} writes, {} tried again, {refused} as nobody listened",
-        seen.acknowledged.len(),
-        seen.retried.len()
+        "{} writes, {} retries, {refused} of them after a refused connection",
+        log.total(),
+        failures.len()
     );
-    assert!(seen.failed.is_empty(), "{:#?}", seen.failed);
+    assert_eq!(log.errors(), Vec::<String>::new());
 }

@@ -1,8 +1,9 @@
 //! CA, certificates, gossip keys and tokens are replaced while all nodes run.
 
 use ruvector_cluster_security::{Credentials, NodeKind, REREAD_EVERY, Stage};
+use ruvector_cluster_witness::balancer::Retry;
 
-use crate::security::load::Load;
+use crate::security::clients::Clients;
 use crate::security::world::{World, api, wait_for_status};
 use crate::support::{DEADLINE, wait_for};
 
@@ -24,7 +25,7 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     }
     world.add_data_nodes(3).await;
     world.cluster.wait_for_healthy(3).await;
-    let load = Load::start(&world, Some(&token_known_to_all(&world, "app").await), 0);
+    let clients = Clients::start(&world, Some(&token_known_to_all(&world, "app").await), Retry::Never);
     let (lost, stale) = (world.control_certificate(), world.create("stale", "reader").await);
     let open_connection = api(&world.cluster.peer_addr(0), NodeKind::Control, Some(&lost));
     open_connection.get("/").await.unwrap();
@@ -48,12 +49,12 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
             }
             copy_to(&world, node);
             world.wait_for_log(&format!("n{}", node + 1), &["a new certificate", ca]).await;
-            load.goes_on(command).await;
+            clients.assert_served(command).await;
         }
         world.insist("security refresh admin.json join.json app.json --security-dir control").await;
         // Clients look at their files this often, and tell nobody.
         tokio::time::sleep(REREAD_EVERY).await;
-        load.goes_on("refresh").await;
+        clients.assert_served("refresh").await;
     }
     world
         .wait_for_all("the new CA alone", |report| report.stage == Stage { generation: 2, finished: true })
@@ -61,10 +62,10 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     token_known_to_all(&world, "next").await;
     std::fs::rename(world.file("next.json"), world.file("app.json")).unwrap();
     tokio::time::sleep(REREAD_EVERY).await;
-    load.goes_on("a new token").await;
+    clients.assert_served("a new token").await;
     world.run("tokens revoke app").await.ok();
-    load.goes_on("the revocation").await;
-    drop(load);
+    clients.assert_served("the revocation").await;
+    drop(clients);
     // A node that never had the old gossip key is heard, and hears.
     world.add_data_nodes(1).await;
     world.wait_for_page("/metrics", &["gossip_members{kind=\"data\"} 4"]).await;

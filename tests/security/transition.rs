@@ -4,9 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
+use ruvector_cluster_witness::balancer::Retry;
 use serde_json::json;
 
-use crate::security::load::Load;
+use crate::security::clients::Clients;
 use crate::security::world::{World, wait_for_status};
 use crate::support::process::program;
 use crate::support::{Api, DEADLINE, DataNode};
@@ -25,13 +26,13 @@ async fn restart_control(world: &mut World, node: usize, spawn: fn(&mut World, u
 
 async fn restart_all(
     world: &mut World,
-    load: &Load,
+    clients: &Clients,
     control: fn(&mut World, usize),
     data: fn(&mut World, usize),
 ) {
     for node in 0..3 {
         restart_control(world, node, control).await;
-        load.goes_on("a control node's restart").await;
+        clients.assert_served("a control node's restart").await;
     }
     for node in 0..3 {
         let path = format!("/v1/nodes/d{}", node + 1);
@@ -40,7 +41,7 @@ async fn restart_all(
         data(world, node);
         world.wait_for_page(&path, &[&format!("\"incarnation\":{}", run + 1)]).await;
         world.cluster.wait_for_healthy(3).await;
-        load.goes_on("a data node's restart").await;
+        clients.assert_served("a data node's restart").await;
     }
 }
 
@@ -54,15 +55,20 @@ async fn an_open_cluster_becomes_secure_and_no_request_fails_twice() {
         world.nodes[node].spawn_program(&first("vector-node"), &[]);
     }
     world.cluster.wait_for_healthy(3).await;
-    let load = Load::start(&world, None, 1);
-    load.goes_on("the start").await;
+    let clients = Clients::start(&world, None, Retry::Once);
+    clients.assert_served("the start").await;
     if released("vector-node").is_some() {
-        restart_all(&mut world, &load, |world, n| world.cluster.spawn(n), |world, n| world.nodes[n].spawn())
-            .await;
+        restart_all(
+            &mut world,
+            &clients,
+            |world, n| world.cluster.spawn(n),
+            |world, n| world.nodes[n].spawn(),
+        )
+        .await;
     }
     restart_all(
         &mut world,
-        &load,
+        &clients,
         |world, n| world.spawn_control(n, &[]),
         |world, n| world.spawn_data(n, "join"),
     )
@@ -81,10 +87,10 @@ async fn an_open_cluster_becomes_secure_and_no_request_fails_twice() {
     world.run("security enforce").await.fails(1, &["127.0.0.1", "without TLS", "--anyway"]);
     world.ask_as("admin");
     world.wait_for_page("/v1/security", &["at control node n1", "at data node d1"]).await;
-    load.switch_to(&world, &world.holder("admin"));
+    clients.switch_to(&world, &world.holder("admin"));
     world.insist("security enforce").await;
     world.wait_for_all("enforcement", |report| report.enforced).await;
-    load.goes_on("enforce").await;
+    clients.assert_served("enforce").await;
     for (api, path) in &plain {
         assert_eq!(api.get(path).await.unwrap().status, 401);
     }
@@ -92,8 +98,8 @@ async fn an_open_cluster_becomes_secure_and_no_request_fails_twice() {
 
     world.run("security enforce --off").await.ok();
     world.wait_for_all("the end of enforcement", |report| !report.enforced).await;
-    load.goes_on("enforce --off").await;
-    drop(load);
+    clients.assert_served("enforce --off").await;
+    drop(clients);
     world.cluster.tls = None;
     restart_control(&mut world, 0, |world, n| world.cluster.spawn(n)).await;
     for (api, path) in &plain {

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ruvector_cluster_local::flags;
-use ruvector_cluster_protocol::wire::{ClusterView, Health, HealthStatus, ShardMap};
+use ruvector_cluster_protocol::wire::{ClusterView, Health, ShardMap};
 use ruvector_cluster_security::Https;
+use ruvector_cluster_witness::control::is_healthy;
 use tempfile::TempDir;
 
 use super::http::Api;
@@ -261,8 +262,7 @@ impl ControlCluster {
     pub async fn wait_for_healthy(&self, nodes: u64) {
         wait_for(&format!("{nodes} healthy nodes and all shards active"), DEADLINE * 2, async || {
             let health: Health = self.any().get_as("/v1/health").await?;
-            let all = health.shards.active == health.shards.total && health.healthy_nodes == nodes;
-            if health.status == HealthStatus::Healthy && all { Ok(()) } else { Err(format!("{health:?}")) }
+            if is_healthy(&health, nodes) { Ok(()) } else { Err(format!("{health:?}")) }
         })
         .await;
     }

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use ruvector_cluster_witness::requests::{Kind, RequestLog};
 use tokio::time::Instant;
 
 /// Enough for anything that should happen soon, on a loaded machine.
@@ -34,4 +35,14 @@ pub fn wait_for<T, E: Display>(
             tokio::time::sleep(INTERVAL).await;
         }
     }
+}
+
+/// Waits until `count` more writes have been acknowledged.
+#[track_caller]
+pub fn wait_for_writes(log: &RequestLog, count: usize) -> impl Future<Output = ()> {
+    let enough = log.count(Kind::Write) + count;
+    wait_for("more acknowledged writes", DEADLINE, async move || match log.count(Kind::Write) {
+        written if written >= enough => Ok(()),
+        written => Err(format!("{written} of {enough}; last failure: {:?}", log.failures().last())),
+    })
 }

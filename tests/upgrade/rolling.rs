@@ -1,7 +1,6 @@
 //! The steps of docs/operating/upgrading.md, under load.
 
 use std::path::Path;
-use std::time::Duration;
 
 use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::wire::{Health, HealthStatus};
@@ -10,28 +9,17 @@ use tokio::process::Command;
 
 use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
-use crate::upgrade::load::Load;
+use crate::upgrade::traffic::Traffic;
 
-const SLOWEST_REQUEST: Duration = Duration::from_secs(2);
-
-/// Waits for more writes, and requires that no request since the last call failed or was slow.
-async fn check(load: &Load, step: &str) {
-    load.wait_for_writes().await;
-    let (slowest, failed) = load.take_results();
-    println!("{step}: the slowest request took {slowest:.0?}");
-    assert!(failed.is_empty(), "{step}: {failed:#?}");
-    assert!(slowest <= SLOWEST_REQUEST, "{step}: a request took {slowest:?}");
-}
-
-async fn upgrade_control_nodes(cluster: &mut ControlCluster, load: &Load) {
+async fn upgrade_control_nodes(cluster: &mut ControlCluster, traffic: &mut Traffic) {
     let leader = cluster.wait_for_leader().await;
     for node in (0..cluster.len()).filter(|node| *node != leader).chain([leader]) {
-        load.expect_restart_of(&cluster.api(node));
+        traffic.expect_restart_of(&cluster.api(node));
         assert!(cluster.process(node).terminate(DEADLINE).await.success());
         cluster.forget(node);
         cluster.spawn(node);
         wait_for("/readyz", DEADLINE, async || cluster.api(node).get_as::<Value>("/readyz").await).await;
-        check(load, &format!("control node n{}", node + 1)).await;
+        traffic.check(&format!("control node n{}", node + 1)).await;
     }
     wait_for("the newest command version", DEADLINE, async || {
         let events: Value = cluster.any().get_as("/v1/events?kind=upgraded").await?;
@@ -48,14 +36,14 @@ async fn maintenance(cluster: &ControlCluster, node: &DataNode, span: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-async fn upgrade_data_nodes(cluster: &ControlCluster, nodes: &mut [DataNode], load: &Load) {
+async fn upgrade_data_nodes(cluster: &ControlCluster, nodes: &mut [DataNode], traffic: &mut Traffic) {
     for node in nodes {
         // A node of 1089ecb, which has no /readyz, keeps its primaries when it stops.
         let keeps_primaries = node.api().get("/readyz").await.unwrap().status == 404;
         if keeps_primaries {
             maintenance(cluster, node, &["10m", "--wait"]).await;
         }
-        load.expect_restart_of(&node.api());
+        traffic.expect_restart_of(&node.api());
         node.stop().await;
         node.spawn();
         wait_for("/readyz", DEADLINE, async || node.api().get_as::<Value>("/readyz").await).await;
@@ -64,7 +52,7 @@ async fn upgrade_data_nodes(cluster: &ControlCluster, nodes: &mut [DataNode], lo
         }
         let health: Health = cluster.any().get_as("/v1/health?wait_for=healthy&wait_ms=15000").await.unwrap();
         assert_eq!((health.status, health.healthy_nodes), (HealthStatus::Healthy, 3), "{health:?}");
-        check(load, &format!("data node {}", node.name())).await;
+        traffic.check(&format!("data node {}", node.name())).await;
     }
 }
 
@@ -82,11 +70,11 @@ async fn upgrade_from(old: &Path) -> Value {
     nodes.iter_mut().for_each(|node| node.spawn_program(&old.join("vector-node"), &[]));
     cluster.wait_for_healthy(3).await;
     let control_apis = (0..cluster.len()).map(|node| cluster.api(node)).collect();
-    let load = Load::start(control_apis, nodes.iter().map(DataNode::api).collect());
-    check(&load, "before").await;
-    upgrade_control_nodes(&mut cluster, &load).await;
-    upgrade_data_nodes(&cluster, &mut nodes, &load).await;
-    for (id, first) in load.stop().await {
+    let mut traffic = Traffic::start(control_apis, nodes.iter().map(DataNode::api).collect());
+    traffic.check("before").await;
+    upgrade_control_nodes(&mut cluster, &mut traffic).await;
+    upgrade_data_nodes(&cluster, &mut nodes, &mut traffic).await;
+    for (id, first) in traffic.stop().await {
         assert_eq!(nodes[first % nodes.len()].read(&id).await, Ok(vec![first as f32, 0.0, 0.0, 1.0]));
     }
     cluster.any().get_as::<Value>("/v1/settings").await.unwrap()["without_quorum"].take()

@@ -5,7 +5,7 @@ use ruvector_cluster_check::wgl::Bounds;
 use ruvector_cluster_check::{Violation, consensus, data, linearizable, watch, wgl};
 use ruvector_cluster_protocol::ids::Revision;
 
-use crate::record::History;
+use ruvector_cluster_witness::recorder::History;
 
 /// Allows an hour of operations on one register, and a few seconds to search for a linearization.
 const BOUNDS: Bounds = Bounds { ops: 400_000, steps: 20_000_000 };

@@ -20,9 +20,10 @@ use crate::disk::SmallDisk;
 use crate::keys::Depths;
 use crate::links::{End, Links};
 use crate::process::NodeProcess;
-use crate::record::{Recorder, Trace};
 use crate::run::Task;
 use crate::vectors::VectorNodes;
+use ruvector_cluster_witness::recorder::Recorder;
+use ruvector_cluster_witness::trace::Trace;
 
 /// Number of shards: enough that failovers and moves constantly change the map.
 pub(crate) const SHARDS: u32 = 8;
@@ -112,8 +113,8 @@ impl Cluster {
     }
 
     /// Writes an action on the cluster to the trace, which helps to find the cause of a failure.
-    pub(crate) fn note(&self, what: &str) {
-        self.trace.note(what);
+    pub(crate) fn log(&self, what: &str) {
+        self.trace.log(what);
     }
 
     pub(crate) fn infos(&self) -> Vec<NodeInfo> {
@@ -187,7 +188,7 @@ impl Cluster {
         let args = self.args(node);
         let program = &self.task.programs[node % self.task.programs.len()];
         let pid = self.nodes[node].process.start(program, &args)?;
-        self.note(&format!("start {}", self.name(node)));
+        self.log(&format!("start {}", self.name(node)));
         self.links.set_pid(node, pid);
         self.nodes[node].info.run.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -196,7 +197,7 @@ impl Cluster {
     /// Kills a control node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node].process.check(&self.recorder);
-        self.note(&format!("kill {}", self.name(node)));
+        self.log(&format!("kill {}", self.name(node)));
         self.links.set_pid(node, 0);
         self.nodes[node].process.kill();
     }
@@ -213,7 +214,7 @@ impl Cluster {
     /// Pauses a control node with SIGSTOP. Its connections stay open, but it does not respond.
     pub(crate) fn pause(&self, node: usize) {
         if self.is_up(node) {
-            self.note(&format!("pause {}", self.name(node)));
+            self.log(&format!("pause {}", self.name(node)));
             self.nodes[node].process.signal(Signal::STOP);
         }
     }
@@ -263,7 +264,7 @@ impl Cluster {
 
     /// Heals all faults: restores the links, frees the disk, and resumes or restarts all members.
     pub(crate) fn heal(&mut self) -> Result<()> {
-        self.note("heal");
+        self.log("heal");
         self.links.heal();
         if let Some(disk) = &self.disk {
             disk.empty();

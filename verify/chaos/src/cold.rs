@@ -4,14 +4,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow};
+use ruvector_cluster_witness::poll::until_ok;
 use ruvector_cluster_witness::vectors::VectorClient;
 use ruvector_cluster_witness::{Chance, TakesDown};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::points::DIMENSIONS;
-use crate::record::Recorder;
+use ruvector_cluster_witness::recorder::Recorder;
 
 /// The number of cold points. The smallest shards have 4 on average.
 const POINTS: usize = 256;
@@ -34,13 +35,11 @@ pub(crate) struct ColdPoints {
 impl ColdPoints {
     /// Writes the points. All nodes must be running.
     pub(crate) async fn write(addrs: Vec<String>, recorder: Recorder) -> Result<Self> {
-        let (client, started) = (VectorClient::new(crate::secure::credentials())?, Instant::now());
+        let client = VectorClient::new(crate::secure::credentials())?;
         let point = |n| json!({ "id": id_of(n), "vector": vec![ORIGIN - n as f32; DIMENSIONS] });
         let points: Vec<Value> = (0..POINTS).map(point).collect();
-        while let Err(failure) = client.write(&addrs[0], &points).await {
-            ensure!(started.elapsed() < TIMEOUT, "cannot write the cold points: {}", failure.reason);
-            sleep(RETRY).await;
-        }
+        let written = until_ok(TIMEOUT, RETRY, async || client.write(&addrs[0], &points).await).await;
+        written.map_err(|failure| anyhow!("cannot write the cold points: {}", failure.reason))?;
         Ok(Self { client, addrs, recorder })
     }
 

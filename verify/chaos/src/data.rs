@@ -13,14 +13,13 @@ use ruvector_cluster_data_node::agent::{Agent, AgentConfig, HostError, LeaseWatc
 use ruvector_cluster_data_node::copies::TokioSpawn;
 use ruvector_cluster_data_node::handler::{HandlerHost, HandlerOptions, ShardHandler};
 use ruvector_cluster_protocol::clock::SystemClock;
-use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, RegisterRequest, Role};
-use ruvector_cluster_witness::TakesDown;
+use ruvector_cluster_witness::{TakesDown, control};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::record::Recorder;
+use ruvector_cluster_witness::recorder::Recorder;
 
 /// The interval between two checks of which node serves each shard.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -104,10 +103,7 @@ pub(crate) fn start(
             capacity_bytes: None,
             accept_data_loss: false,
         };
-        let control = match (ControlOptions::new(coordinators.to_vec()), crate::secure::credentials()) {
-            (options, Some(credentials)) => ControlClient::secure(options, credentials)?,
-            (options, None) => ControlClient::new(options)?,
-        };
+        let control = control::connect(coordinators.to_vec(), crate::secure::credentials())?;
         let agent = Agent::new(AgentConfig::new(node, registration), control, host, clock, lease, outbox);
         states.push((name.clone(), state));
         let (recorder, name) = (recorder.clone(), name.clone());

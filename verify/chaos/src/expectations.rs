@@ -107,8 +107,7 @@ impl Expectations {
 }
 
 fn check_served(phase: &Phase, probe: &Probe) -> Option<(&'static str, String)> {
-    if let Some(why) = probe.between(phase.start, phase.end).find_map(|request| request.result.as_ref().err())
-    {
+    if let Some(why) = probe.first_failure(phase.start, phase.end) {
         return Some((NO_FAILURE, format!("failed: {why}")));
     }
     let waited = phase.end - phase.progress_from;

@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::record::Trace;
+use ruvector_cluster_witness::trace::Trace;
 
 /// The state of a directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Links {
     /// Sets the state of one link.
     pub(crate) fn set(&self, from: usize, to: usize, link: Link) {
         let Shared { ends, trace, .. } = &*self.shared;
-        trace.note(&format!("link {} -> {}: {link:?}", ends[from].name, ends[to].name));
+        trace.log(&format!("link {} -> {}: {link:?}", ends[from].name, ends[to].name));
         self.shared.links[from][to].send_replace(link);
     }
 

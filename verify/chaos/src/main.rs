@@ -27,13 +27,12 @@ mod expectations;
 mod faults;
 mod keys;
 mod links;
-mod load;
 mod monitor;
 mod points;
 mod probes;
 mod process;
-mod record;
 mod reopen;
+mod rounds;
 mod run;
 mod secure;
 mod settings;
@@ -216,7 +215,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     let passed = summary.violations.is_empty();
     if options.keep || !passed {
         work.disable_cleanup(true);
-        summary.history.keep(work.path())?;
+        summary.history.save(work.path())?;
         println!("the nodes' logs and files, trace.log and history.json are in {}", work.path().display());
     }
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })

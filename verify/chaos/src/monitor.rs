@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::wire::ClusterView;
 
 use crate::api::HttpTransport;
 use crate::cluster::NodeInfo;
-use crate::record::Recorder;
+use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::{Api, Ask, TakesDown, hash_of};
 
 /// The polling interval.
@@ -40,7 +40,7 @@ impl MonitorStats {
         counted.states.values().filter(|(_, twice)| *twice).count()
     }
 
-    fn note(&self, raft_id: u64, view: &ClusterView) {
+    fn record(&self, raft_id: u64, view: &ClusterView) {
         let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if view.leader.is_some() {
             counted.terms.insert(view.term);
@@ -96,5 +96,5 @@ fn record_view(info: &NodeInfo, view: &ClusterView, recorder: &Recorder, stats: 
     if let Some(hash) = &view.state_hash {
         recorder.node(own, Seen::State { index: view.revision.0, hash: hash_of(&[hash.as_bytes()]) });
     }
-    stats.note(own, view);
+    stats.record(own, view);
 }

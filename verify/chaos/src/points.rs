@@ -8,22 +8,23 @@
 //! a split have their own epochs, so this check only compares keys that are certainly in one shard.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
 use ruvector_cluster_check::data::OLD_EPOCH;
-use ruvector_cluster_check::history::{DataAct, DataOp, Span};
+use ruvector_cluster_check::history::{DataAct, Event};
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_witness::ledger::Written;
-use ruvector_cluster_witness::vectors::{Kind, VectorClient, read_result, write_act};
+use ruvector_cluster_witness::requests::Kind;
+use ruvector_cluster_witness::vectors::{VectorClient, read_result, write_act};
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use ruvector_cluster_witness::{Chance, TakesDown};
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::keys::{Depths, KEYS, keys_of};
-use crate::record::Recorder;
+use ruvector_cluster_witness::recorder::Recorder;
 
 /// Components of a vector.
 pub(crate) const DIMENSIONS: usize = 4;
@@ -65,19 +66,19 @@ impl Points {
         })
     }
 
-    /// Spawns the clients, which run until `stop` is set.
-    pub(crate) fn start(&self, rng: &Chance, stop: &Arc<AtomicBool>, tasks: &mut JoinSet<()>) {
+    /// Adds the clients to `workload`.
+    pub(crate) fn start(&self, rng: &Chance, workload: &mut Workload) {
         for process in 1..=CLIENTS {
-            let (client, rng, stop) = (self.clone(), rng.fork(), stop.clone());
-            tasks.spawn(async move {
-                while !stop.load(Ordering::Relaxed) {
+            let (client, rng) = (self.clone(), rng.fork());
+            workload.spawn(Pace::RandomPause(rng.clone(), 0, PAUSE_MS), async move |mut turns| {
+                while turns.next().await.is_some() {
                     let addr = rng.pick(&client.addrs).cloned().unwrap_or_default();
                     let key = rng.between(0, KEYS as u64 - 1) as usize;
                     let kind = if rng.per_mille(500) { Kind::Write } else { Kind::Read };
                     // A request may fail during a fault. The history records its outcome.
                     client.send(process, kind, &addr, key).await.ok();
-                    rng.wait_ms(0, PAUSE_MS).await;
                 }
+                Ok(())
             });
         }
     }
@@ -106,9 +107,9 @@ impl Points {
         Ok(())
     }
 
-    fn push(&self, process: u32, span: Span, key: usize, act: DataAct) {
-        let (key, shard) = self.keys[key].clone();
-        self.recorder.data(DataOp { process, span, shard, key, act });
+    fn record(&self, process: u32, call: Event, key: usize, act: DataAct) {
+        let (name, shard) = &self.keys[key];
+        self.recorder.data(process, call, *shard, name, act);
     }
 
     async fn write(&self, process: u32, addr: &str, key: usize) -> Result<Option<Epoch>, String> {
@@ -117,8 +118,7 @@ impl Points {
         let call = self.recorder.event();
         let written = self.client.write(addr, &[point]).await;
         let outcome = written.as_ref().map_or_else(|failure| failure.outcome, |_| Written::Yes);
-        let span = Span::new(call, self.recorder.event());
-        self.push(process, span, key, write_act(value, outcome, None));
+        self.record(process, call, key, write_act(value, outcome, None));
         written.map_err(|failure| failure.reason)
     }
 
@@ -132,9 +132,8 @@ impl Points {
             Ok(response) => Err(format!("unexpected response: {}", response.body)),
             Err(failure) => Err(failure.reason),
         };
-        let span = Span::new(call, self.recorder.event());
         let result = read.as_ref().ok().map(|(value, _)| read_result(value.clone(), None));
-        self.push(process, span, key, DataAct::Read(result));
+        self.record(process, call, key, DataAct::Read(result));
         read.map(|(_, epoch)| epoch)
     }
 

@@ -5,16 +5,14 @@
 //! the checkers verify their results.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_witness::Chance;
-use ruvector_cluster_witness::vectors::Kind;
-use tokio::task::JoinSet;
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind, RequestLog, Sample};
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::cluster::SHARDS;
 use crate::keys::keys_in;
@@ -33,26 +31,24 @@ pub(crate) struct Probe {
     pub(crate) gateway: String,
     pub(crate) shard: ShardId,
     pub(crate) kind: Kind,
-    pub(crate) requests: Vec<Request>,
-}
-
-/// A completed request.
-#[derive(Clone, Debug)]
-pub(crate) struct Request {
-    pub(crate) sent: Instant,
-    pub(crate) ended: Instant,
-    pub(crate) result: Result<(), String>,
+    pub(crate) log: RequestLog,
 }
 
 impl Probe {
-    /// Returns the requests that were sent and completed between `from` and `to`.
-    pub(crate) fn between(&self, from: Instant, to: Instant) -> impl Iterator<Item = &Request> {
-        self.requests.iter().filter(move |request| request.sent >= from && request.ended <= to)
-    }
-
     /// Counts the successful requests that were sent and completed between `from` and `to`.
     pub(crate) fn served(&self, from: Instant, to: Instant) -> usize {
-        self.between(from, to).filter(|request| request.result.is_ok()).count()
+        self.log.samples(from..).iter().filter(|sample| sample.ended <= to).count()
+    }
+
+    /// Describes the first failed request that was sent and completed between `from` and `to`.
+    pub(crate) fn first_failure(&self, from: Instant, to: Instant) -> Option<String> {
+        let is_between = |failure: &FailedAttempt| failure.sent >= from && failure.ended <= to;
+        self.log.failures().into_iter().find(is_between).map(|failure| failure.description)
+    }
+
+    /// Whether a request that was sent at `from` or later has completed, with any outcome.
+    pub(crate) fn has_completed_since(&self, from: Instant) -> bool {
+        !self.log.samples(from..).is_empty() || self.first_failure(from, Instant::now()).is_some()
     }
 }
 
@@ -66,22 +62,20 @@ impl fmt::Display for Probe {
 pub(crate) struct Probes {
     /// One random part of each bootstrap shard, so that splits don't raise the load.
     pub(crate) shards: Vec<ShardId>,
-    probes: Arc<Mutex<Vec<Probe>>>,
-    stop: CancellationToken,
-    tasks: JoinSet<()>,
+    probes: Vec<Probe>,
+    workload: Workload,
 }
 
 impl Probes {
     pub(crate) fn start(nodes: &VectorNodes, map: &CompactMap, points: &Points, rng: &Chance) -> Self {
         let shards =
             (0..SHARDS).filter_map(|shard| rng.pick(&map.parts_of(ShardId(shard), 0)).copied()).collect();
-        let mut this =
-            Self { shards, probes: Arc::default(), stop: CancellationToken::new(), tasks: JoinSet::new() };
+        let mut this = Self { shards, probes: Vec::new(), workload: Workload::default() };
         for shard in this.shards.clone() {
             let keys = keys_in(map, shard);
             for (gateway, addr) in nodes.names().into_iter().zip(nodes.addrs()) {
                 for kind in [Kind::Read, Kind::Write] {
-                    let probe = Probe { gateway: gateway.clone(), shard, kind, requests: Vec::new() };
+                    let probe = Probe { gateway: gateway.clone(), shard, kind, log: RequestLog::default() };
                     this.spawn(probe, addr.clone(), keys.clone(), points.clone(), rng.fork());
                 }
             }
@@ -90,33 +84,32 @@ impl Probes {
     }
 
     fn spawn(&mut self, probe: Probe, addr: String, keys: Vec<usize>, points: Points, rng: Chance) {
-        let (index, kind) = (self.tasks.len(), probe.kind);
-        lock(&self.probes).push(probe);
-        let (probes, stop) = (self.probes.clone(), self.stop.clone());
-        self.tasks.spawn(async move {
-            while stop.run_until_cancelled(rng.wait_ms(PAUSE_MS.0, PAUSE_MS.1)).await.is_some() {
-                let (key, sent) = (*rng.pick(&keys).expect("every shard has a key"), Instant::now());
-                let result = points.send(FIRST_PROCESS + index as u32, kind, &addr, key).await;
-                lock(&probes)[index].requests.push(Request { sent, ended: Instant::now(), result });
-            }
-        });
+        let process = FIRST_PROCESS + self.probes.len() as u32;
+        self.probes.push(probe.clone());
+        let Probe { kind, log, .. } = probe;
+        self.workload.spawn(
+            Pace::RandomPause(rng.clone(), PAUSE_MS.0, PAUSE_MS.1),
+            async move |mut turns| {
+                while turns.next().await.is_some() {
+                    let (key, sent) = (*rng.pick(&keys).expect("every shard has a key"), Instant::now());
+                    match points.send(process, kind, &addr, key).await {
+                        Ok(()) => log.record_success(Sample::new(kind, sent)),
+                        Err(reason) => log.record_failure(FailedAttempt::new(kind, &addr, sent, &reason)),
+                    }
+                }
+                Ok(())
+            },
+        );
     }
 
     /// Whether `holds` is true of every probe so far.
     pub(crate) fn all(&self, holds: impl Fn(&Probe) -> bool) -> bool {
-        lock(&self.probes).iter().all(holds)
+        self.probes.iter().all(holds)
     }
 
     /// Stops the probes. Waits for the requests in flight, so that the history contains every write.
-    pub(crate) async fn finish(mut self) -> Result<Vec<Probe>> {
-        self.stop.cancel();
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.context("a probe panicked")?;
-        }
-        Ok(std::mem::take(&mut *lock(&self.probes)))
+    pub(crate) async fn finish(self) -> Result<Vec<Probe>> {
+        self.workload.stop().await?;
+        Ok(self.probes)
     }
-}
-
-fn lock(probes: &Mutex<Vec<Probe>>) -> MutexGuard<'_, Vec<Probe>> {
-    probes.lock().unwrap_or_else(PoisonError::into_inner)
 }

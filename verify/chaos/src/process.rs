@@ -15,7 +15,7 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use ruvector_cluster_local::process::{Process, binary, log_tail};
 use ruvector_cluster_witness::TakesDown;
 
-use crate::record::Recorder;
+use ruvector_cluster_witness::recorder::Recorder;
 
 /// The first argument that selects the exec wrapper.
 pub(crate) const AS_CHILD: &str = "as-child";

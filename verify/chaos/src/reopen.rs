@@ -8,10 +8,11 @@ use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 use crate::faults::Faults;
-use crate::load::Load;
-use crate::record::{Recorder, Trace};
+use crate::rounds::Rounds;
 use crate::run::Task;
 use crate::summary::Summary;
+use ruvector_cluster_witness::recorder::Recorder;
+use ruvector_cluster_witness::trace::Trace;
 use ruvector_cluster_witness::{Chance, TakesDown};
 
 /// The node that is restarted.
@@ -31,9 +32,9 @@ pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
     println!("seed {}, files in {}", task.seed, task.work.display());
     cluster.heal()?;
     cluster.wait_until_it_serves().await;
-    let mut load = Load::start(&cluster, task.clients, rng.fork()).await?;
-    load.begin_round()?;
-    recorder.disturbed(true);
+    let mut rounds = Rounds::start(&cluster, task.clients, rng.fork()).await?;
+    rounds.begin_round()?;
+    recorder.fault_started();
     let (mut faults, begun) = (Faults::new(rng.fork()), Instant::now());
     for cycle in 0..cycles {
         let acknowledged = recorder.acknowledged();
@@ -53,11 +54,11 @@ pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
     }
     let took = begun.elapsed();
     cluster.heal()?;
-    let mut found = recorder.so_far().violations;
+    let mut found = recorder.snapshot().violations;
     if cluster.wait_until_it_serves().await {
-        found = load.end_round(&mut cluster).await?;
+        found = rounds.end_round(&mut cluster).await?;
     }
-    let mut summary = Summary::of(recorder.so_far(), &faults, &load.stats, found, Vec::new(), took);
+    let mut summary = Summary::of(recorder.snapshot(), &faults, &rounds.stats, found, Vec::new(), took);
     summary.cycles = Some(faults.reopened);
     Ok(summary)
 }

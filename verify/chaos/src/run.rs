@@ -10,12 +10,13 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
-use crate::load::{DATA_NODES, Load};
-use crate::record::{Recorder, Trace};
+use crate::rounds::{DATA_NODES, Rounds};
 use crate::settings::{self, WithoutQuorum};
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::recorder::Recorder;
+use ruvector_cluster_witness::trace::Trace;
 
 /// Maximum interval between two checks of the history.
 const MAX_ROUND: Duration = Duration::from_secs(300);
@@ -132,21 +133,21 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
     if let Some(value) = task.without_quorum {
         settings::write(&cluster, value).await;
     }
-    let load = Load::start(&cluster, task.clients, rng.fork()).await?;
+    let rounds = Rounds::start(&cluster, task.clients, rng.fork()).await?;
     let faults = Faults::new(rng.fork());
     let begun = Instant::now();
-    let mut run = Run { cluster, load, faults, rng, kinds, begun, printed_at: begun };
+    let mut run = Run { cluster, rounds, faults, rng, kinds, begun, printed_at: begun };
     let mut found = Vec::new();
     while found.is_empty() && begun.elapsed() < task.duration {
         run.run_round(begun + task.duration).await?;
         found = run.end_round().await?;
     }
-    Ok(Summary::of(recorder.so_far(), &run.faults, &run.load.stats, found, skipped, begun.elapsed()))
+    Ok(Summary::of(recorder.snapshot(), &run.faults, &run.rounds.stats, found, skipped, begun.elapsed()))
 }
 
 struct Run {
     cluster: Cluster,
-    load: Load,
+    rounds: Rounds,
     faults: Faults,
     rng: Chance,
     kinds: Vec<Kind>,
@@ -157,7 +158,7 @@ struct Run {
 impl Run {
     async fn run_round(&mut self, deadline: Instant) -> Result<()> {
         let deadline = deadline.min(Instant::now() + MAX_ROUND);
-        self.load.begin_round()?;
+        self.rounds.begin_round()?;
         while Instant::now() < deadline && !self.cluster.recorder.has_violation() {
             self.period().await?;
             self.print_progress();
@@ -168,24 +169,24 @@ impl Run {
     async fn end_round(&mut self) -> Result<Vec<ruvector_cluster_check::Violation>> {
         if self.cluster.recorder.has_violation() {
             // The run has already failed, so return its violations without reading the registers back.
-            return Ok(self.cluster.recorder.so_far().violations);
+            return Ok(self.cluster.recorder.snapshot().violations);
         }
         self.faults.wait_for_splits(&self.cluster).await;
-        self.load.end_round(&mut self.cluster).await
+        self.rounds.end_round(&mut self.cluster).await
     }
 
     /// Injects one or two faults, then heals them.
     async fn period(&mut self) -> Result<()> {
         self.rng.wait_ms(100, 800).await;
-        self.cluster.recorder.disturbed(true);
+        self.cluster.recorder.fault_started();
         let remaining = self.cluster.task.duration.saturating_sub(self.begun.elapsed());
         let first = self.first(remaining);
         if let Some(kind) = first.filter(|kind| kind.is_outage()) {
-            let points = self.load.points().context("an outage requires --vector-nodes")?;
+            let points = self.rounds.points().context("an outage requires --vector-nodes")?;
             return self.faults.run_outage(&mut self.cluster, points, kind, remaining).await;
         }
         if let Some(kind) = first.filter(|kind| kind.is_lasting()) {
-            let points = self.load.points().context("this fault requires --vector-nodes")?;
+            let points = self.rounds.points().context("this fault requires --vector-nodes")?;
             return self.faults.run_lasting(&mut self.cluster, points, kind).await;
         }
         for kind in first.into_iter().chain(self.second(first)) {
@@ -198,7 +199,7 @@ impl Run {
         }
         self.cluster.heal()?;
         if self.cluster.wait_until_it_serves().await {
-            self.cluster.recorder.disturbed(false);
+            self.cluster.recorder.recovered();
         }
         Ok(())
     }
@@ -223,7 +224,7 @@ impl Run {
             return;
         }
         self.printed_at = Instant::now();
-        let (operations, elections) = (self.cluster.recorder.operations(), self.load.stats.elections());
+        let (operations, elections) = (self.cluster.recorder.operations(), self.rounds.stats.elections());
         let faults: u64 = self.faults.counts.values().sum();
         let seconds = self.begun.elapsed().as_secs();
         println!("{seconds:>5} s  {operations} operations, {faults} faults, {elections} elections");

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::Result;
-use ruvector_cluster_security::{Access, Credentials, SecurityDir, now_ms};
+use ruvector_cluster_security::Credentials;
+use ruvector_cluster_witness::control::init_security;
 
 /// The output directory of `security init`, and the admin's credentials. They can be global, since a process does only one run.
 static SECURE: OnceLock<(PathBuf, Credentials)> = OnceLock::new();
@@ -13,8 +14,7 @@ static SECURE: OnceLock<(PathBuf, Credentials)> = OnceLock::new();
 pub(crate) fn init(work: &Path) -> Result<()> {
     let out = work.join("sec");
     // The address is a placeholder: nodes and clients get their addresses elsewhere.
-    SecurityDir::init(&out, &["unused.invalid:1".to_owned()], now_ms())?;
-    let credentials = Credentials::of_client(&Access::read_file(&out.join("admin.json"))?)?;
+    let credentials = init_security(&out, &["unused.invalid:1".to_owned()])?;
     SECURE.get_or_init(|| (out, credentials));
     Ok(())
 }

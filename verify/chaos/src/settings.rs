@@ -33,7 +33,7 @@ pub(crate) async fn write(cluster: &Cluster, value: WithoutQuorum) {
 
 /// Changes any setting of the cluster.
 pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value) {
-    cluster.note(&format!("set {name}={value}"));
+    cluster.log(&format!("set {name}={value}"));
     let ask = Ask::write(Method::PATCH, PATH, Some(json!({ name: value })));
     let is_set = |reply: &Reply| reply.status == 200 && reply.body[name] == value;
     if let Err(why) = cluster.retry_until(&ask, TIMEOUT, is_set).await {

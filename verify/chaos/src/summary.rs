@@ -8,8 +8,8 @@ use ruvector_cluster_check::Violation;
 
 use crate::faults::{Faults, Kind, OutageCounts};
 use crate::monitor::MonitorStats;
-use crate::record::History;
 use crate::sweep::Tally;
+use ruvector_cluster_witness::recorder::History;
 
 /// The results of a run.
 pub(crate) struct Summary {
@@ -105,8 +105,8 @@ impl fmt::Display for Summary {
         row("elections", self.elections.to_string())?;
         row("state hashes compared", self.compared.to_string())?;
         row("watch events", self.watched.to_string())?;
-        row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.disturbed))?;
-        row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.calm))?;
+        row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.with_faults))?;
+        row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.without_faults))?;
         row("violations", self.violations.len().to_string())?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION  {violation}")?;

@@ -18,14 +18,14 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ruvector_cluster_protocol::wire::FullShardMap;
+use ruvector_cluster_witness::poll::until_ok;
 use ruvector_cluster_witness::vectors::VectorClient;
 use ruvector_cluster_witness::{Chance, TakesDown};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY};
 use crate::faults::{Faults, healthy_map};
-use crate::load::{DATA_NODES, Load};
-use crate::record::{Recorder, Trace};
+use crate::rounds::{DATA_NODES, Rounds};
 use crate::run::Task;
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
@@ -34,6 +34,8 @@ use damage::Damaged;
 use files::{FileKind, KINDS, Plane, Repair, SNAPSHOT};
 use model::Model;
 use operator::Victim;
+use ruvector_cluster_witness::recorder::Recorder;
+use ruvector_cluster_witness::trace::Trace;
 
 const RULE: &str = "a damaged file is repaired, and harms no client";
 /// Gives even the sweep's small shards an index file.
@@ -78,12 +80,12 @@ pub(crate) async fn run(task: &Task, numbers: Range<usize>, only: &[String]) -> 
     println!("seed {}, files in {}", task.seed, task.work.display());
     let mut sweep = Sweep::prepare(task, &recorder).await?;
     // One client of the control nodes is enough to keep their logs growing.
-    let mut load = Load::start(&sweep.cluster, 1, rng.fork()).await?;
-    recorder.disturbed(true);
+    let mut rounds = Rounds::start(&sweep.cluster, 1, rng.fork()).await?;
+    recorder.fault_started();
     let (begun, mut found) = (Instant::now(), Vec::new());
     let mut numbers = numbers.take_while(|_| begun.elapsed() < task.duration).peekable();
     while found.is_empty() && numbers.peek().is_some() {
-        load.begin_round()?;
+        rounds.begin_round()?;
         for number in numbers.by_ref().take(CASES_PER_ROUND) {
             let case = Case::new(task.seed, number, &kinds);
             if let Err(error) = sweep.run_case(number, &case).await {
@@ -92,18 +94,18 @@ pub(crate) async fn run(task: &Task, numbers: Range<usize>, only: &[String]) -> 
             sweep.cluster.check_processes();
             if recorder.has_violation() {
                 println!("to repeat this case, use --seed {} --first-case {number} --sweep 1", task.seed);
-                found = recorder.so_far().violations;
+                found = recorder.snapshot().violations;
                 break;
             }
         }
         if found.is_empty() {
-            found = load.end_round(&mut sweep.cluster).await?;
+            found = rounds.end_round(&mut sweep.cluster).await?;
         }
     }
-    let mut history = recorder.so_far();
+    let mut history = recorder.snapshot();
     history.counts.insert(("read of known points", "compared"), sweep.model.compared);
     let mut summary =
-        Summary::of(history, &Faults::new(rng), &load.stats, found, Vec::new(), begun.elapsed());
+        Summary::of(history, &Faults::new(rng), &rounds.stats, found, Vec::new(), begun.elapsed());
     summary.damaged = sweep.tallies;
     Ok(summary)
 }
@@ -132,7 +134,7 @@ impl Sweep {
         let file = damaged.path.strip_prefix(&self.cluster.task.work)?.display();
         let line =
             format!("case {number}, {case}: {:?} at byte {} of {file}", damaged.damage, damaged.offset);
-        println!("{:>10}  {line}", self.cluster.recorder.trace().note(&line));
+        println!("{:>10}  {line}", self.cluster.recorder.trace().log(&line));
         self.tallies.entry(case.kind.name).or_default().cases += 1;
         if case.state == State::Running {
             self.use_running(case, &victim).await?;
@@ -281,12 +283,6 @@ impl Sweep {
 }
 
 /// Repeats `attempt` until it succeeds. Returns its last error on a timeout.
-async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        match attempt().await {
-            Err(_) if started.elapsed() < RECOVERY => sleep(POLL_INTERVAL).await,
-            result => return result.with_context(|| format!("after {RECOVERY:?}")),
-        }
-    }
+async fn eventually<T>(attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    until_ok(RECOVERY, POLL_INTERVAL, attempt).await.with_context(|| format!("after {RECOVERY:?}"))
 }

@@ -12,7 +12,7 @@ use ruvector_cluster_witness::Chance;
 use crate::links::{End, Links};
 use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
-use crate::record::Recorder;
+use ruvector_cluster_witness::recorder::Recorder;
 
 struct VectorNode {
     name: String,
@@ -99,7 +99,7 @@ impl VectorNodes {
     pub(crate) fn kill(&mut self, rng: &Chance) -> Option<String> {
         self.check();
         let at = self.any(rng)?;
-        self.recorder.trace().note(&format!("kill {}", self.nodes[at].name));
+        self.recorder.trace().log(&format!("kill {}", self.nodes[at].name));
         self.nodes[at].process.kill();
         Some(self.nodes[at].name.clone())
     }
@@ -107,7 +107,7 @@ impl VectorNodes {
     /// Pauses a random node with SIGSTOP, and returns its name.
     pub(crate) fn pause(&self, rng: &Chance) -> Option<String> {
         let node = &self.nodes[self.any(rng)?];
-        self.recorder.trace().note(&format!("pause {}", node.name));
+        self.recorder.trace().log(&format!("pause {}", node.name));
         node.process.signal(Signal::STOP);
         Some(node.name.clone())
     }

@@ -1,22 +1,22 @@
 //! The client for the data nodes. It sends a request to any live node, and retries on another one until it succeeds.
 //!
-//! The [`Tally`] counts every request, and every failure with its time, so a successful retry does not hide a failure.
+//! The [`RequestLog`] has every request, and every failure with its time, so a successful retry does not hide a failure.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow};
 use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::wire::{Node, NodeStatus};
 use ruvector_cluster_security::Credentials;
-use ruvector_cluster_witness::vectors::{Found, Kind, Neighbour, SearchResults, VectorClient};
+use ruvector_cluster_witness::balancer::{Balancer, Retry};
+use ruvector_cluster_witness::requests::{Kind, RequestLog};
+use ruvector_cluster_witness::vectors::{Found, Neighbour, SearchResults, VectorClient};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::shard_requests::ShardRequests;
-use crate::tally::Tally;
 
 /// Timeout for an operation including its retries. Exceeding it ends the demo.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,26 +41,29 @@ pub(crate) fn point(id: &str, vector: &[f32], metadata: Value) -> Value {
 #[derive(Clone)]
 pub(crate) struct DataClient {
     client: VectorClient,
-    alive: Arc<Mutex<Vec<String>>>,
+    /// Has the addresses of the live data nodes.
+    balancer: Balancer<String>,
     /// Held during a refresh, so that an older list never replaces a newer one.
     refreshing: Arc<tokio::sync::Mutex<()>>,
-    tally: Tally,
     requests: Arc<ShardRequests>,
     /// The number of shards that a search must cover. It has two values during a split.
     shards: Arc<Mutex<RangeInclusive<u32>>>,
 }
 
 impl DataClient {
-    /// A client that counts in `tally`; `alive` is filled by [`DataClient::follow_nodes`].
-    pub(crate) fn new(tally: Tally, num_shards: u32, credentials: Option<&Credentials>) -> Result<Self> {
+    /// Creates a client that knows no node until [`Self::refresh`] has run.
+    pub(crate) fn new(num_shards: u32, credentials: Option<&Credentials>) -> Result<Self> {
         Ok(Self {
             client: VectorClient::new(credentials)?,
-            alive: Arc::default(),
+            balancer: Balancer::new(Vec::new(), Retry::Until { timeout: OPERATION_TIMEOUT, pause: PAUSE }),
             refreshing: Arc::default(),
-            tally,
             requests: Arc::new(ShardRequests::new(num_shards)),
             shards: Arc::new(Mutex::new(num_shards..=num_shards)),
         })
+    }
+
+    pub(crate) fn log(&self) -> &RequestLog {
+        self.balancer.log()
     }
 
     /// Returns the request counts per shard.
@@ -77,7 +80,7 @@ impl DataClient {
         self.shards.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Keeps the list of alive nodes fresh.
+    /// Refreshes the list of live nodes periodically.
     pub(crate) async fn follow_nodes(self, control: ControlClient) {
         loop {
             self.refresh(&control).await;
@@ -92,13 +95,8 @@ impl DataClient {
         if let Ok(response) = control.send::<Nodes>(&call).await {
             let is_up = |node: &Node| node.status != NodeStatus::Down;
             let addrs = response.body.nodes.into_iter().filter(is_up).map(|node| node.addr).collect();
-            *self.alive.lock().unwrap_or_else(PoisonError::into_inner) = addrs;
+            self.balancer.set_nodes(addrs);
         }
-    }
-
-    fn target(&self, turn: usize) -> Option<String> {
-        let alive = self.alive.lock().unwrap_or_else(PoisonError::into_inner);
-        (!alive.is_empty()).then(|| alive[turn % alive.len()].clone())
     }
 
     /// Writes points; on return they are acknowledged.
@@ -144,29 +142,11 @@ impl DataClient {
     }
 
     /// Calls `send` with one live node after another until it succeeds.
-    async fn retry<T, F>(&self, operation: Kind, mut turn: usize, send: impl Fn(String) -> F) -> Result<T>
+    async fn retry<T, F>(&self, kind: Kind, turn: usize, send: impl Fn(String) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, String>>,
     {
-        let begun = Instant::now();
-        let mut last = String::from("no data node is alive");
-        while begun.elapsed() <= OPERATION_TIMEOUT {
-            if let Some(target) = self.target(turn) {
-                let sent = Instant::now();
-                match send(target.clone()).await {
-                    Ok(response) => {
-                        self.tally.answered(operation, begun);
-                        return Ok(response);
-                    }
-                    Err(reason) => {
-                        last = format!("{target}: {reason}");
-                        self.tally.failed(operation, sent, &target, &reason);
-                    }
-                }
-            }
-            turn += 1;
-            tokio::time::sleep(PAUSE).await;
-        }
-        bail!("{operation:?} did not succeed within {OPERATION_TIMEOUT:?}: {last}")
+        let result = self.balancer.send(kind, turn, send).await;
+        result.map_err(|last| anyhow!("{kind:?} did not succeed within {OPERATION_TIMEOUT:?}: {last}"))
     }
 }

@@ -5,14 +5,14 @@
 //! The demo prints its progress, then its findings. It exits with 1 if anything was lost or wrong, or if a request failed for any
 //! reason other than the killed data node. It always stops all processes, unless `--keep` is given.
 
+mod clients;
 mod data;
 mod digits;
-mod load;
 mod racks;
 mod script;
 mod shard_requests;
 mod summary;
-mod tally;
+mod totals;
 mod verify;
 
 use std::path::PathBuf;
@@ -21,7 +21,8 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Parser;
-use ruvector_cluster_security::{Access, Credentials, SecurityDir, now_ms};
+use ruvector_cluster_security::Credentials;
+use ruvector_cluster_witness::control::init_security;
 use tokio::time::timeout;
 
 use crate::script::Demo;
@@ -30,7 +31,7 @@ use ruvector_cluster_local::processes::{Processes, Setup};
 use ruvector_cluster_local::progress::ProgressLog;
 
 /// Timeout for the whole demo. It takes under a minute with release builds, and about two with other builds on busy processors.
-const WITHIN: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the demo with prebuilt binaries. `scripts/demo.sh` builds them and calls this program.
 #[derive(Debug, Parser)]
@@ -71,8 +72,8 @@ async fn run(args: Args) -> Result<ExitCode> {
     let run_steps =
         async { Demo::start(progress, &digits, &mut processes, credentials).await?.run_steps().await };
     let ended = tokio::select! {
-        ended = timeout(WITHIN, run_steps) => {
-            Some(ended.unwrap_or_else(|_| Err(anyhow!("the demo did not finish within {WITHIN:?}"))))
+        ended = timeout(TIMEOUT, run_steps) => {
+            Some(ended.unwrap_or_else(|_| Err(anyhow!("the demo did not finish within {TIMEOUT:?}"))))
         }
         () = interruption()? => None,
     };
@@ -116,12 +117,11 @@ fn setup() -> Setup {
 /// Does what `security init` does, and returns the admin's credentials.
 fn secure(processes: &mut Processes, progress: ProgressLog) -> Result<Credentials> {
     let out = PathBuf::from(processes.folder("sec"));
-    SecurityDir::init(&out, &processes.coordinators(), now_ms())?;
+    let credentials = init_security(&out, &processes.coordinators())?;
     progress.print(format!(
         "TLS and token authentication are enabled; the certificates and tokens are in {}",
         out.display()
     ));
-    let credentials = Credentials::of_client(&Access::read_file(&out.join("admin.json"))?)?;
     processes.set_security(Some(out));
     Ok(credentials)
 }

@@ -4,26 +4,27 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use reqwest::Method;
-use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
+use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    ClusterView, Health, HealthStatus, Intent, LeaderInfo, MigrateRequest, Migration, Node, Phase, Plan,
-    ShardMap,
+    ClusterView, Health, Intent, LeaderInfo, MigrateRequest, Migration, Node, Phase, Plan, ShardMap,
 };
 use ruvector_cluster_security::Credentials;
+use ruvector_cluster_witness::control::{connect, get, is_healthy, shards_led_by, write};
 use ruvector_cluster_witness::ledger::Ledger;
+use ruvector_cluster_witness::workload::Workload;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::clients;
 use crate::data::{DataClient, point};
 use crate::digits::Digit;
-use crate::load::Load;
 use crate::racks::RackFollower;
 use crate::summary::Summary;
-use crate::tally::{Gap, Tally};
+use crate::totals::{Gap, Totals};
 use crate::verify::verify;
 use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 use ruvector_cluster_local::progress::{ProgressLog, format_count, format_duration};
@@ -35,7 +36,7 @@ mod split;
 /// The racks of d1 to d5, and of d6, which joins later. There is one more rack than copies, so that a node can leave any rack.
 const RACKS: [&str; 6] = ["r1", "r2", "r3", "r4", "r1", "r2"];
 /// The number of data nodes at the start.
-const FIRST: u16 = 5;
+const INITIAL_NODES: u16 = 5;
 /// Points per request while loading.
 const BATCH: usize = 100;
 /// Timeout for each step. Nodes that start on a busy machine may miss their first leases, and handing all primaries back then
@@ -53,14 +54,6 @@ struct Migrations {
     migrations: Vec<Migration>,
 }
 
-fn control_client(coordinators: Vec<String>, credentials: Option<&Credentials>) -> Result<ControlClient> {
-    let options = ControlOptions::new(coordinators);
-    Ok(match credentials {
-        Some(credentials) => ControlClient::secure(options, credentials)?,
-        None => ControlClient::new(options)?,
-    })
-}
-
 /// The running demo.
 pub(crate) struct Demo<'a> {
     progress: ProgressLog,
@@ -69,12 +62,11 @@ pub(crate) struct Demo<'a> {
     control: ControlClient,
     credentials: Option<Credentials>,
     client: DataClient,
-    tally: Tally,
     ledger: Ledger<String>,
     racks: RackFollower,
-    load: Option<Load>,
+    workload: Option<Workload>,
     gap: Option<Gap>,
-    // Ends with the demo.
+    // Dropping this aborts the background tasks.
     _tasks: JoinSet<()>,
 }
 
@@ -91,7 +83,7 @@ impl<'a> Demo<'a> {
         for n in 1..=CONTROL_NODES {
             processes.start_control(n)?;
         }
-        let control = control_client(coordinators, credentials.as_ref())?;
+        let control = connect(coordinators, credentials.as_ref())?;
         let view = wait_for_leader(processes, &control, None).await?;
         let leader = view.leader.context("the control cluster has no leader")?;
         progress.print(format!(
@@ -99,8 +91,7 @@ impl<'a> Demo<'a> {
             leader.id, view.num_shards, view.replication_factor
         ));
 
-        let tally = Tally::default();
-        let client = DataClient::new(tally.clone(), view.num_shards, credentials.as_ref())?;
+        let client = DataClient::new(view.num_shards, credentials.as_ref())?;
         let mut tasks = JoinSet::new();
         tasks.spawn(client.clone().follow_nodes(control.clone()));
         let racks = RackFollower::start(control.clone());
@@ -112,10 +103,9 @@ impl<'a> Demo<'a> {
             control,
             credentials,
             client,
-            tally,
             ledger,
             racks,
-            load: None,
+            workload: None,
             gap: None,
             _tasks: tasks,
         })
@@ -126,7 +116,7 @@ impl<'a> Demo<'a> {
         self.start_vector_nodes().await.context("starting the data nodes")?;
         self.load_digits().await.context("loading the digits")?;
         self.progress.print("starting a client that continuously reads, writes and searches");
-        self.load = Some(Load::start(&self.client, &self.ledger, &self.tally, self.digits));
+        self.workload = Some(clients::start(&self.client, &self.ledger, self.digits));
         self.join_a_node().await.context("adding a data node")?;
         self.kill_the_leader().await.context("killing the leader")?;
         self.kill_a_vector_node().await.context("killing a data node")?;
@@ -140,11 +130,11 @@ impl<'a> Demo<'a> {
 
     async fn start_vector_nodes(&mut self) -> Result<()> {
         let started = Instant::now();
-        for n in 1..=FIRST {
+        for n in 1..=INITIAL_NODES {
             self.processes.start_vector(n, RACKS[usize::from(n) - 1])?;
         }
         self.progress.print("starting 5 data nodes: d1 and d5 in rack r1, d2 in r2, d3 in r3, d4 in r4");
-        self.wait_until_settled(u64::from(FIRST)).await?;
+        self.wait_until_settled(u64::from(INITIAL_NODES)).await?;
         self.client.refresh(&self.control).await;
         self.progress.print_after(started, "all shard copies are in sync");
         Ok(())
@@ -164,15 +154,15 @@ impl<'a> Demo<'a> {
     async fn join_a_node(&mut self) -> Result<()> {
         let started = Instant::now();
         self.processes.start_vector(6, RACKS[5])?;
-        let is_there = async |control: &ControlClient| get_some::<Node>(control, "/v1/nodes/d6").await;
-        self.wait("d6 to register", is_there).await?;
+        let is_registered = async |control: &ControlClient| get_some::<Node>(control, "/v1/nodes/d6").await;
+        self.wait("d6 to register", is_registered).await?;
         let copies = self.copies().await?;
         self.progress.print(format!("added data node d6 in rack r2; before rebalancing: {copies}"));
-        let holds_some = async |control: &ControlClient| {
+        let has_copy = async |control: &ControlClient| {
             let node: Node = get(control, "/v1/nodes/d6").await?;
             Ok((!node.shards.is_empty()).then_some(()))
         };
-        self.wait("d6 to be assigned a copy", holds_some).await?;
+        self.wait("d6 to be assigned a copy", has_copy).await?;
         self.wait_until_settled(6).await?;
         let node: Node = get(&self.control, "/v1/nodes/d6").await?;
         let (copies, primaries) = (node.shards.len(), node.primaries);
@@ -194,10 +184,10 @@ impl<'a> Demo<'a> {
         let started = Instant::now();
         self.processes.restart(old.id.as_str())?;
         let addr = old.url.trim_start_matches("http://").to_owned();
-        let itself = control_client(vec![addr], self.credentials.as_ref())?;
+        let restarted = connect(vec![addr], self.credentials.as_ref())?;
         let caught_up = async |_: &ControlClient| {
             let call = Call::get("/v1/cluster").query("consistency", "stale").within(1_000, 1_000);
-            let seen = itself.send::<ClusterView>(&call).await.ok().map(|response| response.body);
+            let seen = restarted.send::<ClusterView>(&call).await.ok().map(|response| response.body);
             Ok(seen.filter(|seen| seen.revision >= view.revision))
         };
         self.wait("the killed control node to catch up", caught_up).await?;
@@ -209,7 +199,7 @@ impl<'a> Demo<'a> {
         let started = Instant::now();
         let begin = async |control: &ControlClient| {
             let map: ShardMap = get(control, "/v1/map").await?;
-            let (shard, from, to) = a_move(&map).context("no shard's primary can move to another node")?;
+            let (shard, from, to) = find_move(&map).context("no shard's primary can move to another node")?;
             let request = MigrateRequest { shard, to: to.clone(), from: None, if_epoch: None };
             let call = Call::write(Method::POST, "/v1/migrations", &request)?;
             match control.send::<Migration>(&call).await {
@@ -238,8 +228,7 @@ impl<'a> Demo<'a> {
         self.wait_until_settled(6).await?;
         let started = Instant::now();
         let before: Node = get(&self.control, "/v1/nodes/d5").await?;
-        let call = Call::write(Method::POST, "/v1/nodes/d5/drain", &json!({}))?;
-        self.control.send::<Value>(&call).await?;
+        write::<Value>(&self.control, Method::POST, "/v1/nodes/d5/drain", &json!({})).await?;
         let (held, copies) = (before.shards.len(), self.copies().await?);
         self.progress.print(format!("draining d5, which holds {held} copies; the other nodes have {copies}"));
         let emptied = async |control: &ControlClient| {
@@ -254,12 +243,11 @@ impl<'a> Demo<'a> {
     }
 
     async fn finish(mut self) -> Result<Summary> {
-        if let Some(mut load) = self.load.take() {
-            load.check()?;
-            load.stop().await;
+        if let Some(workload) = self.workload.take() {
+            workload.abort().await?;
         }
         self.progress.print("stopped the client; reading every vector back");
-        let totals = self.tally.totals(self.gap.as_ref());
+        let totals = Totals::of(self.client.log(), self.gap.as_ref());
         let verified = verify(&self.client, self.digits, &self.ledger).await?;
         let end = get::<ShardMap>(&self.control, "/v1/map").await?.revision;
         let racks = &self.racks;
@@ -273,22 +261,19 @@ impl<'a> Demo<'a> {
     /// Waits until `nodes` nodes are alive, all copies are in sync, and nothing has moved for a while.
     async fn wait_until_settled(&mut self, nodes: u64) -> Result<()> {
         let (mut since, mut settle_time) = (Instant::now(), SETTLE_TIME);
-        let rest = async |control: &ControlClient| {
+        let is_settled = async |control: &ControlClient| {
             let health: Health = get(control, "/v1/health").await?;
             let active: Migrations = get(control, "/v1/migrations?active=true").await?;
-            let is_complete =
-                health.status == HealthStatus::Healthy && health.shards.active == health.shards.total;
-            if !is_complete || health.healthy_nodes != nodes || !active.migrations.is_empty() {
+            if !is_healthy(&health, nodes) || !active.migrations.is_empty() {
                 since = Instant::now();
             } else if since.elapsed() >= settle_time {
                 let sent = Instant::now();
-                let call = Call::write(Method::POST, "/v1/rebalance", &json!({ "dry_run": true }))?;
-                control.send::<Plan>(&call).await?;
+                write::<Plan>(control, Method::POST, "/v1/rebalance", &json!({ "dry_run": true })).await?;
                 settle_time = settle_time.max(sent.elapsed() * PLANS_APART);
             }
             Ok((since.elapsed() >= settle_time).then_some(()))
         };
-        self.wait(&format!("{nodes} healthy nodes and no migration in flight"), rest).await
+        self.wait(&format!("{nodes} healthy nodes and no migration in flight"), is_settled).await
     }
 
     async fn wait<T>(
@@ -296,14 +281,14 @@ impl<'a> Demo<'a> {
         what: &str,
         poll: impl AsyncFnMut(&ControlClient) -> Result<Option<T>>,
     ) -> Result<T> {
-        wait(self.processes, &mut self.load, &self.control, what, poll).await
+        wait(self.processes, &mut self.workload, &self.control, what, poll).await
     }
 }
 
-/// Calls `poll` until it returns a value. Fails on timeout, or if a process or the load has stopped.
+/// Calls `poll` until it returns a value. Fails on timeout, or if a process or a client has stopped.
 async fn wait<T>(
     processes: &mut Processes,
-    load: &mut Option<Load>,
+    workload: &mut Option<Workload>,
     control: &ControlClient,
     what: &str,
     mut poll: impl AsyncFnMut(&ControlClient) -> Result<Option<T>>,
@@ -311,8 +296,8 @@ async fn wait<T>(
     let started = Instant::now();
     loop {
         processes.check()?;
-        if let Some(load) = load {
-            load.check()?;
+        if let Some(workload) = workload {
+            workload.check()?;
         }
         if let Some(found) = poll(control).await? {
             return Ok(found);
@@ -340,15 +325,6 @@ async fn wait_for_leader(
     .await
 }
 
-async fn get<T: DeserializeOwned>(control: &ControlClient, path: &str) -> Result<T> {
-    let (path, query) = path.split_once('?').unwrap_or((path, ""));
-    let mut call = Call::get(path);
-    for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-        call = call.query(name, value);
-    }
-    Ok(control.send(&call).await.with_context(|| path.to_owned())?.body)
-}
-
 /// Like `get`, but returns `None` for a 404.
 async fn get_some<T: DeserializeOwned>(control: &ControlClient, path: &str) -> Result<Option<T>> {
     match control.send(&Call::get(path)).await {
@@ -366,13 +342,8 @@ fn point_of(digit: &Digit) -> Value {
     point(&digit.id, &digit.vector, json!({ "digit": digit.label }))
 }
 
-fn shards_led_by(map: &ShardMap, node: &NodeId) -> Vec<ShardId> {
-    let shards = (0..).map(ShardId).zip(&map.shards);
-    shards.filter(|(_, shard)| shard.primary.as_ref() == Some(node)).map(|(id, _)| id).collect()
-}
-
 /// Finds a shard, its primary, and a target without a copy whose rack holds no replica of the shard.
-fn a_move(map: &ShardMap) -> Option<(ShardId, NodeId, NodeId)> {
+fn find_move(map: &ShardMap) -> Option<(ShardId, NodeId, NodeId)> {
     let rack = |node: &NodeId| map.nodes.get(node).and_then(|node| node.rack.clone());
     (0..).map(ShardId).zip(&map.shards).find_map(|(id, shard)| {
         let primary = shard.primary.as_ref()?;

@@ -72,12 +72,12 @@ impl Counts {
 
 /// The distribution of a quantity over the nodes.
 pub(crate) struct Spread {
-    /// The node with the most.
-    pub(crate) fullest: NodeId,
+    /// The node with the maximum.
+    pub(crate) max_node: NodeId,
     /// The maximum.
-    pub(crate) most: u64,
+    pub(crate) max: u64,
     /// The minimum.
-    pub(crate) least: u64,
+    pub(crate) min: u64,
     /// The maximum divided by the mean.
     pub(crate) factor: f64,
 }
@@ -85,11 +85,11 @@ pub(crate) struct Spread {
 impl Spread {
     /// Returns `None` if the total is 0.
     pub(crate) fn of(loads: &BTreeMap<NodeId, u64>) -> Option<Self> {
-        let (fullest, most) = loads.iter().max_by_key(|(_, load)| **load)?;
-        let least = *loads.values().min()?;
+        let (max_node, max) = loads.iter().max_by_key(|(_, load)| **load)?;
+        let min = *loads.values().min()?;
         let sum: u64 = loads.values().sum();
-        let factor = *most as f64 * loads.len() as f64 / sum as f64;
-        (sum > 0).then(|| Self { fullest: fullest.clone(), most: *most, least, factor })
+        let factor = *max as f64 * loads.len() as f64 / sum as f64;
+        (sum > 0).then(|| Self { max_node: max_node.clone(), max: *max, min, factor })
     }
 }
 
@@ -102,10 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn spread_compares_fullest_node_with_mean() {
+    fn spread_compares_maximum_with_mean() {
         let loads = BTreeMap::from([(id("a"), 30), (id("b"), 10), (id("c"), 20)]);
         let spread = Spread::of(&loads).unwrap();
-        assert_eq!((spread.fullest, spread.most, spread.least, spread.factor), (id("a"), 30, 10, 1.5));
+        assert_eq!((spread.max_node, spread.max, spread.min, spread.factor), (id("a"), 30, 10, 1.5));
         assert!(Spread::of(&BTreeMap::new()).is_none());
         assert!(Spread::of(&BTreeMap::from([(id("a"), 0)])).is_none());
     }

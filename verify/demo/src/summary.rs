@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::tally::Totals;
+use crate::totals::Totals;
 use crate::verify::Verified;
 use ruvector_cluster_local::progress::{format_count, format_duration};
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::Kind;
 
 /// Number of cases printed per kind of violation.
 const MAX_PRINTED: usize = 5;
@@ -29,17 +29,21 @@ impl Summary {
     /// Returns whether nothing was lost or wrong, no request failed outside the failover, and the rack rule always held.
     pub(crate) fn is_clean(&self) -> bool {
         let verified = &self.verified;
-        let is_kept = verified.found == verified.expected && verified.expected > 0;
-        let is_right = verified.lost.is_empty() && verified.wrong.is_empty() && self.totals.wrong == 0;
+        let is_complete = verified.found == verified.expected && verified.expected > 0;
+        let is_right = verified.lost.is_empty() && verified.wrong.is_empty() && self.totals.wrong.is_empty();
         let agrees = verified.disagreeing.is_empty() && verified.searches > 0;
-        is_kept && is_right && agrees && self.totals.failed_outside == 0 && self.rack_violations.is_empty()
+        is_complete
+            && is_right
+            && agrees
+            && self.totals.failed_outside == 0
+            && self.rack_violations.is_empty()
     }
 
     /// Prints the final summary.
     pub(crate) fn print(&self) {
         let Self { verified, totals, .. } = self;
-        let of = |operation| format_count(totals.answered.get(&operation).copied().unwrap_or(0));
-        let answered: usize = totals.answered.values().sum();
+        let of = |operation| format_count(totals.succeeded.get(&operation).copied().unwrap_or(0));
+        let succeeded: usize = totals.succeeded.values().sum();
         let failed = totals.failed_in_gap + totals.failed_outside;
         let agreeing = verified.searches - verified.disagreeing.len();
         let gap = self.gap.map_or_else(|| "none".to_owned(), format_duration);
@@ -57,11 +61,11 @@ impl Summary {
         );
         println!(
             "requests sent        {}: {} reads, {} writes, {} searches succeeded; wrong results {}",
-            format_count(answered + failed),
+            format_count(succeeded + failed),
             of(Kind::Read),
             of(Kind::Write),
             of(Kind::Search),
-            totals.wrong
+            totals.wrong.len()
         );
         println!(
             "requests failed      {}: {} during the data node failover ({gap}) or sent to the killed node, {} others",
@@ -95,7 +99,7 @@ impl Summary {
             ("lost", &self.verified.lost),
             ("wrong value in the final read", &self.verified.wrong),
             ("search differs from brute force", &self.verified.disagreeing),
-            ("wrong result under load", &self.totals.wrong_examples),
+            ("wrong result under load", &self.totals.wrong),
             ("failed outside the failover", &self.totals.outside),
             ("rack violation", &self.rack_violations),
         ];
@@ -116,12 +120,11 @@ mod tests {
     fn clean() -> Summary {
         let verified = Verified { expected: 2, found: 2, searches: 1, ..Verified::default() };
         let totals = Totals {
-            answered: BTreeMap::new(),
+            succeeded: BTreeMap::new(),
             failed_in_gap: 3,
             failed_outside: 0,
             outside: Vec::new(),
-            wrong: 0,
-            wrong_examples: Vec::new(),
+            wrong: Vec::new(),
             longest_silence: Duration::ZERO,
             longest_wait: Duration::ZERO,
         };
@@ -131,18 +134,18 @@ mod tests {
     #[test]
     fn anything_lost_wrong_or_failed_outside_the_gap_fails_the_demo() {
         assert!(clean().is_clean());
-        let spoil: [fn(&mut Summary); 7] = [
+        let defects: [fn(&mut Summary); 7] = [
             |summary| summary.verified.found = 1,
             |summary| summary.verified.lost.push("x".to_owned()),
             |summary| summary.verified.wrong.push("x".to_owned()),
             |summary| summary.verified.disagreeing.push("x".to_owned()),
-            |summary| summary.totals.wrong = 1,
+            |summary| summary.totals.wrong.push("x".to_owned()),
             |summary| summary.totals.failed_outside = 1,
             |summary| summary.rack_violations.push("x".to_owned()),
         ];
-        for (n, spoil) in spoil.iter().enumerate() {
+        for (n, defect) in defects.iter().enumerate() {
             let mut summary = clean();
-            spoil(&mut summary);
+            defect(&mut summary);
             assert!(!summary.is_clean(), "case {n}");
         }
     }

@@ -4,9 +4,9 @@ use anyhow::Result;
 use futures::{StreamExt, TryStreamExt};
 use ruvector_cluster_witness::ledger::Ledger;
 
+use crate::clients::{TOLERANCE, is_digit, metadata_of, version_of};
 use crate::data::DataClient;
 use crate::digits::Digit;
-use crate::load::{TOLERANCE, is_digit, metadata_of, version_of};
 
 /// Concurrent requests.
 const CONCURRENCY: usize = 8;
@@ -48,15 +48,15 @@ pub(crate) async fn verify(
     let loaded = futures::stream::iter(digits.iter().enumerate())
         .map(|(turn, digit)| check_digit(client, turn, digit));
     let states: Vec<KeyState> = loaded.buffer_unordered(CONCURRENCY).try_collect().await?;
-    states.into_iter().for_each(|state| verified.take(state));
+    states.into_iter().for_each(|state| verified.add(state));
 
     let written = ledger.all().into_iter().filter(|(_, versions)| versions.acknowledged > 0);
     let written = futures::stream::iter(written.enumerate()).map(async |(turn, (key, versions))| {
         let Some(found) = client.read(turn, &key).await? else { return Ok(KeyState::Lost(key)) };
         let version = version_of(&key, &found.vector);
-        let is_kept = version.is_some_and(|version| versions.allow(versions.acknowledged, version));
+        let is_current = version.is_some_and(|version| versions.allow(versions.acknowledged, version));
         let is_complete = version.is_some_and(|version| found.metadata == metadata_of(version));
-        Ok::<_, anyhow::Error>(if is_kept && is_complete {
+        Ok::<_, anyhow::Error>(if is_current && is_complete {
             KeyState::Found
         } else {
             KeyState::Wrong(format!(
@@ -66,7 +66,7 @@ pub(crate) async fn verify(
         })
     });
     let states: Vec<KeyState> = written.buffer_unordered(CONCURRENCY).try_collect().await?;
-    states.into_iter().for_each(|state| verified.take(state));
+    states.into_iter().for_each(|state| verified.add(state));
 
     for turn in 0..SEARCHES.min(digits.len()) {
         let digit = &digits[turn * digits.len() / SEARCHES.min(digits.len())];
@@ -83,7 +83,7 @@ pub(crate) async fn verify(
 }
 
 impl Verified {
-    fn take(&mut self, state: KeyState) {
+    fn add(&mut self, state: KeyState) {
         self.expected += 1;
         match state {
             KeyState::Found => self.found += 1,

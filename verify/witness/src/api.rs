@@ -117,7 +117,7 @@ pub struct Api<W> {
 }
 
 impl<W: Way> Api<W> {
-    /// Creates a client that uses the transport `transport`.
+    /// Creates a client that uses `transport`.
     pub fn new(transport: W) -> Self {
         Self { transport }
     }
@@ -132,11 +132,11 @@ impl<W: Way> Api<W> {
 
     async fn exchange(&self, addr: &str, ask: &Ask) -> Result<Reply, NoReply> {
         let request = ask.request(addr).map_err(|_| NoReply::Refused)?;
-        let (parts, mut pieces) = self.transport.send(request).await?.into_parts();
+        let (parts, mut chunks) = self.transport.send(request).await?.into_parts();
         let mut body = BytesMut::new();
-        while let Some(piece) = pieces.next().await {
+        while let Some(chunk) = chunks.next().await {
             // The response headers arrived, so the request was delivered.
-            body.extend_from_slice(&piece.map_err(|_| NoReply::Silence)?);
+            body.extend_from_slice(&chunk.map_err(|_| NoReply::Silence)?);
         }
         Ok(Reply::new(parts.status.as_u16(), &parts.headers, body.freeze()))
     }

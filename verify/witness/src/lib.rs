@@ -1,21 +1,37 @@
-//! Clients and watchers of a cluster that record a history for the checkers in `verify/check/`.
+//! The clients of a cluster under test, and the recorders of what they observe.
 //!
-//! The clients of control nodes run over real sockets and over a simulated network in virtual time. The caller passes in the transport
+//! | module | purpose |
+//! |---|---|
+//! | [`workload`] | runs, paces and stops clients |
+//! | [`balancer`] | spreads requests over nodes, with a retry policy |
+//! | [`requests`] | records the latency and outcome of requests |
+//! | [`ledger`] | tracks which versions of each key were acknowledged |
+//! | [`recorder`], [`trace`] | record a history for the checkers in `verify/check/`, and a readable log beside it |
+//! | [`client`], [`vectors`] | send single requests to any node, and to `vector-node` |
+//! | [`control`], [`poll`] | operate a cluster, and wait for it |
+//! | [`api`], [`registers`], [`watcher`] | the clients of control nodes whose history is checked |
+//!
+//! The last three run over real sockets and over a simulated network in virtual time. The caller passes in the transport
 //! ([`Way`]) and the history recorder ([`TakesDown`]). Each client runs one operation at a time, chosen by its random number
 //! generator ([`Chance`]). All timing uses tokio's clock.
-//!
-//! [`vectors`] is the client of `vector-node` processes, and [`ledger`] tracks which of its writes were acknowledged. The demo,
-//! the chaos runs and the migration benchmark share both.
 //!
 //! Invariant: a request is recorded as not done only if that is certain (`verify/check/src/history.rs` has the other rules).
 //! This crate knows nothing of the cluster's internals, and leaves checking the history to the checkers.
 
 pub mod api;
+pub mod balancer;
 pub mod chance;
+pub mod client;
+pub mod control;
 pub mod ledger;
+pub mod poll;
+pub mod recorder;
 pub mod registers;
+pub mod requests;
+pub mod trace;
 pub mod vectors;
 pub mod watcher;
+pub mod workload;
 
 use std::hash::Hasher;
 

@@ -61,7 +61,7 @@ pub struct Registers<R> {
     pub policy: Value,
     /// The history recorder.
     pub recorder: R,
-    /// Tells the clients to finish their current operation and stop.
+    /// Tells [`Client::run`] to finish the current operation and return.
     pub stop: Arc<AtomicBool>,
 }
 
@@ -94,22 +94,27 @@ impl<W: Way, R: TakesDown> Client<W, R> {
 
     /// Reads and writes until it is stopped.
     pub async fn run(mut self) {
-        let habits = self.shared.habits;
         while !self.shared.stop.load(Ordering::Relaxed) {
-            self.rng.wait_ms(1, habits.pause_ms).await;
-            let drawn = self.rng.between(0, 99);
-            let below = |kinds: usize| drawn < habits.percent[..kinds].iter().sum::<u64>();
-            if below(1) {
-                self.write().await;
-            } else if below(2) {
-                self.repeat().await;
-            } else if below(3) {
-                self.burst().await;
-            } else if below(4) {
-                self.read(Consistency::Linearizable).await;
-            } else {
-                self.read(Consistency::Stale).await;
-            }
+            self.step().await;
+        }
+    }
+
+    /// Pauses, and then runs one random operation.
+    pub async fn step(&mut self) {
+        let habits = self.shared.habits;
+        self.rng.wait_ms(1, habits.pause_ms).await;
+        let drawn = self.rng.between(0, 99);
+        let below = |kinds: usize| drawn < habits.percent[..kinds].iter().sum::<u64>();
+        if below(1) {
+            self.write().await;
+        } else if below(2) {
+            self.replay().await;
+        } else if below(3) {
+            self.burst().await;
+        } else if below(4) {
+            self.read(Consistency::Linearizable).await;
+        } else {
+            self.read(Consistency::Stale).await;
         }
     }
 
@@ -126,7 +131,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     }
 
     /// Creates a sub-client with its own process number, for an operation that runs concurrently.
-    fn lane(&self, n: u32) -> Self {
+    fn sub_client(&self, n: u32) -> Self {
         Self {
             shared: self.shared.clone(),
             api: self.api.clone(),
@@ -194,7 +199,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     }
 
     /// Replays a completed write with its idempotency key. It must get the same response and have no effect.
-    async fn repeat(&mut self) {
+    async fn replay(&mut self) {
         let last = self.completed.len().saturating_sub(1) as u64;
         let at = usize::try_from(self.rng.between(0, last)).unwrap_or(0);
         let Some(completed) = self.completed.get(at) else { return };
@@ -219,7 +224,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         let (register, addr) = (POLICY.to_owned(), self.late_addr().unwrap_or_else(|| self.any_addr()));
         let (value, ask) = self.new_write(&register, None);
         let reads = (1..=BURST.0).map(|n| {
-            let (mut reader, register, addr) = (self.lane(n), &register, &addr);
+            let (mut reader, register, addr) = (self.sub_client(n), &register, &addr);
             async move {
                 for _ in 0..BURST.1 {
                     let pause = reader.rng.between(0, 2_000);
@@ -228,7 +233,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
                 }
             }
         });
-        let mut writer = self.lane(0);
+        let mut writer = self.sub_client(0);
         let writes = async {
             writer.send(&register, &value, &ask, None).await;
             writer.read_at(&register, Consistency::Linearizable, &addr).await;
@@ -239,21 +244,21 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     /// Sends a write and records its outcome. Retries a few times if the write has an idempotency key.
     async fn send(&mut self, register: &str, value: &str, ask: &Ask, at: Option<&str>) -> WriteOutcome {
         let call = self.shared.recorder.event();
-        let tries = if ask.key.is_some() { self.rng.between(1, 6) } else { 1 };
+        let attempts = if ask.key.is_some() { self.rng.between(1, 6) } else { 1 };
         let mut outcome = WriteOutcome::NotDone;
-        for _ in 0..tries {
+        for _ in 0..attempts {
             let addr = at.map_or_else(|| self.any_addr(), str::to_owned);
-            let answer = self.api.ask(&addr, ask).await;
-            match outcome_of(&answer) {
+            let response = self.api.ask(&addr, ask).await;
+            match outcome_of(&response) {
                 // An earlier attempt may have been delivered, and the network may have duplicated a request that has a key.
-                WriteOutcome::NotDone if ask.key.is_some() && answer.is_ok() => {
+                WriteOutcome::NotDone if ask.key.is_some() && response.is_ok() => {
                     outcome = WriteOutcome::Unknown
                 }
                 WriteOutcome::NotDone => {}
                 WriteOutcome::Unknown => outcome = WriteOutcome::Unknown,
-                answered => {
-                    outcome = answered;
-                    if let Ok(Reply { etag: Some(etag), .. }) = answer {
+                decided => {
+                    outcome = decided;
+                    if let Ok(Reply { etag: Some(etag), .. }) = response {
                         self.seen.insert(register.to_owned(), etag);
                     }
                     break;
@@ -279,14 +284,14 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     async fn read_at(&mut self, register: &str, consistency: Consistency, addr: &str) -> bool {
         let call = self.shared.recorder.event();
         let stale = if consistency == Consistency::Stale { "?consistency=stale" } else { "" };
-        let answer = self.api.ask(addr, &Ask::get(path_of(register) + stale)).await;
-        let answer = answer.ok().and_then(|reply| read_of(register, &reply));
-        if let Some(read) = &answer {
+        let response = self.api.ask(addr, &Ask::get(path_of(register) + stale)).await;
+        let response = response.ok().and_then(|reply| read_of(register, &reply));
+        if let Some(read) = &response {
             self.seen.insert(register.to_owned(), read.row_revision.0);
         }
-        let answered = answer.is_some();
-        self.record(register, call, MetadataAct::Read { consistency, answer });
-        answered
+        let succeeded = response.is_some();
+        self.record(register, call, MetadataAct::Read { consistency, answer: response });
+        succeeded
     }
 
     fn record(&self, register: &str, call: u64, act: MetadataAct) {
@@ -319,8 +324,8 @@ fn read_of(register: &str, reply: &Reply) -> Option<MetadataRead> {
 }
 
 /// Derives a write's outcome from its response (docs/reference/errors.md).
-fn outcome_of(answer: &Result<Reply, NoReply>) -> WriteOutcome {
-    match answer {
+fn outcome_of(response: &Result<Reply, NoReply>) -> WriteOutcome {
+    match response {
         Err(NoReply::Refused) => WriteOutcome::NotDone,
         Err(NoReply::Silence) => WriteOutcome::Unknown,
         Ok(reply) => match reply.status {

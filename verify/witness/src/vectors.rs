@@ -2,28 +2,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use reqwest::header::HeaderMap;
 use reqwest::{RequestBuilder, StatusCode};
 use ruvector_cluster_check::history::{DataAct, DataRead, DataWriteOutcome};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
-use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
+use ruvector_cluster_security::{Credentials, Https, NodeKind};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::client::{HttpClient, parse_body};
 use crate::ledger::Written;
 
 /// Longer than the 10 s for which a data node may hold a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The kind of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// Reads one point by its id.
-    Read,
-    /// Writes points.
-    Write,
-    /// A nearest-neighbour search over all shards.
-    Search,
-}
 
 /// A response with a success status or 404.
 #[derive(Debug)]
@@ -76,8 +69,7 @@ pub struct Neighbour {
 /// A client for any data node. Clones share the connection pool.
 #[derive(Clone)]
 pub struct VectorClient {
-    http: reqwest::Client,
-    tls: Option<Https>,
+    http: HttpClient,
 }
 
 impl VectorClient {
@@ -86,8 +78,8 @@ impl VectorClient {
     /// # Errors
     /// If the HTTP client can't be set up.
     pub fn new(credentials: Option<&Credentials>) -> reqwest::Result<Self> {
-        let http = reqwest::Client::builder().no_proxy().retry(reqwest::retry::never()).build()?;
-        Ok(Self { http, tls: credentials.map(|credentials| Https::new(credentials, NodeKind::Data)) })
+        let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
+        Ok(Self { http: HttpClient::new(tls, REQUEST_TIMEOUT)? })
     }
 
     /// Writes points through the node at `addr`. Returns the epoch in the acknowledgement.
@@ -95,8 +87,8 @@ impl VectorClient {
     /// # Errors
     /// Unless all points were acknowledged.
     pub async fn write(&self, addr: &str, points: &[Value]) -> Result<Option<Epoch>, Failure> {
-        let request = self.http.post(format!("http://{addr}/v1/vectors")).json(&json!({ "points": points }));
-        let Response { body, epoch, .. } = self.send(request).await?;
+        let Response { body, epoch, .. } =
+            self.post(addr, "/v1/vectors", &json!({ "points": points })).await?;
         if body["written"] == points.len() {
             Ok(epoch)
         } else {
@@ -109,7 +101,7 @@ impl VectorClient {
     /// # Errors
     /// If there is no response, or its status is neither a success nor 404.
     pub async fn read(&self, addr: &str, id: &str) -> Result<Response, Failure> {
-        self.send(self.http.get(format!("http://{addr}/v1/vectors/{id}"))).await
+        self.get(addr, &format!("/v1/vectors/{id}")).await
     }
 
     /// Searches for the `k` nearest neighbours through the node at `addr`. The body should parse as [`SearchResults`].
@@ -126,7 +118,7 @@ impl VectorClient {
     /// # Errors
     /// As [`Self::read`].
     pub async fn get(&self, addr: &str, path: &str) -> Result<Response, Failure> {
-        self.send(self.http.get(format!("http://{addr}{path}"))).await
+        self.send(self.request(addr, path, None)).await
     }
 
     /// Posts `body` to `path` at the node at `addr`.
@@ -134,29 +126,63 @@ impl VectorClient {
     /// # Errors
     /// As [`Self::read`].
     pub async fn post(&self, addr: &str, path: &str, body: &Value) -> Result<Response, Failure> {
-        self.send(self.http.post(format!("http://{addr}{path}")).json(body)).await
+        self.send(self.request(addr, path, Some(body))).await
+    }
+
+    /// Sends a POST with `body`, or a GET without one, and parses the response body.
+    ///
+    /// # Errors
+    /// As [`Self::query_raw`], or if the body is not a `T`.
+    pub async fn query<T: DeserializeOwned>(
+        &self,
+        addr: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<T> {
+        Ok(serde_json::from_slice(&self.query_raw(addr, path, body).await?.1)?)
+    }
+
+    /// Like [`Self::query`], but returns the headers and the unparsed body.
+    ///
+    /// # Errors
+    /// If there is no response, or its status is not a success.
+    pub async fn query_raw(
+        &self,
+        addr: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<(HeaderMap, Bytes)> {
+        let (status, headers, body) = self.http.send(self.request(addr, path, body)).await?;
+        anyhow::ensure!(
+            status.is_success(),
+            "{addr} responded to {path} with {status} {}",
+            String::from_utf8_lossy(&body)
+        );
+        Ok((headers, body))
+    }
+
+    fn request(&self, addr: &str, path: &str, body: Option<&Value>) -> RequestBuilder {
+        let url = format!("http://{addr}{path}");
+        match body {
+            Some(body) => self.http.plain.post(url).json(body),
+            None => self.http.plain.get(url),
+        }
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
-        let response = send(self.tls.as_ref(), request.timeout(REQUEST_TIMEOUT)).await.map_err(|error| {
+        let (status, headers, body) = self.http.send(request).await.map_err(|error| {
             let outcome = if error.may_be_delivered() { Written::Unknown } else { Written::No };
             Failure { reason: with_causes(&error), outcome }
         })?;
-        let status = response.status();
-        let epoch =
-            response.headers().get("x-shard-epoch").and_then(|value| value.to_str().ok()?.parse().ok());
-        let text = response.text().await;
-        let text =
-            text.map_err(|error| Failure { reason: with_causes(&error), outcome: Written::Unknown })?;
         let is_not_found = status == StatusCode::NOT_FOUND;
         if !status.is_success() && !is_not_found {
             // A 503 guarantees that nothing was done only for a single point. A batch may have been partly written.
             let outcome =
                 if status == StatusCode::SERVICE_UNAVAILABLE { Written::No } else { Written::Unknown };
-            return Err(Failure { reason: format!("{status} {text}"), outcome });
+            return Err(Failure { reason: format!("{status} {}", String::from_utf8_lossy(&body)), outcome });
         }
-        let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
-        Ok(Response { is_not_found, epoch: epoch.map(Epoch), body })
+        let epoch = headers.get("x-shard-epoch").and_then(|value| value.to_str().ok()?.parse().ok());
+        Ok(Response { is_not_found, epoch: epoch.map(Epoch), body: parse_body(&body) })
     }
 }
 

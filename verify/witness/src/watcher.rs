@@ -56,13 +56,13 @@ impl<W: Way> Watcher<W> {
                 self.rng.pick(&addrs).cloned().unwrap_or_default()
             };
             // Drop healthy connections too, to exercise resumption.
-            let stay = Duration::from_millis(self.rng.between(500, 10_000));
-            drop(tokio::time::timeout(stay, self.follow(&addr)).await);
+            let lifetime = Duration::from_millis(self.rng.between(500, 10_000));
+            drop(tokio::time::timeout(lifetime, self.follow(&addr)).await);
             self.rng.wait_ms(1, 200).await;
         }
     }
 
-    fn note(&self, item: WatchItem) {
+    fn push(&self, item: WatchItem) {
         self.record.lock().unwrap_or_else(PoisonError::into_inner).items.push(item);
     }
 
@@ -75,13 +75,13 @@ impl<W: Way> Watcher<W> {
             200 => {}
             410 => {
                 self.revision = None;
-                self.note(WatchItem::Compacted);
+                self.push(WatchItem::Compacted);
                 return None;
             }
             _ => return None,
         }
         if let Some(from) = self.revision {
-            self.note(WatchItem::From(Revision(from)));
+            self.push(WatchItem::From(Revision(from)));
         }
         self.read(response.into_body()).await
     }
@@ -89,28 +89,28 @@ impl<W: Way> Watcher<W> {
     async fn read(&mut self, mut body: Body) -> Option<()> {
         let mut reader = EventReader::default();
         loop {
-            let piece = tokio::time::timeout(IDLE_TIMEOUT, body.next()).await.ok()??.ok()?;
-            for event in reader.push(&piece).ok()? {
-                self.take(&event)?;
+            let chunk = tokio::time::timeout(IDLE_TIMEOUT, body.next()).await.ok()??.ok()?;
+            for event in reader.push(&chunk).ok()? {
+                self.on_event(&event)?;
             }
         }
     }
 
-    fn take(&mut self, event: &Event) -> Option<()> {
+    fn on_event(&mut self, event: &Event) -> Option<()> {
         let body: Value = serde_json::from_str(&event.data).ok()?;
         let revision = body["revision"].as_u64()?;
         match event.name.as_str() {
             "snapshot" => {
                 let generation = body["generation"].as_u64()?;
                 self.record.lock().unwrap_or_else(PoisonError::into_inner).generation = generation;
-                self.note(WatchItem::Snapshot(Revision(revision)));
+                self.push(WatchItem::Snapshot(Revision(revision)));
             }
             "change" => {
                 let digests = body["changes"].as_array()?.iter();
                 let digests = digests.map(|change| digest(change.clone(), self.reword)).collect();
-                self.note(WatchItem::Change(Change { revision: Revision(revision), digests }));
+                self.push(WatchItem::Change(Change { revision: Revision(revision), digests }));
             }
-            "bookmark" => self.note(WatchItem::Bookmark(Revision(revision))),
+            "bookmark" => self.push(WatchItem::Bookmark(Revision(revision))),
             _ => return Some(()),
         }
         self.revision = Some(revision);

@@ -13,7 +13,7 @@ mod search;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -25,6 +25,10 @@ use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Phase, Role, Shard};
+use ruvector_cluster_witness::balancer::{Balancer, Operation, Retry};
+use ruvector_cluster_witness::client::NodeClient;
+use ruvector_cluster_witness::requests::RequestLog;
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
@@ -349,56 +353,51 @@ async fn malformed_requests_are_refused_with_a_problem() {
     assert_eq!(stale.json::<serde_json::Value>().await.unwrap()["code"], "stale_epoch");
 }
 
-/// Continuous writers and readers. Any response other than 200 counts as a failure.
-struct Load {
-    stop: Arc<AtomicBool>,
-    written: Arc<AtomicU64>,
-    tasks: Vec<tokio::task::JoinHandle<Vec<String>>>,
+/// One client for each node, which writes new points and reads them back. It never retries, and requires the status 200.
+struct Clients {
+    workload: Workload,
+    logs: Vec<RequestLog>,
+    /// The number of the next point.
+    next: Arc<AtomicUsize>,
 }
 
-impl Load {
+impl Clients {
     fn start(cluster: &Cluster, first: usize) -> Self {
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(first as u64)));
-        let mut tasks = Vec::new();
-        for node in ["d1", "d2", "d3"] {
-            let (stop, written, http) = (stop.clone(), written.clone(), cluster.http.clone());
-            let (url, read) = (cluster.url(node, "/v1/vectors"), cluster.url(node, "/v1/vectors/"));
-            tasks.push(tokio::spawn(async move {
-                let mut failures = Vec::new();
-                while !stop.load(Ordering::SeqCst) {
-                    let n = written.fetch_add(1, Ordering::SeqCst) as usize;
-                    let request = http.post(&url).json(&WriteRequest { points: vec![point(n)] });
-                    let answer = request.send().await.unwrap();
-                    if answer.status() != 200 {
-                        failures.push(format!("write {n}: {}", answer.text().await.unwrap()));
-                        continue;
-                    }
-                    let answer = http.get(format!("{read}{}", path_of(n))).send().await.unwrap();
-                    if answer.status() != 200 {
-                        failures.push(format!("read {n}: {}", answer.text().await.unwrap()));
+        let mut clients =
+            Self { workload: Workload::default(), logs: Vec::new(), next: Arc::new(first.into()) };
+        for process in cluster.nodes.values() {
+            let node = Balancer::new(vec![NodeClient::new(&process.addr)], Retry::Never);
+            let next = clients.next.clone();
+            clients.logs.push(node.log().clone());
+            clients.workload.spawn(Pace::Unpaced, async move |mut turns| {
+                while turns.next().await.is_some() {
+                    let n = next.fetch_add(1, Ordering::SeqCst);
+                    if node
+                        .request(0, Operation::write_point(serde_json::to_value(point(n))?))
+                        .await
+                        .is_some()
+                    {
+                        node.request(0, Operation::read(format!("/v1/vectors/{}", path_of(n)))).await;
                     }
                 }
-                failures
-            }));
+                Ok(())
+            });
         }
-        Self { stop, written, tasks }
+        clients
     }
 
-    /// Stops the load, and returns the number of points written and the failures.
-    async fn end(self) -> (usize, Vec<String>) {
-        self.stop.store(true, Ordering::SeqCst);
-        let mut failures = Vec::new();
-        for task in self.tasks {
-            failures.extend(task.await.unwrap());
-        }
-        (self.written.load(Ordering::SeqCst) as usize, failures)
+    /// Stops the clients, and requires that no request failed. Returns the number of points.
+    async fn stop(self) -> usize {
+        self.workload.stop().await.unwrap();
+        assert_eq!(Vec::from_iter(self.logs.iter().flat_map(RequestLog::errors)), Vec::<String>::new());
+        self.next.load(Ordering::SeqCst)
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hand_overs_under_load_fail_no_request() {
     let cluster = Cluster::start().await;
-    let load = Load::start(&cluster, 0);
+    let clients = Clients::start(&cluster, 0);
     for _ in 0..3 {
         for shard in 0..SHARDS {
             let row = cluster.shard(shard);
@@ -406,10 +405,9 @@ async fn hand_overs_under_load_fail_no_request() {
             cluster.migrate(shard, to, None).await;
         }
     }
-    let written = load.written.load(Ordering::SeqCst);
-    cluster.until("writes after it", |_| load.written.load(Ordering::SeqCst) > written + 30).await;
-    let (count, failures) = load.end().await;
-    assert_eq!(failures, Vec::<String>::new());
+    let written = clients.next.load(Ordering::SeqCst);
+    cluster.until("writes after it", |_| clients.next.load(Ordering::SeqCst) > written + 30).await;
+    let count = clients.stop().await;
     assert_eq!(cluster.search("d1", point(0).vector, 10_000).await.len(), count, "nothing was lost");
 }
 
@@ -417,7 +415,7 @@ async fn hand_overs_under_load_fail_no_request() {
 async fn a_copy_moves_under_load_and_the_old_one_is_deleted() {
     let cluster = Cluster::start().await;
     cluster.write("d1", (0..500).map(point).collect()).await;
-    let load = Load::start(&cluster, 500);
+    let clients = Clients::start(&cluster, 500);
     let row = cluster.shard(0);
     let from = row.replicas[0].clone();
     let to = NODES.map(id).into_iter().find(|node| !row.in_sync.contains(node)).unwrap();
@@ -426,8 +424,7 @@ async fn a_copy_moves_under_load_and_the_old_one_is_deleted() {
         |c: &Cluster| c.coordinator.assignments(&from).iter().all(|held| held.role != Role::Retiring);
     cluster.until("the old copy's deletion", deleted).await;
     cluster.migrate(0, &to, None).await;
-    let (count, failures) = load.end().await;
-    assert_eq!(failures, Vec::<String>::new());
+    let count = clients.stop().await;
     assert_eq!(
         cluster.search("d2", point(0).vector, 10_000).await.len(),
         count,

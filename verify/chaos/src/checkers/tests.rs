@@ -37,12 +37,11 @@ fn state(at: u64, raft_id: u64, hash: u64) -> NodeRecord {
 
 /// Returns a valid history: two writes, one of which got no response but was read, and the matching observations.
 fn sound() -> History {
-    History {
-        metadata: vec![write(1, "a", Some(10)), write(3, "b", None), read(5, "b", 12, 12)],
-        watches: vec![watched(&[10, 12]), watched(&[10, 12])],
-        nodes: vec![state(7, 1, 5), state(8, 2, 5)],
-        ..History::default()
-    }
+    let mut history = History::default();
+    history.metadata = vec![write(1, "a", Some(10)), write(3, "b", None), read(5, "b", 12, 12)];
+    history.watches = vec![watched(&[10, 12]), watched(&[10, 12])];
+    history.nodes = vec![state(7, 1, 5), state(8, 2, 5)];
+    history
 }
 
 #[track_caller]

@@ -1,11 +1,10 @@
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId};
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind, RequestLog, Sample};
 
 use super::Expected::{NotServed, Served};
 use super::*;
-use crate::probes::Request;
 
 /// Returns a cluster with one shard, whose primary is d1 and whose replicas are d2 and d3.
 fn serving() -> Expectations {
@@ -22,19 +21,24 @@ fn serving() -> Expectations {
 }
 
 fn probe(gateway: &str) -> Probe {
-    Probe { gateway: gateway.to_owned(), shard: ShardId(0), kind: Kind::Read, requests: Vec::new() }
+    Probe { gateway: gateway.to_owned(), shard: ShardId(0), kind: Kind::Read, log: RequestLog::default() }
 }
 
 /// Returns the rules that requests violate. Each request is its start and end in seconds, and whether it succeeded.
 fn violated(expectations: &Expectations, requests: &[(u64, u64, bool)]) -> Vec<&'static str> {
     let zero = Instant::now();
     let at = |seconds| zero + Duration::from_secs(seconds);
-    let request = |&(sent, ended, is_ok): &(u64, u64, bool)| Request {
-        sent: at(sent),
-        ended: at(ended),
-        result: if is_ok { Ok(()) } else { Err("503".to_owned()) },
-    };
-    let probe = Probe { requests: requests.iter().map(request).collect(), ..probe("d4") };
+    let probe = probe("d4");
+    for &(sent, ended, is_ok) in requests {
+        let (sent, ended) = (at(sent), at(ended));
+        if is_ok {
+            probe.log.record_success(Sample { ended, ..Sample::new(Kind::Read, sent) });
+        } else {
+            probe
+                .log
+                .record_failure(FailedAttempt { ended, ..FailedAttempt::new(Kind::Read, "d4", sent, "503") });
+        }
+    }
     let data_plane = DataPlane::Intact;
     let phase =
         Phase { data_plane, start: at(2), fenced_from: Some(at(4)), progress_from: at(6), end: at(9) };

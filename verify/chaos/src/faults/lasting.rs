@@ -43,7 +43,7 @@ impl Faults {
         let (nodes, client) = (cluster.data_nodes()?, VectorClient::new(crate::secure::credentials())?);
         let probes = Probes::start(nodes, &baseline.map, points, &self.rng);
         let mut checked: Vec<(String, String)> = nodes.names().into_iter().zip(nodes.addrs()).collect();
-        cluster.note(&kind.name());
+        cluster.log(&kind.name());
         if let Some(cut_off) = self.break_links(cluster, kind)? {
             checked.remove(cut_off);
         }
@@ -62,20 +62,19 @@ impl Faults {
         };
         join_all(checked.iter().map(watch)).await;
         // Healing would rescue a request that hangs. The clients' timeout bounds this wait.
-        let has_ended = |probe: &Probe| probe.requests.last().is_some_and(|last| last.sent >= until);
-        while !probes.all(|probe| !is_checked(probe) || has_ended(probe)) {
+        while !probes.all(|probe| !is_checked(probe) || probe.has_completed_since(until)) {
             sleep(POLL_INTERVAL).await;
         }
         let healed = Instant::now();
         cluster.heal()?;
         for probe in probes.finish().await?.iter().filter(|probe| is_checked(probe)) {
             self.served_with_broken_links += probe.served(from, healed);
-            if let Some(why) = probe.between(from, healed).find_map(|request| request.result.as_ref().err()) {
+            if let Some(why) = probe.first_failure(from, healed) {
                 cluster.recorder.violation(SERVED, format!("{}: {probe}: {why}", kind.name()));
             }
         }
         settings::set(cluster, "min_in_sync", json!(1)).await;
-        cluster.recorder.disturbed(false);
+        cluster.recorder.recovered();
         Ok(())
     }
 

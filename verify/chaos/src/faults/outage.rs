@@ -116,7 +116,7 @@ impl Faults {
         }
         outage.check_events(cluster, kind, Revision(last_before)).await;
         self.check_outage(cluster, outage, returned).await?;
-        cluster.recorder.disturbed(false);
+        cluster.recorder.recovered();
         Ok(())
     }
 
@@ -144,7 +144,7 @@ impl Faults {
         let fenced_from = outage.leases_end().max(Instant::now() + MARGIN);
         outage.observe(DataPlane::Without(victim.clone()), outage.began, Some(fenced_from), length).await;
 
-        cluster.note(&format!("bring back {victim} during the outage"));
+        cluster.log(&format!("bring back {victim} during the outage"));
         let healed = Instant::now();
         cluster.data_nodes_mut()?.heal()?;
         let data_plane = if is_kill { DataPlane::Restarted(victim) } else { DataPlane::Intact };
@@ -160,7 +160,7 @@ impl Faults {
         let Outage { baseline: Baseline { expectations, .. }, probes, phases, .. } = outage;
         let probes = probes.finish().await?;
         let served: usize = probes.iter().map(|probe| probe.served(leases_end, returned)).sum();
-        cluster.note(&format!("requests served without a lease: {served}"));
+        cluster.log(&format!("requests served without a lease: {served}"));
         self.outages.total += 1;
         self.outages.serving += u64::from(expectations.setting == Some(WithoutQuorum::Serve));
         self.outages.served += served;
@@ -227,7 +227,7 @@ impl Outage {
                 let rule = "an outage of the control nodes causes no failover";
                 cluster.recorder.violation(rule, format!("{event:?}"));
             } else if event.migration.is_some() && event.revision <= last_before {
-                cluster.note(&format!("the outage may have interrupted a migration: {event:?}"));
+                cluster.log(&format!("the outage may have interrupted a migration: {event:?}"));
                 self.baseline.expectations.changing.extend(event.shard);
             }
         }

@@ -74,7 +74,7 @@ impl Faults {
         let ask =
             Ask { key: Some(format!("split-{}", self.numbered)), ..Ask::write(method.clone(), &path, body) };
         let reply = cluster.api.ask(&cluster.addr(self.any(cluster)?), &ask).await;
-        cluster.note(&format!("{method} {path}: {:?}", reply.as_ref().map(|reply| reply.status)));
+        cluster.log(&format!("{method} {path}: {:?}", reply.as_ref().map(|reply| reply.status)));
         reply.ok().filter(|reply| reply.status == 202).map(|reply| reply.body)
     }
 

@@ -35,7 +35,7 @@ impl Sweep {
     /// Brings a running node into `state`.
     pub(super) async fn stop(&mut self, victim: &Victim, state: State) -> Result<()> {
         self.cluster.check_processes();
-        self.cluster.note(&format!("{}: {state:?}", victim.name));
+        self.cluster.log(&format!("{}: {state:?}", victim.name));
         match state {
             State::Running => {}
             State::Killed => self.process(victim)?.kill(),
@@ -108,7 +108,7 @@ impl Sweep {
             let poll = Ask::get(format!("/v1/verifications/{id}"));
             let ended = self.cluster.retry_until(&poll, RECOVERY, |reply| reply.body["status"] != "running");
             let Reply { status, body, .. } = ended.await.map_err(|why| anyhow!(why))?;
-            self.cluster.note(&format!("scrub: {body}"));
+            self.cluster.log(&format!("scrub: {body}"));
             ensure!(status == 200 && body["status"] != "incomplete", "the scrub did not complete: {body}");
             Ok(body)
         })

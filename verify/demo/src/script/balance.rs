@@ -5,25 +5,27 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
-use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{Hotspots, Intent, Node, Plan, ShardMap};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{Demo, get, shards_led_by};
+use super::Demo;
+use crate::clients::{HOT_READERS, add_hot_readers};
 use crate::data::Nodes;
 use crate::digits::Digit;
 use crate::shard_requests::Spread;
 use ruvector_cluster_local::progress::{format_count, format_duration};
+use ruvector_cluster_witness::control::{get, shards_led_by, write};
 
 /// The skewed load counts as detected once a node is reported at this multiple of its share.
 const HOTSPOT_FACTOR: Thousandths = Thousandths(1_300);
 /// The load counts as balanced once the hottest node is at most this multiple of the mean.
 const BALANCED_FACTOR: f64 = 1.2;
 /// How long requests are counted to measure each node's load.
-const COUNTED: Duration = Duration::from_secs(3);
+const SAMPLING_PERIOD: Duration = Duration::from_secs(3);
 
 impl Demo<'_> {
     /// Describes the distribution of copies over the schedulable nodes, including those that have none yet.
@@ -34,8 +36,8 @@ impl Demo<'_> {
         for node in map.shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas)) {
             held.entry(node.clone()).and_modify(|held| *held += 1);
         }
-        let Spread { most, least, factor, .. } = Spread::of(&held).context("no node holds a copy")?;
-        Ok(format!("{least} to {most} copies per node (maximum {factor:.2} times the mean)"))
+        let Spread { max, min, factor, .. } = Spread::of(&held).context("no node holds a copy")?;
+        Ok(format!("{min} to {max} copies per node (maximum {factor:.2} times the mean)"))
     }
 
     /// Adds readers that target only one node's primaries, then rebalances that load.
@@ -46,11 +48,14 @@ impl Demo<'_> {
         ensure!(!led.is_empty(), "{hot} is not the primary of any shard");
         let is_hot = |digit: &&Digit| led.contains(&shard_of_key(&digit.id, map.num_shards));
         let wanted: Vec<Digit> = self.digits.iter().filter(is_hot).cloned().collect();
-        let readers =
-            self.load.as_mut().context("the load is not running")?.focus(&self.client, &self.tally, &wanted);
+        add_hot_readers(
+            self.workload.as_mut().context("the clients are not running")?,
+            &self.client,
+            &wanted,
+        );
         let shards = led.len();
         self.progress.print(format!(
-            "creating a hotspot: {readers} more readers query only the {shards} shards whose primary is {hot}"
+            "creating a hotspot: {HOT_READERS} more readers query only the {shards} shards whose primary is {hot}"
         ));
 
         let started = Instant::now();
@@ -64,12 +69,12 @@ impl Demo<'_> {
             "GET /v1/hotspots after {took}: {} has {factor} times its fair share of the load",
             shown.id
         ));
-        let before = self.fullest().await?;
+        let before = self.measure_load().await?;
         self.progress.print(format!(
             "measured by the client: {} requests went to {} in {}, {:.2} times the mean",
-            format_count(before.most as usize),
-            before.fullest,
-            format_duration(COUNTED),
+            format_count(before.max as usize),
+            before.max_node,
+            format_duration(SAMPLING_PERIOD),
             before.factor
         ));
         self.rebalance_load().await
@@ -79,34 +84,34 @@ impl Demo<'_> {
         let started = Instant::now();
         let mut moves = 0;
         let after = loop {
-            let call = Call::write(Method::POST, "/v1/rebalance", &json!({}))?;
-            moves += self.control.send::<Plan>(&call).await?.body.moves.len();
+            moves +=
+                write::<Plan>(&self.control, Method::POST, "/v1/rebalance", &json!({})).await?.moves.len();
             self.wait_until_settled(6).await?;
-            let after = self.fullest().await?;
+            let after = self.measure_load().await?;
             if after.factor <= BALANCED_FACTOR {
                 break after;
             }
             ensure!(
                 started.elapsed() < super::STEP_TIMEOUT,
                 "{} still has {:.2} times the mean load",
-                after.fullest,
+                after.max_node,
                 after.factor
             );
         };
         self.progress.print(format!(
             "POST /v1/rebalance made {moves} moves in {}; now {} requests go to the busiest node {}, {:.2} times the mean",
             format_duration(started.elapsed()),
-            format_count(after.most as usize),
-            after.fullest,
+            format_count(after.max as usize),
+            after.max_node,
             after.factor
         ));
         Ok(())
     }
 
     /// Measures how the client's current requests are distributed over the nodes.
-    async fn fullest(&mut self) -> Result<Spread> {
+    async fn measure_load(&mut self) -> Result<Spread> {
         let before = self.client.requests().counts();
-        let until = Instant::now() + COUNTED;
+        let until = Instant::now() + SAMPLING_PERIOD;
         self.wait("the requests to be counted", async |_| Ok((Instant::now() >= until).then_some(())))
             .await?;
         let map: ShardMap = get(&self.control, "/v1/map").await?;

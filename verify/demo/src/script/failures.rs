@@ -10,18 +10,16 @@ use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{ClusterView, Node, NodeStatus, ShardMap};
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::control::{get, shards_led_by};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Demo, get, point_of, shards_led_by, wait_for_leader};
+use super::{Demo, point_of, wait_for_leader};
 use crate::data::Nodes;
-use crate::tally::{Gap, Totals};
+use crate::totals::{Gap, KINDS};
 
 /// How long the outage of the control nodes lasts at least, after all leases have expired.
 const WITHOUT_LEASES: Duration = Duration::from_secs(2);
-/// The kinds of request that must succeed during the outage.
-const KINDS: [Kind; 3] = [Kind::Read, Kind::Write, Kind::Search];
 
 impl Demo<'_> {
     /// Kills a primary. Its shards fail over at once, but the node is declared down only when its lease has expired.
@@ -93,7 +91,8 @@ impl Demo<'_> {
     pub(super) async fn kill_all_control_nodes(&mut self) -> Result<()> {
         let view: ClusterView = get(&self.control, "/v1/cluster").await?;
         let lease = Duration::from_millis(view.lease_ms);
-        let failed_before = self.totals().failed_outside;
+        let log = self.client.log().clone();
+        let failed_before = log.failures().len();
         let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}")).collect();
         names.iter().try_for_each(|name| self.processes.kill(name))?;
         let killed = Instant::now();
@@ -103,11 +102,11 @@ impl Demo<'_> {
         ));
         self.wait("the leases to expire", async |_| Ok((killed.elapsed() > lease).then_some(()))).await?;
 
-        let (tally, gap, expired) = (self.tally.clone(), self.gap.clone(), self.totals());
+        let at_expiry = KINDS.map(|kind| log.count(kind));
         let has_served = async |_: &ControlClient| {
-            let now = tally.totals(gap.as_ref());
-            ensure!(now.failed_outside == failed_before, "requests failed: {}", now.outside.join("; "));
-            let served = KINDS.map(|kind| answered(&now, kind) - answered(&expired, kind));
+            let failed = log.failures().split_off(failed_before);
+            ensure!(failed.is_empty(), "{} requests failed, first: {}", failed.len(), failed[0].description);
+            let served: [usize; 3] = std::array::from_fn(|n| log.count(KINDS[n]) - at_expiry[n]);
             let is_enough = killed.elapsed() > lease + WITHOUT_LEASES && !served.contains(&0);
             Ok(is_enough.then_some(served))
         };
@@ -141,12 +140,4 @@ impl Demo<'_> {
         );
         Ok(())
     }
-
-    fn totals(&self) -> Totals {
-        self.tally.totals(self.gap.as_ref())
-    }
-}
-
-fn answered(totals: &Totals, kind: Kind) -> usize {
-    totals.answered.get(&kind).copied().unwrap_or(0)
 }

@@ -2,13 +2,14 @@
 
 use anyhow::{Context, Result};
 use reqwest::Method;
-use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{FullShardMap, Shard, SplitRequest};
 use tokio::time::Instant;
 
-use super::{Demo, get};
+use super::Demo;
+use ruvector_cluster_witness::control::{get, write};
 
 impl Demo<'_> {
     /// Splits the shard with the most digits.
@@ -23,8 +24,8 @@ impl Demo<'_> {
 
         let started = Instant::now();
         self.client.expect_shards(count..=count + 1);
-        let call = Call::write(Method::POST, format!("/v1/shards/{shard}/split"), &SplitRequest::default())?;
-        self.control.send::<Shard>(&call).await?;
+        let path = format!("/v1/shards/{shard}/split");
+        write::<Shard>(&self.control, Method::POST, &path, &SplitRequest::default()).await?;
         let cut = async |control: &ControlClient| {
             let map: FullShardMap = get(control, "/v1/map").await?;
             Ok(map.split_off.first().map(|off| off.id).map(|into| (into, CompactMap::from_full(map))))

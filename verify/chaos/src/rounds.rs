@@ -1,12 +1,12 @@
-//! The workload. Data nodes, watchers and the monitor run throughout. Clients run in rounds, and the history is
-//! checked after each.
+//! Runs the workload in rounds, and checks the history after each. Data nodes, watchers and the monitor run throughout.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use ruvector_cluster_check::history::WatchRecord;
+use ruvector_cluster_witness::poll::until_ok;
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -16,10 +16,10 @@ use crate::cold::ColdPoints;
 use crate::keys::Depths;
 use crate::monitor::{self, MonitorStats};
 use crate::points::Points;
-use crate::record::Recorder;
 use crate::vectors::VectorNodes;
 use crate::{checkers, data};
 use ruvector_cluster_check::Violation;
+use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::registers::POLICY_PATH;
 use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, TakesDown, Watcher};
 
@@ -39,28 +39,29 @@ const OPERATION_MIX: Habits = Habits {
     fresh_per_mille: 750,
 };
 
-/// The workload of a cluster.
-pub(crate) struct Load {
+/// The clients of the current round, and the observers that outlast it.
+pub(crate) struct Rounds {
     registers: Registers<Recorder>,
     rng: Chance,
     /// Number of concurrent clients.
     clients: u32,
-    numbered: u32,
+    last_client: u32,
     pub(crate) stats: MonitorStats,
     watches: Vec<Arc<Mutex<WatchRecord>>>,
     /// The addresses of the data nodes, if they run as processes.
     vectors: Option<Vec<String>>,
-    rounds: u32,
+    /// The number of rounds that have started.
+    started: u32,
     points: Option<Points>,
     depths: Depths,
     /// `None` unless the run splits shards.
     cold: Option<ColdPoints>,
-    round: JoinSet<()>,
+    workload: Workload,
     // Dropping this aborts the background tasks.
     _tasks: JoinSet<()>,
 }
 
-impl Load {
+impl Rounds {
     /// Registers data nodes with a running cluster, and starts the watchers and the monitor. Clients start later.
     pub(crate) async fn start(cluster: &Cluster, clients: u32, rng: Chance) -> Result<Self> {
         let nodes: Vec<String> = (1..=DATA_NODES).map(|n| format!("d{n}")).collect();
@@ -77,7 +78,6 @@ impl Load {
         let ask = Ask::get(POLICY_PATH);
         let policy = cluster.retry_until(&ask, TIMEOUT, |reply| reply.status == 200).await;
         let policy = policy.map_err(|e| anyhow!(e))?.body;
-        let stop = Arc::new(AtomicBool::new(false));
         let (recorder, addrs) = (cluster.recorder.clone(), cluster.addrs.clone());
         let registers = Registers {
             habits: OPERATION_MIX,
@@ -86,7 +86,7 @@ impl Load {
             nodes,
             policy,
             recorder: recorder.clone(),
-            stop,
+            stop: Arc::default(),
         };
         let mut watches = Vec::new();
         for stream in 1..=WATCHERS {
@@ -106,41 +106,45 @@ impl Load {
             tasks.spawn(points.clone().run(rng.fork()));
             cold = Some(points);
         }
-        let (numbered, rounds, round) = (0, 0, JoinSet::new());
         Ok(Self {
             registers,
             rng,
             clients,
-            numbered,
+            last_client: 0,
             stats,
             watches,
             vectors,
-            rounds,
+            started: 0,
             points: None,
             depths: cluster.depths.clone(),
             cold,
-            round,
+            workload: Workload::default(),
             _tasks: tasks,
         })
     }
 
     fn new_client(&mut self) -> Result<Client<HttpTransport, Recorder>> {
-        self.numbered += 1;
-        Ok(Client::new(self.registers.clone(), HttpTransport::new()?, self.rng.fork(), self.numbered))
+        self.last_client += 1;
+        Ok(Client::new(self.registers.clone(), HttpTransport::new()?, self.rng.fork(), self.last_client))
     }
 
     /// Starts a round of clients.
     pub(crate) fn begin_round(&mut self) -> Result<()> {
-        self.registers.stop.store(false, Ordering::Relaxed);
         for _ in 0..self.clients {
-            let client = self.new_client()?;
-            self.round.spawn(client.run());
+            let mut client = self.new_client()?;
+            // Each step begins with its own pause.
+            self.workload.spawn(Pace::Unpaced, async move |mut turns| {
+                while turns.next().await.is_some() {
+                    client.step().await;
+                }
+                Ok(())
+            });
         }
-        self.rounds += 1;
+        self.started += 1;
         if let Some(addrs) = &self.vectors {
             let points =
-                Points::new(addrs.clone(), self.depths.clone(), self.rounds, &self.registers.recorder)?;
-            points.start(&self.rng, &self.registers.stop, &mut self.round);
+                Points::new(addrs.clone(), self.depths.clone(), self.started, &self.registers.recorder)?;
+            points.start(&self.rng, &mut self.workload);
             self.points = Some(points);
         }
         Ok(())
@@ -154,10 +158,7 @@ impl Load {
     /// Stops the clients, writes and reads every register at each control node, and checks the history. The cluster must be
     /// healed.
     pub(crate) async fn end_round(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {
-        self.registers.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.round.join_next().await {
-            ended.context("a client failed")?;
-        }
+        std::mem::take(&mut self.workload).stop().await?;
         cluster.recorder.clients_paused();
         self.read_everything_back(cluster).await?;
         // Reading back writes too, and the checks below can take long.
@@ -173,14 +174,11 @@ impl Load {
                 cluster.recorder.violation("all copies are in sync after recovery", why);
             }
         }
-        self.wait_for("all control nodes have equal states", cluster, async |cluster| {
-            cluster.compare_states().await
-        })
-        .await;
+        wait_for("all control nodes have equal states", cluster, async || cluster.compare_states().await)
+            .await;
         let written = cluster.recorder.acknowledged();
-        let watches = self.watches.clone();
-        self.wait_for("every watch delivers the last write", cluster, async |_| {
-            let delivered: Vec<u64> = watches.iter().map(|watch| delivered_up_to(watch)).collect();
+        wait_for("every watch delivers the last write", cluster, async || {
+            let delivered: Vec<u64> = self.watches.iter().map(|watch| delivered_up_to(watch)).collect();
             if delivered.iter().all(|delivered| *delivered >= written) {
                 Ok(())
             } else {
@@ -197,7 +195,7 @@ impl Load {
         let record =
             |watch: &Arc<Mutex<WatchRecord>>| watch.lock().unwrap_or_else(PoisonError::into_inner).clone();
         cluster.recorder.watches(self.watches.iter().map(record).collect());
-        let history = cluster.recorder.so_far();
+        let history = cluster.recorder.snapshot();
         Ok(tokio::task::spawn_blocking(move || checkers::check_all(&history)).await?)
     }
 
@@ -215,21 +213,12 @@ impl Load {
         }
         Ok(())
     }
+}
 
-    async fn wait_for(
-        &self,
-        rule: &'static str,
-        cluster: &Cluster,
-        mut poll: impl AsyncFnMut(&Cluster) -> Result<(), String>,
-    ) {
-        let started = Instant::now();
-        while let Err(seen) = poll(cluster).await {
-            if started.elapsed() > TIMEOUT {
-                cluster.recorder.violation(rule, seen);
-                return;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+/// Waits until `check` succeeds. On a timeout, records a violation of `rule`.
+async fn wait_for(rule: &'static str, cluster: &Cluster, check: impl AsyncFnMut() -> Result<(), String>) {
+    if let Err(seen) = until_ok(TIMEOUT, POLL_INTERVAL, check).await {
+        cluster.recorder.violation(rule, seen);
     }
 }
 
