@@ -14,14 +14,14 @@ use crate::support::ports::PortPair;
 use ruvector_cluster::{Cluster, ClusterConfig};
 use tempfile::TempDir;
 
-/// Names, addresses and a folder for Clusters of one test.
-struct Places {
+/// The names, addresses and directory for the `Cluster`s of one test.
+struct Layout {
     ports: Vec<PortPair>,
     folder: TempDir,
 }
 
-impl Places {
-    /// For so many.
+impl Layout {
+    /// Reserves them for this many nodes.
     fn new(count: usize) -> Self {
         Self {
             ports: (0..count).map(|_| PortPair::reserve()).collect(),
@@ -29,17 +29,17 @@ impl Places {
         }
     }
 
-    /// Where node `node` listens.
+    /// Returns the address of node `node`.
     fn addr(&self, node: usize) -> SocketAddr {
         self.ports[node].addr().parse().unwrap()
     }
 
-    /// Where all do.
+    /// Returns the addresses of all nodes.
     fn addrs(&self) -> Vec<SocketAddr> {
         (0..self.ports.len()).map(|node| self.addr(node)).collect()
     }
 
-    /// Node `node` of a cluster that all of them found.
+    /// Returns the configuration of node `node`, in a cluster that all nodes bootstrap together.
     fn config(&self, node: usize) -> ClusterConfig {
         let node_id = format!("node-{}", node + 1);
         ClusterConfig {

@@ -1,4 +1,4 @@
-//! The commands of the manual run as they stand: each page's `sh` blocks in order, in one bash, at the repository's root.
+//! Runs the manual's commands verbatim: each page's `sh` blocks in order, in one bash, at the repository's root.
 //!
 //! A page becomes a script in which its prose is blank lines, so that bash counts the lines of the page. The nodes have the
 //! ports that the pages name. A page's `json` blocks must appear in the output, in order. The fields in the last
@@ -20,14 +20,14 @@ use crate::support::{DEADLINE, wait_for};
 
 /// Held while a page runs, since all pages use the same ports.
 static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-/// Of control nodes, of their peers, of data nodes; each pair includes both ends.
+/// The inclusive port ranges of control nodes, their peer listeners, and data nodes.
 const PORTS: [(u16, u16); 3] = [(7000, 7004), (8000, 8004), (7100, 7104)];
-/// For one page: several times what it takes.
+/// The timeout for one page, which is several times its usual duration.
 const PAGE_DEADLINE: Duration = Duration::from_secs(300);
 /// Lines of output that a failed page shows.
 const TAIL_LINES: usize = 30;
 
-/// What bash reads before the page. Its input ends with this test, however that ends, and then so does its process group.
+/// The prelude that bash reads before the page. Its stdin closes however this test ends, which then kills its process group.
 /// The page's `jobs` and `wait` don't see the process that waits for it.
 const PRELUDE: &str = r#"
 unset BASH_ENV
@@ -47,7 +47,7 @@ trap 'echo $LINENO >"$TMPDIR/line"' DEBUG
 /// The last line of each script.
 const EPILOGUE: &str = r#"[ -z "$(jobs -rp)" ]    # the page ends what it started"#;
 
-/// The `sh` blocks of a page, each line where it is there.
+/// Returns the `sh` blocks of a page, with each line at its original line number.
 fn script(page: &str) -> String {
     let mut is_command = false;
     let mut lines = Vec::new();
@@ -128,7 +128,7 @@ impl<'a> Run<'a> {
         Self { page, script, text, folder, bash }
     }
 
-    /// The command that runs, or ran last, with its place.
+    /// Returns the current or last command, with its location.
     fn command(&self) -> String {
         let line = fs::read_to_string(self.folder.path().join("line")).unwrap_or_default();
         let text = line.trim().parse().ok().and_then(|line: usize| self.script.lines().nth(line - 1));
@@ -160,7 +160,7 @@ impl<'a> Run<'a> {
 
 impl Drop for Run<'_> {
     fn drop(&mut self) {
-        // Fails only where none is left.
+        // This fails only if no process is left.
         kill_process_group(Pid::from_child(&self.bash), Signal::KILL).ok();
         self.bash.wait().ok();
     }

@@ -16,7 +16,7 @@ fn plan(cluster: &Cluster) -> Planned {
 }
 
 #[test]
-fn the_same_cluster_told_in_any_order_gets_the_same_plan() {
+fn plan_does_not_depend_on_the_order_of_the_description() {
     let mut cluster = Cluster::empty(200, 12, 4);
     let first = plan(&cluster);
     assert_eq!(cluster.carry_out(&first).first(), None);

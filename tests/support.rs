@@ -1,7 +1,7 @@
 //! Clusters of real processes for the tests: the built binaries on loopback, killed with the test that started them.
 //!
-//! Tests wait for conditions, never for a time; every wait has a deadline and says what it waited for. What the
-//! processes logged is printed when a test fails.
+//! Tests wait for conditions, never for a time. Every wait has a deadline, and names its condition on a timeout. A failed test
+//! prints the logs of its processes.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 #![allow(dead_code, unused_imports, reason = "every test binary that includes this uses another part of it")]

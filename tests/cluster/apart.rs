@@ -1,4 +1,4 @@
-//! Clusters stay apart though their nodes share addresses and names.
+//! Clusters stay isolated although their nodes share addresses and names.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ fn one_control_node(copies: &str) -> Options {
     Options { count: 1, ..Options::default().shards(8).flags(&["--replication-factor", copies]) }
 }
 
-/// Writes `prefix0` to `prefix{count}`, each with `mark` as its first number.
+/// Writes `prefix0` to `prefix{count}`, each with `mark` as its first component.
 async fn write(node: &DataNode, prefix: &str, mark: f32, count: usize) {
     for n in 0..count {
         let write = async || node.write(&format!("{prefix}{n}"), [mark, n as f32, 0.0, 0.0]).await;
@@ -19,7 +19,7 @@ async fn write(node: &DataNode, prefix: &str, mark: f32, count: usize) {
     }
 }
 
-/// Every folder of a copy below `folder`.
+/// Returns the directories of all copies under `folder`.
 fn copies(folder: &Path) -> Vec<std::ffi::OsString> {
     let mut names: Vec<_> =
         std::fs::read_dir(folder.join("shards")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -27,9 +27,9 @@ fn copies(folder: &Path) -> Vec<std::ffi::OsString> {
     names
 }
 
-/// The new cluster had the old one's copies deleted, and was healthy.
+/// Regression: the new cluster deleted the old one's copies, and reported itself healthy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_founded_in_place_of_a_lost_one_gets_none_of_its_copies() {
+async fn new_cluster_gets_no_copies_of_the_lost_one_it_replaces() {
     let mut cluster = ControlCluster::start_with(one_control_node("2")).await;
     let mut nodes: Vec<DataNode> =
         (1..=3).map(|n| DataNode::start(&cluster, &format!("d{n}"), None)).collect();
@@ -66,7 +66,7 @@ async fn a_cluster_founded_in_place_of_a_lost_one_gets_none_of_its_copies() {
         .await;
     }
 
-    // The old cluster is back, as after a restore: so is everything that it held.
+    // The old cluster returns, as after a restore, and still has all its data.
     cluster.kill(0);
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     std::fs::rename(&aside, cluster.data_dir(0)).unwrap();
@@ -80,7 +80,7 @@ async fn a_cluster_founded_in_place_of_a_lost_one_gets_none_of_its_copies() {
     }
 }
 
-/// Reads were answered from the other cluster, and acknowledged writes landed there.
+/// Regression: the other cluster served reads, and stored acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_another_cluster_took_over_gets_neither_reads_nor_writes() {
     let ours = ControlCluster::start_with(one_control_node("2")).await;
@@ -94,7 +94,7 @@ async fn an_address_that_another_cluster_took_over_gets_neither_reads_nor_writes
 
     other.stop().await;
     nodes[0].kill();
-    // On its own files, at the address of the other d1.
+    // The node restarts on its own files, at the address of the other cluster's d1.
     let other = DataNode::start_in_place_of(&nodes[0], &theirs, "d1");
     let mut acknowledged = Vec::new();
     wait_for("another node to lead what the dead one led", DEADLINE * 2, async || {

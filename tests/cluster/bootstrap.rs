@@ -1,4 +1,4 @@
-//! Three control nodes form one cluster, whichever starts first, and not before all three are there.
+//! Three control nodes bootstrap one cluster, whichever starts first, but only once all three are running.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ async fn the_third_node_may_start_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_whose_settings_differ_form_no_cluster_and_say_which() {
+async fn initial_members_with_different_settings_name_them_and_form_no_cluster() {
     let mut cluster = ControlCluster::prepare(Options::default());
     cluster.spawn(0);
     cluster.spawn(1);
@@ -74,14 +74,14 @@ async fn founders_whose_settings_differ_form_no_cluster_and_say_which() {
     }
 }
 
-/// They hold once all control nodes were heard (docs/operating/upgrading.md).
+/// The newest command version takes effect once all control nodes have reported their build (docs/operating/upgrading.md).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_goes_by_the_rules_of_its_build() {
+async fn new_cluster_enables_the_command_version_of_its_build() {
     let cluster = ControlCluster::start(3).await;
     wait_for("the event `upgraded`", DEADLINE, async || {
-        let told: Value = cluster.any().get_as("/v1/events?limit=1000").await?;
-        let mut events = told["events"].as_array().into_iter().flatten();
-        if events.any(|event| event["kind"] == "upgraded") { Ok(()) } else { Err(told.to_string()) }
+        let response: Value = cluster.any().get_as("/v1/events?limit=1000").await?;
+        let mut events = response["events"].as_array().into_iter().flatten();
+        if events.any(|event| event["kind"] == "upgraded") { Ok(()) } else { Err(response.to_string()) }
     })
     .await;
 }

@@ -51,44 +51,44 @@ async fn a_silent_node_loses_its_primaries_to_in_sync_copies_and_is_refused_by_e
         assert!(new.epoch > old.epoch, "{old:?}, {new:?}");
     }
 
-    // It returns and speaks as the primary that it was: refused, and nothing changes.
+    // The node returns and reports as the former primary. Its report is rejected, and nothing changes.
     silent.speak();
     wait_for_status(&cluster, "d1", NodeStatus::Alive).await;
     let lost = before.shards.iter().position(led).unwrap();
     let mut report = Report::new(ShardId(u32::try_from(lost).unwrap()), before.shards[lost].epoch);
     let alone = InSyncMember { node: silent.id().clone(), incarnation: silent.incarnation() };
     report.in_sync_set = Some(InSyncProposal { if_version: u64::MAX, members: vec![alone] });
-    let answer = silent.report(vec![report]).await.unwrap();
-    assert!(!answer.results[0].accepted);
-    assert_eq!(answer.results[0].code.as_deref(), Some("stale_epoch"));
+    let response = silent.report(vec![report]).await.unwrap();
+    assert!(!response.results[0].accepted);
+    assert_eq!(response.results[0].code.as_deref(), Some("stale_epoch"));
 }
 
-/// Reads under way at each node, at most.
+/// The maximum number of reads in flight at each node.
 const READS_AT_ONCE: usize = 48;
-/// Reads left at the paused node. With those under way they fit into the 128 connections that wait to be accepted.
+/// The number of reads queued at the paused node. With those in flight, they fit into its accept backlog of 128 connections.
 const LATE_READS: usize = 40;
 
-/// One answered read.
+/// A successful read.
 #[derive(Clone, Copy, Debug)]
-struct Answered {
+struct ServedRead {
     shard: usize,
     epoch: u64,
     invoked: Instant,
-    answered: Instant,
+    completed: Instant,
 }
 
-/// Reads `keys` at one node, many at once, until it is stopped.
-async fn read_on(api: Api, keys: Vec<(String, usize)>, answers: Arc<Mutex<Vec<Answered>>>) {
+/// Reads `keys` concurrently at one node, until it is stopped.
+async fn read_on(api: Api, keys: Vec<(String, usize)>, responses: Arc<Mutex<Vec<ServedRead>>>) {
     let mut reads = JoinSet::new();
     for turn in 0.. {
         let (id, shard) = keys[turn % keys.len()].clone();
-        let (api, answers) = (api.clone(), Arc::clone(&answers));
+        let (api, responses) = (api.clone(), Arc::clone(&responses));
         reads.spawn(async move {
             let invoked = Instant::now();
-            let Ok(answer) = api.get(&format!("/v1/vectors/{id}")).await else { return };
-            if let (200, Some(epoch)) = (answer.status, answer.number("x-shard-epoch")) {
-                let answered = Answered { shard, epoch, invoked, answered: Instant::now() };
-                answers.lock().unwrap().push(answered);
+            let Ok(response) = api.get(&format!("/v1/vectors/{id}")).await else { return };
+            if let (200, Some(epoch)) = (response.status, response.number("x-shard-epoch")) {
+                let read = ServedRead { shard, epoch, invoked, completed: Instant::now() };
+                responses.lock().unwrap().push(read);
             }
         });
         while reads.len() > READS_AT_ONCE {
@@ -99,7 +99,7 @@ async fn read_on(api: Api, keys: Vec<(String, usize)>, answers: Arc<Mutex<Vec<An
     }
 }
 
-/// Sends a read; on return it is in the hands of the kernel, though nobody may run who reads it.
+/// Sends a read. On return, the kernel has accepted it, even if the node is paused.
 async fn invoke_read(addr: &str, id: &str) -> TcpStream {
     let connected = tokio::time::timeout(DEADLINE, TcpStream::connect(addr)).await;
     let mut stream = connected.expect("room among the connections to be accepted").unwrap();
@@ -108,41 +108,41 @@ async fn invoke_read(addr: &str, id: &str) -> TcpStream {
     stream
 }
 
-/// The epoch under which that read was answered, if it was.
-async fn epoch_answered(mut stream: TcpStream) -> Option<u64> {
-    let mut answer = String::new();
-    tokio::time::timeout(DEADLINE, stream.read_to_string(&mut answer)).await.expect("an end").ok()?;
-    let answer = answer.to_ascii_lowercase();
-    let is_success = answer.starts_with("http/1.1 200");
-    let epoch = answer.lines().find_map(|line| line.strip_prefix("x-shard-epoch:"));
+/// Returns the epoch under which that read was served, or `None` if it failed.
+async fn epoch_served(mut stream: TcpStream) -> Option<u64> {
+    let mut response = String::new();
+    tokio::time::timeout(DEADLINE, stream.read_to_string(&mut response)).await.expect("an end").ok()?;
+    let response = response.to_ascii_lowercase();
+    let is_success = response.starts_with("http/1.1 200");
+    let epoch = response.lines().find_map(|line| line.strip_prefix("x-shard-epoch:"));
     epoch.filter(|_| is_success)?.trim().parse().ok()
 }
 
-/// Answers under an older epoch to reads that were invoked after the first answer under a newer one.
-fn too_old(answers: &[Answered]) -> Vec<Answered> {
+/// Finds reads that were served under an older epoch although they started after the first response under a newer one.
+fn too_old(responses: &[ServedRead]) -> Vec<ServedRead> {
     let mut first: BTreeMap<(usize, u64), Instant> = BTreeMap::new();
-    for answer in answers {
-        let at = first.entry((answer.shard, answer.epoch)).or_insert(answer.answered);
-        *at = (*at).min(answer.answered);
+    for response in responses {
+        let at = first.entry((response.shard, response.epoch)).or_insert(response.completed);
+        *at = (*at).min(response.completed);
     }
-    let newer_before = |old: &&Answered| {
+    let newer_before = |old: &&ServedRead| {
         let newer = first.range((old.shard, old.epoch + 1)..(old.shard + 1, 0));
         newer.into_iter().any(|(_, at)| *at < old.invoked)
     };
-    answers.iter().filter(newer_before).copied().collect()
+    responses.iter().filter(newer_before).copied().collect()
 }
 
 #[test]
-fn the_check_sees_an_answer_under_an_epoch_that_is_over() {
+fn check_detects_a_response_under_an_outdated_epoch() {
     let start = Instant::now();
-    let answer = |epoch, invoked: u64, answered: u64| Answered {
+    let response = |epoch, invoked: u64, completed: u64| ServedRead {
         shard: 3,
         epoch,
         invoked: start + Duration::from_millis(invoked),
-        answered: start + Duration::from_millis(answered),
+        completed: start + Duration::from_millis(completed),
     };
-    assert!(too_old(&[answer(1, 0, 50), answer(2, 10, 20), answer(1, 15, 60)]).is_empty());
-    assert_eq!(too_old(&[answer(1, 0, 50), answer(2, 10, 20), answer(1, 21, 60)]).len(), 1);
+    assert!(too_old(&[response(1, 0, 50), response(2, 10, 20), response(1, 15, 60)]).is_empty());
+    assert_eq!(too_old(&[response(1, 0, 50), response(2, 10, 20), response(1, 21, 60)]).len(), 1);
 }
 
 /// Returns a map in which `node` leads a shard. A node that missed the initial placement gets its primaries by balancing.
@@ -157,7 +157,7 @@ async fn wait_for_primary_on(cluster: &ControlCluster, node: &str) -> ShardMap {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_paused_past_its_lease_answers_nothing_asked_after_its_successors_first_answer() {
+async fn paused_primary_serves_no_read_sent_after_its_successors_first_response() {
     let cluster = ControlCluster::start_with(Options::default().shards(8)).await;
     let nodes: Vec<DataNode> =
         ["d1", "d2", "d3"].iter().map(|name| DataNode::start(&cluster, name, None)).collect();
@@ -179,25 +179,25 @@ async fn a_node_paused_past_its_lease_answers_nothing_asked_after_its_successors
         keys.iter().filter(is_led).map(|key| (key.clone(), shard_of(key))).collect();
     assert!(!led.is_empty(), "the node to pause leads no shard with a key");
 
-    let answers = Arc::new(Mutex::new(Vec::new()));
+    let responses = Arc::new(Mutex::new(Vec::new()));
     let mut readers = JoinSet::new();
     for node in &nodes {
-        readers.spawn(read_on(node.api(), led.clone(), Arc::clone(&answers)));
+        readers.spawn(read_on(node.api(), led.clone(), Arc::clone(&responses)));
     }
     let answered_above = async |epochs: &BTreeMap<usize, u64>| {
-        wait_for("every shard to be answered under a newer epoch", DEADLINE, async || {
-            let seen = epochs_of(&answers.lock().unwrap());
+        wait_for("every shard to be served under a newer epoch", DEADLINE, async || {
+            let seen = epochs_of(&responses.lock().unwrap());
             let newer = |(shard, epoch): (&usize, &u64)| seen.get(shard).is_some_and(|newest| newest > epoch);
             if epochs.iter().all(newer) { Ok(()) } else { Err(format!("{seen:?} after {epochs:?}")) }
         })
         .await;
     };
     answered_above(&led.iter().map(|(_, shard)| (*shard, 0)).collect()).await;
-    let old = epochs_of(&answers.lock().unwrap());
+    let old = epochs_of(&responses.lock().unwrap());
     paused.process().pause();
     wait_for_status(&cluster, paused.name(), NodeStatus::Down).await;
     answered_above(&old).await;
-    // Reads that are invoked only now lie at the paused node when it runs again.
+    // These reads start after the failover, and are queued at the paused node when it resumes.
     let mut late = Vec::new();
     for (id, shard) in led.iter().cycle().take(LATE_READS) {
         let invoked = Instant::now();
@@ -206,35 +206,35 @@ async fn a_node_paused_past_its_lease_answers_nothing_asked_after_its_successors
     paused.process().resume();
     let resumed = Instant::now();
     wait_for_status(&cluster, paused.name(), NodeStatus::Alive).await;
-    wait_for("reads that are invoked after the node resumed to be answered", DEADLINE, async || {
-        let late = answers.lock().unwrap().iter().filter(|answer| answer.invoked > resumed).count();
+    wait_for("reads that are invoked after the node resumed to be served", DEADLINE, async || {
+        let late = responses.lock().unwrap().iter().filter(|response| response.invoked > resumed).count();
         if late > 100 { Ok(()) } else { Err(late) }
     })
     .await;
     readers.shutdown().await;
-    let mut answers = answers.lock().unwrap().clone();
-    let before = answers.len();
+    let mut responses = responses.lock().unwrap().clone();
+    let before = responses.len();
     for (shard, invoked, stream) in late {
-        if let Some(epoch) = epoch_answered(stream).await {
-            answers.push(Answered { shard, epoch, invoked, answered: Instant::now() });
+        if let Some(epoch) = epoch_served(stream).await {
+            responses.push(ServedRead { shard, epoch, invoked, completed: Instant::now() });
         }
     }
-    assert!(answers.len() > before, "the node that was paused answered none of the reads that it found");
-    let wrong = too_old(&answers);
+    assert!(responses.len() > before, "the node that was paused served none of its queued reads");
+    let wrong = too_old(&responses);
     assert!(
         wrong.is_empty(),
         "{} of {} answers under an epoch that was over: {wrong:?}",
         wrong.len(),
-        answers.len()
+        responses.len()
     );
 }
 
-/// The newest epoch of each shard that an answer named.
-fn epochs_of(answers: &[Answered]) -> BTreeMap<usize, u64> {
+/// Returns the highest epoch of each shard in any response.
+fn epochs_of(responses: &[ServedRead]) -> BTreeMap<usize, u64> {
     let mut newest = BTreeMap::new();
-    for answer in answers {
-        let epoch = newest.entry(answer.shard).or_insert(answer.epoch);
-        *epoch = answer.epoch.max(*epoch);
+    for response in responses {
+        let epoch = newest.entry(response.shard).or_insert(response.epoch);
+        *epoch = response.epoch.max(*epoch);
     }
     newest
 }

@@ -30,14 +30,14 @@ use crate::support::ports::PortPair;
 use crate::support::process::{Process, program};
 use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
 
-/// A short data node as a process, which is given one address.
-struct Short {
+/// A process of the example data node, with a single seed address.
+struct ExampleNode {
     name: String,
     ports: PortPair,
     process: Option<Process>,
 }
 
-impl Short {
+impl ExampleNode {
     fn start(cluster: &ControlCluster, name: &str, seed: &str) -> Self {
         let folder = cluster.folder().join(name);
         let ports = PortPair::reserve();
@@ -59,7 +59,7 @@ async fn metric(api: &Api, line: &str) -> Result<u64, String> {
     value.ok_or_else(|| format!("no {line}"))
 }
 
-/// Waits until every running control node hears so many members of both kinds.
+/// Waits until every running control node sees these numbers of control and data nodes by gossip.
 async fn wait_for_members(cluster: &ControlCluster, control: u64, data: u64) {
     wait_for(
         &format!("{control} control nodes and {data} data nodes in all gossips"),
@@ -88,7 +88,7 @@ async fn wait_for_alive(cluster: &ControlCluster, nodes: u64) {
     .await;
 }
 
-/// Events of a kind, of all or of one node.
+/// Counts the events of a kind, for all nodes or for one.
 async fn events(cluster: &ControlCluster, kind: &str, node: Option<&str>) -> usize {
     let all: serde_json::Value =
         wait_for("events", DEADLINE, async || cluster.any().get_as("/v1/events?limit=1000").await).await;
@@ -98,18 +98,18 @@ async fn events(cluster: &ControlCluster, kind: &str, node: Option<&str>) -> usi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_control_nodes_and_twenty_data_nodes_find_each_other_from_one_seed_each_and_outlive_it() {
+async fn nodes_find_each_other_from_one_seed_and_outlive_it() {
     let options = Options { one_seed: true, ..Options::default() };
     let mut cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
     let seed = cluster.addr(0);
-    let mut nodes: Vec<Short> = Vec::new();
+    let mut nodes: Vec<ExampleNode> = Vec::new();
     for n in 1..=20 {
-        // Half of them are given a data node's address: the one before, which may not have begun yet.
+        // Half of the nodes get the previous data node as their seed, which may not have started yet.
         let given = match nodes.last() {
             Some(before) if n % 2 == 0 => before.ports.addr(),
             _ => seed.clone(),
         };
-        nodes.push(Short::start(&cluster, &format!("d{n:02}"), &given));
+        nodes.push(ExampleNode::start(&cluster, &format!("d{n:02}"), &given));
     }
     wait_for_alive(&cluster, 20).await;
     wait_for_members(&cluster, 3, 20).await;
@@ -118,11 +118,11 @@ async fn three_control_nodes_and_twenty_data_nodes_find_each_other_from_one_seed
     cluster.kill(0);
     cluster.wait_for_leader().await;
     let given = nodes[1].ports.addr();
-    nodes.push(Short::start(&cluster, "d21", &given));
+    nodes.push(ExampleNode::start(&cluster, "d21", &given));
     wait_for_alive(&cluster, 21).await;
     wait_for_members(&cluster, 2, 21).await;
 
-    // A control node that is given a data node's address joins the cluster that this one is of.
+    // A control node whose seed is a data node joins that data node's cluster.
     let ports = PortPair::reserve();
     let folder = cluster.folder().join("n4");
     let flags = ["server", "--node-id", "n4", "--listen", &ports.addr(), "--seeds", &nodes[3].ports.addr()];
@@ -139,7 +139,7 @@ async fn three_control_nodes_and_twenty_data_nodes_find_each_other_from_one_seed
     assert_eq!(events(&cluster, "node_down", None).await, downs, "nobody was missed");
 }
 
-/// Rows in memory: what is asked here is not what a disk keeps.
+/// An in-memory store, since these tests don't check durability.
 struct Memory(Mutex<std::collections::BTreeMap<Key, Row>>);
 
 impl ShardStore for Memory {
@@ -173,7 +173,7 @@ impl ShardStore for Memory {
     }
 }
 
-/// Addresses (`host:port`) that what a node sends does not come to; what they send comes to it.
+/// The addresses (`host:port`) that a node's outgoing traffic does not reach. Their traffic still reaches the node.
 #[derive(Clone)]
 struct Cuts(Arc<watch::Sender<Cut>>);
 
@@ -198,7 +198,7 @@ impl Cuts {
     }
 }
 
-/// Requests over the cut links come there once these have healed, as packets that are sent again do.
+/// Holds requests over cut links until those heal, as TCP's retransmissions would.
 struct CutExchange {
     cuts: Cuts,
     http: Arc<dyn Exchange>,
@@ -217,7 +217,7 @@ impl Exchange for CutExchange {
     }
 }
 
-/// A data node in this process, whose links can be cut one way.
+/// A data node in this process, whose links can be cut in one direction.
 struct Embedded {
     cuts: Cuts,
     stop: CancellationToken,
@@ -284,7 +284,7 @@ async fn has_reason(cluster: &ControlCluster, code: &str) -> Result<Option<Strin
     Ok(health.reasons.into_iter().find(|reason| reason.code == code).map(|reason| reason.detail))
 }
 
-/// Copies are rebuilt soon after their node is down, and two of six that are down are no partition.
+/// Rebuilds copies soon after their node is down, and doesn't treat two down nodes out of six as a partition.
 async fn rebuild_soon(cluster: &ControlCluster) {
     let policy = RebalancePolicy {
         down_grace_ms: 500,
@@ -295,7 +295,7 @@ async fn rebuild_soon(cluster: &ControlCluster) {
     cluster.any().put_as::<RebalancePolicy>("/v1/rebalance/policy", &body).await.unwrap();
 }
 
-/// What it sends the leader gets lost, and comes by way of another: nothing happens.
+/// The node's direct traffic to the leader is lost, but another control node forwards its heartbeats. Nothing changes.
 async fn a_cut_from_the_leader_alone_does_nothing(cluster: &ControlCluster, node: &Embedded) {
     let leader = cluster.wait_for_leader().await;
     node.cuts.set(|cut| {
@@ -304,7 +304,7 @@ async fn a_cut_from_the_leader_alone_does_nothing(cluster: &ControlCluster, node
     });
     let before = wait_for_node(cluster, "d0", "is heard", |node| node.last_heartbeat.is_some()).await;
     let heard = before.last_heartbeat.unwrap();
-    // Longer than a lease and the grace together.
+    // Longer than a lease plus the grace period.
     let after = wait_for_node(cluster, "d0", "is heard for another while", |node| {
         node.last_heartbeat.is_some_and(|last| (last - heard).num_milliseconds() > 4_000)
     })
@@ -314,11 +314,11 @@ async fn a_cut_from_the_leader_alone_does_nothing(cluster: &ControlCluster, node
     assert_eq!(events(cluster, "node_down", Some("d0")).await, 0);
 }
 
-/// No control node gets its requests, and the leader nothing at all; others hear it.
+/// No control node receives the node's requests, and the leader doesn't receive its gossip either. Other nodes do.
 async fn while_others_hear_it_its_primaries_fail_over_and_its_copies_stay(
     cluster: &ControlCluster,
     node: &Embedded,
-    other: &mut Short,
+    other: &mut ExampleNode,
 ) {
     let leader = cluster.wait_for_leader().await;
     node.cuts.set(|cut| {
@@ -341,7 +341,7 @@ async fn while_others_hear_it_its_primaries_fail_over_and_its_copies_stay(
     );
     assert_eq!(metric(&cluster.any(), "ruvector_cluster_data_nodes_heard_by_others").await, Ok(1));
 
-    // Another node that dies after it is rebuilt: so the grace has passed for this one too, and rebuilding works.
+    // Another node dies later and is rebuilt. That shows that the grace period has passed for this one too, and that rebuilds work.
     other.kill();
     wait_for_node(cluster, &other.name, "is rebuilt on others", |node| {
         node.status == NodeStatus::Down && node.shards.is_empty()
@@ -350,18 +350,18 @@ async fn while_others_hear_it_its_primaries_fail_over_and_its_copies_stay(
     let still = wait_for_node(cluster, "d0", "is down", |node| node.status == NodeStatus::Down).await;
     assert_eq!(still.shards, down.shards, "none of its copies was rebuilt");
     let path = format!("/v1/shards/{}/explain", still.shards[0]);
-    let told: Explanation = cluster.any().get_as(&path).await.unwrap();
-    assert!(told.waits.iter().any(|wait| wait.code == "heard_by_others"), "{told:?}");
+    let response: Explanation = cluster.any().get_as(&path).await.unwrap();
+    assert!(response.waits.iter().any(|wait| wait.code == "heard_by_others"), "{response:?}");
     let plan: Plan = cluster.any().post_as("/v1/rebalance", &json!({"dry_run": true})).await.unwrap();
     let is_off_it = |from: &Option<NodeId>| from.as_ref().is_some_and(|from| from.as_str() == "d0");
     assert!(!plan.moves.iter().any(|step| is_off_it(&step.from)), "{plan:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_the_leader_can_not_hear_is_not_rebuilt_while_others_hear_it() {
+async fn node_cut_off_from_the_leader_is_not_rebuilt_while_gossip_sees_it() {
     let cluster = ControlCluster::start_with(Options::default()).await;
-    let mut others: Vec<Short> =
-        (1..=5).map(|n| Short::start(&cluster, &format!("d{n}"), &cluster.addr(n % 3))).collect();
+    let mut others: Vec<ExampleNode> =
+        (1..=5).map(|n| ExampleNode::start(&cluster, &format!("d{n}"), &cluster.addr(n % 3))).collect();
     let node = Embedded::start(&cluster, "d0").await;
     wait_for_alive(&cluster, 6).await;
     wait_for_members(&cluster, 3, 6).await;
@@ -379,7 +379,7 @@ async fn a_node_that_the_leader_can_not_hear_is_not_rebuilt_while_others_hear_it
     .await;
     wait_for_alive(&cluster, 5).await;
 
-    // Nobody hears it any more.
+    // Now gossip loses the node too.
     node.cuts.set(|cut| {
         cut.requests = (0..cluster.len()).map(|node| cluster.addr(node)).collect();
         cut.all_datagrams = true;

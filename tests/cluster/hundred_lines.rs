@@ -39,8 +39,8 @@ impl Node {
 
     async fn write(&self, n: usize) {
         wait_for(&format!("vector v{n} to be written"), DEADLINE, async || {
-            let answer = self.api().send("PUT", &format!("/vectors/v{n}"), &[], Some(&vector(n))).await?;
-            if answer.status == 200 { Ok(()) } else { Err(format!("{answer:?}")) }
+            let response = self.api().send("PUT", &format!("/vectors/v{n}"), &[], Some(&vector(n))).await?;
+            if response.status == 200 { Ok(()) } else { Err(format!("{response:?}")) }
         })
         .await;
     }
@@ -87,10 +87,10 @@ async fn a_data_node_of_a_hundred_lines_is_replicated_moved_and_failed_over() {
     for (shard, row) in map.shards.iter().enumerate() {
         let has = |id: &str| row.in_sync.iter().any(|node| node.as_str() == id);
         let to = nodes.iter().find(|node| !has(&node.name)).unwrap();
-        let asked: Value =
+        let accepted: Value =
             api.post_as("/v1/migrations", &json!({"shard": shard, "to": to.name})).await.unwrap();
         let ended: Value =
-            api.get_as(&format!("/v1/migrations/{}?wait_ms=30000", asked["id"])).await.unwrap();
+            api.get_as(&format!("/v1/migrations/{}?wait_ms=30000", accepted["id"])).await.unwrap();
         assert_eq!(ended["phase"], "done", "{ended}");
     }
     for n in VECTORS / 2..VECTORS {
@@ -117,7 +117,7 @@ async fn a_data_node_of_a_hundred_lines_is_replicated_moved_and_failed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_data_nodes_log_in_plain_text_that_no_control_node_answers() {
+async fn both_data_nodes_log_in_plain_text_that_no_control_node_responds() {
     let cluster = ControlCluster::prepare(Options::default());
     let (short, reference) = (Node::start(&cluster, "d1"), DataNode::start(&cluster, "d2", None));
     for process in [short.process.as_ref().unwrap(), reference.process()] {

@@ -1,4 +1,4 @@
-//! A control node that is killed again and again while it opens its files finds them as they were.
+//! A control node that is repeatedly killed while it opens its files keeps its state.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const KILLS: u64 = 40;
 const NODES: usize = 60;
 const PAGE: &str = "/v1/nodes?limit=1000";
 
-/// What no restart may change of the registered nodes.
+/// Returns the fields of the registered nodes that no restart may change.
 async fn registered(cluster: &ControlCluster) -> Vec<Value> {
     let body: Value = wait_for("the nodes", DEADLINE, async || cluster.api(0).get_as(PAGE).await).await;
     let kept = |node: &Value| {
@@ -38,11 +38,11 @@ async fn a_node_killed_while_it_opens_finds_its_state_unchanged() {
     let mut served = 0;
     for kill in 0..KILLS {
         cluster.spawn(0);
-        // Up to 100 ms, in an order that is none; most are short, since a node opens within some milliseconds.
+        // The delays are scattered up to 100 ms. Most are short, since a node opens its files within a few milliseconds.
         let step = kill * 37 % 101;
         tokio::time::sleep(Duration::from_micros(step * step * 10)).await;
         assert!(cluster.process(0).is_running(), "it ended by itself, after {kill} kills");
-        // No waiting for an answer here: that would let it finish what it is to be killed in.
+        // Don't wait for a response here, since the node would then finish the startup that the kill should interrupt.
         let addr = cluster.api(0).base().trim_start_matches("http://").to_owned();
         served += u64::from(std::net::TcpStream::connect(addr).is_ok());
         cluster.kill(0);

@@ -6,14 +6,14 @@ use std::fs;
 use crate::support::{ControlCluster, DEADLINE, Options, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_only_seed_joins_again_with_its_usual_options_after_it_lost_its_disk() {
+async fn only_seed_rejoins_with_its_usual_options_after_losing_its_disk() {
     let mut cluster = ControlCluster::start_with(Options { one_seed: true, ..Options::default() }).await;
     let cluster_id = cluster.view(1).await.unwrap().cluster_id;
     cluster.kill(0);
     fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     wait_for("the old one to be removed", DEADLINE, async || {
-        let answer = cluster.any().send("DELETE", "/v1/members/n1", &[], None).await?;
-        if [200, 404].contains(&answer.status) { Ok(()) } else { Err(format!("{answer:?}")) }
+        let response = cluster.any().send("DELETE", "/v1/members/n1", &[], None).await?;
+        if [200, 404].contains(&response.status) { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
     cluster.spawn(0);

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
 
-/// Names, Raft ids, roles and addresses.
+/// Returns the members' names, Raft ids, roles and addresses.
 async fn members(api: &Api) -> Vec<Value> {
     let list: Value = wait_for("the members", DEADLINE, async || api.get_as("/v1/members").await).await;
     let hard = |member: &Value| {
@@ -19,26 +19,26 @@ async fn members(api: &Api) -> Vec<Value> {
     list["members"].as_array().unwrap().iter().map(hard).collect()
 }
 
-/// Posted, and refused with this status and code; the detail has all these words.
+/// Posts a request, and requires a rejection with this status and code, whose detail contains all these words.
 async fn refused(api: &Api, path: &str, body: &Value, (status, code): (u16, &str), words: &[&str]) {
-    // Without a leader for a moment it is 503.
-    let answer = wait_for("an answer", DEADLINE, async || {
-        let answer = api.post(path, body).await?;
-        if answer.status == 503 { Err(answer.body.to_string()) } else { Ok(answer) }
+    // The status is 503 while there is briefly no leader.
+    let response = wait_for("an answer", DEADLINE, async || {
+        let response = api.post(path, body).await?;
+        if response.status == 503 { Err(response.body.to_string()) } else { Ok(response) }
     })
     .await;
     assert_eq!(
-        (answer.status, &answer.body["code"]),
+        (response.status, &response.body["code"]),
         (status, &json!(code)),
         "{path} {body}: {}",
-        answer.body
+        response.body
     );
-    let detail = answer.body["detail"].as_str().unwrap();
+    let detail = response.body["detail"].as_str().unwrap();
     assert!(words.iter().all(|word| detail.contains(word)), "{path} {body}: {detail}");
 }
 
-/// What the peer port answers to a message with these headers.
-async fn told_by_peer(
+/// Returns the peer port's response to a message with these headers.
+async fn peer_response(
     cluster: &ControlCluster,
     kind: &str,
     headers: &[(&str, &str)],
@@ -59,17 +59,17 @@ async fn garbage_on_the_peer_port(cluster: &ControlCluster) {
     let noise: Vec<u8> = (0..100_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     for start in [&noise[..], b"\0\0\0\0", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\xff", b"GET /"] {
         let mut stream = TcpStream::connect(cluster.peer_addr(0)).await.unwrap();
-        // It may be closed before all is written.
+        // The node may close the connection before the whole request is written.
         drop(stream.write_all(start).await);
         drop(stream.shutdown().await);
-        let mut answer = Vec::new();
-        let ended = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let ended = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut response)).await;
         assert!(ended.is_ok(), "the connection was kept open");
     }
     let (ours, theirs) = (("x-ruvector-wire", "1"), ("x-ruvector-from", "1"));
     for version in ["99", "0"] {
         let (status, body) =
-            told_by_peer(cluster, "append", &[("x-ruvector-wire", version), theirs], "{}").await;
+            peer_response(cluster, "append", &[("x-ruvector-wire", version), theirs], "{}").await;
         assert_eq!((status, &body["code"]), (409, &json!("wrong_version")), "{body}");
         let detail = body["detail"].as_str().unwrap();
         assert!(detail.contains("wire version 1") && detail.contains(version), "{detail}");
@@ -89,26 +89,26 @@ async fn garbage_on_the_peer_port(cluster: &ControlCluster) {
         ("join", &[ours, theirs], "malformed"),
         ("hello", &[ours, theirs, ("x-ruvector-to", "1")], "wrong_node"),
     ] {
-        let (status, body) = told_by_peer(cluster, kind, headers, "nonsense").await;
+        let (status, body) = peer_response(cluster, kind, headers, "nonsense").await;
         assert_eq!((status, &body["code"]), (409, &json!(code)), "{kind} {headers:?}: {body}");
     }
 }
 
 async fn mistaken_additions(api: &Api, cluster: &ControlCluster) {
-    // Empty nodes that wait for founders of their own, and a cluster of another one.
-    let mut strangers = ControlCluster::prepare(Options { count: 5, ..Options::default() });
+    // Empty nodes that wait to bootstrap their own cluster, and a member of another cluster.
+    let mut foreign = ControlCluster::prepare(Options { count: 5, ..Options::default() });
     for node in [0, 4] {
-        strangers.spawn(node);
-        let api = strangers.api(node);
+        foreign.spawn(node);
+        let api = foreign.api(node);
         wait_for("it to listen", DEADLINE, async || api.get_as::<Value>("/livez").await).await;
     }
     let other = ControlCluster::start(1).await;
     let path = "/v1/members";
-    let taken = strangers.as_member(0);
+    let taken = foreign.as_member(0);
     refused(api, path, &taken, (409, "conflict"), &["the name n1 is taken", "DELETE /v1/members/n1"]).await;
     refused(api, path, &other.as_member(0), (422, "invalid"), &["n1", "another cluster", "empty"]).await;
     let fifth = |change: &dyn Fn(&mut Value)| {
-        let mut body = strangers.as_member(4);
+        let mut body = foreign.as_member(4);
         change(&mut body);
         body
     };
@@ -133,7 +133,7 @@ async fn mistaken_additions(api: &Api, cluster: &ControlCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_is_refused_and_changes_no_member() {
+async fn invalid_membership_changes_are_rejected_and_change_nothing() {
     let mut cluster =
         ControlCluster::start_with(Options::default().shards(1).flags(&["--max-voters", "3"])).await;
     let learner = cluster.add();
@@ -159,8 +159,8 @@ async fn what_cannot_be_is_refused_and_changes_no_member() {
     refused(&api, transfer, &json!({"to": dead}), (422, "invalid"), &[dead.as_str(), "does not respond"])
         .await;
     let removed = wait_for("an answer", DEADLINE, async || {
-        let answer = api.send("DELETE", &format!("/v1/members/{other}"), &[], None).await?;
-        if answer.status == 503 { Err(answer.body.to_string()) } else { Ok(answer) }
+        let response = api.send("DELETE", &format!("/v1/members/{other}"), &[], None).await?;
+        if response.status == 503 { Err(response.body.to_string()) } else { Ok(response) }
     })
     .await;
     assert_eq!((removed.status, &removed.body["code"]), (409, &json!("quorum_lost")), "{}", removed.body);

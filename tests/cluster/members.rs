@@ -21,7 +21,7 @@ fn names(members: &[Member], role: MemberRole) -> Vec<&str> {
     members.iter().filter(|member| member.role == role).map(|member| member.id.as_str()).collect()
 }
 
-/// Waits until exactly these vote and these learn; at each look `fewest` to `most` vote.
+/// Waits until the cluster has exactly these voters and learners. Every poll must show `fewest` to `most` voters.
 async fn wait_for_roles(api: &Api, voters: &[&str], learners: &[&str], (fewest, most): (usize, usize)) {
     wait_for(&format!("voters {voters:?}, learners {learners:?}"), DEADLINE, async || {
         let members = members(api).await?;
@@ -43,33 +43,34 @@ async fn register_nodes(nodes: Balancer<Api>, mut turns: Turns) -> anyhow::Resul
     Ok(())
 }
 
-/// Waits until a control node says of itself, in `/readyz`, that it was removed.
-async fn wait_until_it_knows(api: &Api) {
-    wait_for("the removed one to know it", DEADLINE, async || {
+/// Waits until a control node's `/readyz` reports that it was removed.
+async fn wait_until_removal_is_known(api: &Api) {
+    wait_for("the removed node to report its removal", DEADLINE, async || {
         let ready = api.get("/readyz").await?;
-        let told = ready.status == 503 && ready.body["detail"].to_string().contains("was removed");
-        if told { Ok(()) } else { Err(format!("{} {}", ready.status, ready.body)) }
+        let reported = ready.status == 503 && ready.body["detail"].to_string().contains("was removed");
+        if reported { Ok(()) } else { Err(format!("{} {}", ready.status, ready.body)) }
     })
     .await;
 }
 
-/// Waits until a process that was started has ended, and has said what to do.
+/// Waits until a removed node that was started has exited, and has logged the remedy.
 async fn refuses_to_start(cluster: &mut ControlCluster, removed: usize) {
     let ended = cluster.process(removed).exit_status(DEADLINE).await;
     let log = cluster.process(removed).log();
     assert_eq!(ended.code(), Some(1), "{log}");
     let last = log.lines().last().unwrap_or_default();
-    let said = ["error: this control node stopped", "was removed from the cluster", "a new, empty directory"];
-    assert!(said.iter().all(|words| last.contains(words)), "{last}");
+    let expected =
+        ["error: this control node stopped", "was removed from the cluster", "a new, empty directory"];
+    assert!(expected.iter().all(|words| last.contains(words)), "{last}");
     assert!(!last.contains("start it again"), "{last}");
     cluster.forget(removed);
 }
 
-/// One that was removed asks for votes again and again. Were it to stand for election each time, its term would run ahead.
+/// A removed node keeps requesting votes. If it started an election each time, its term would run ahead of the members'.
 async fn assert_undisturbed(cluster: &ControlCluster, removed: usize, member: usize) {
     let removed = cluster.view(removed).await.unwrap().term;
     let term = cluster.view(member).await.unwrap().term;
-    assert!(removed <= term, "the removed one is at term {removed}, the others at {term}");
+    assert!(removed <= term, "the removed node is at term {removed}, the others at {term}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,22 +86,22 @@ async fn a_dead_voter_is_replaced_under_writes_and_refuses_to_start_when_it_is_b
     cluster.kill(dead);
     let new = cluster.add();
     cluster.spawn(new);
-    let mut ask = cluster.as_member(new);
-    ask["replaces"] = json!(format!("n{}", dead + 1));
+    let mut request = cluster.as_member(new);
+    request["replaces"] = json!(format!("n{}", dead + 1));
     let api = cluster.api(other);
-    // Until the new process listens it is refused as one that says nothing.
-    wait_for("the replacement to be taken in", DEADLINE, async || {
-        api.post_as::<Value>("/v1/members", &ask).await
+    // The request is rejected until the new process listens.
+    wait_for("the replacement to be accepted", DEADLINE, async || {
+        api.post_as::<Value>("/v1/members", &request).await
     })
     .await;
     let mut voters = [format!("n{}", leader + 1), format!("n{}", other + 1), "n4".to_owned()];
     voters.sort();
     let voters: Vec<&str> = voters.iter().map(String::as_str).collect();
-    // Four vote while the joint change is under way; never two.
+    // There are four voters during the joint configuration, and never two.
     wait_for_roles(&api, &voters, &[], (3, 4)).await;
     wait_for_writes(survivors.log(), 20).await;
 
-    // With the directory it had, in which it is a voter.
+    // The dead node restarts on its old directory, in which it is still a voter.
     cluster.spawn(dead);
     refuses_to_start(&mut cluster, dead).await;
     wait_for_writes(survivors.log(), 20).await;
@@ -119,10 +120,14 @@ async fn a_dead_voter_is_replaced_by_one_at_its_address() {
     let new = cluster.add_in_place_of(dead);
     cluster.spawn(new);
     let api = cluster.api(leader);
-    let mut ask = cluster.as_member(new);
+    let mut request = cluster.as_member(new);
     let refused = wait_for("the new one to listen", DEADLINE, async || {
-        let answer = api.post("/v1/members", &ask).await?;
-        if answer.status == 409 { Ok(answer) } else { Err(format!("{} {}", answer.status, answer.body)) }
+        let response = api.post("/v1/members", &request).await?;
+        if response.status == 409 {
+            Ok(response)
+        } else {
+            Err(format!("{} {}", response.status, response.body))
+        }
     })
     .await;
     let detail = refused.body["detail"].as_str().unwrap();
@@ -130,8 +135,8 @@ async fn a_dead_voter_is_replaced_by_one_at_its_address() {
         detail.contains("is already used by control node") && detail.contains("field `replaces`"),
         "{detail}"
     );
-    ask["replaces"] = json!(format!("n{}", dead + 1));
-    api.post_as::<Value>("/v1/members", &ask).await.unwrap();
+    request["replaces"] = json!(format!("n{}", dead + 1));
+    api.post_as::<Value>("/v1/members", &request).await.unwrap();
     let mut voters = [format!("n{}", leader + 1), format!("n{}", (leader + 2) % 3 + 1), "n4".to_owned()];
     voters.sort();
     wait_for_roles(&api, &voters.each_ref().map(String::as_str), &[], (3, 4)).await;
@@ -145,32 +150,33 @@ async fn a_voter_becomes_a_learner_and_votes_again_also_when_it_leads() {
     let cluster = ControlCluster::start_with(Options::default().shards(1)).await;
     let leader = cluster.wait_for_leader().await;
     let api = cluster.api(leader);
-    let seat = async |is_learner: bool| {
+    let set_learner = async |is_learner: bool| {
         let mut body = cluster.as_member(leader);
         body["learner_only"] = json!(is_learner);
-        wait_for("another seat", DEADLINE, async || api.post_as::<Value>("/v1/members", &body).await).await;
+        wait_for("the role change", DEADLINE, async || api.post_as::<Value>("/v1/members", &body).await)
+            .await;
     };
-    seat(true).await;
+    set_learner(true).await;
     let mut voters = [(leader + 1) % 3, (leader + 2) % 3].map(|n| format!("n{}", n + 1));
     voters.sort();
     let own = format!("n{}", leader + 1);
     wait_for_roles(&api, &voters.each_ref().map(String::as_str), &[&own], (2, 3)).await;
     let read = || async { api.get_as::<Value>("/v1/map").await };
     wait_for("the learner to answer a linearizable read", DEADLINE, read).await;
-    seat(false).await;
+    set_learner(false).await;
     wait_for_roles(&api, &["n1", "n2", "n3"], &[], (2, 3)).await;
 }
 
-/// What was removed is not taken in again by the repeat of an older request, though it listens; refusals are told again, too.
+/// Replaying an old request does not add a removed node again, although it listens. Rejections are replayed too.
 async fn keys_of_additions_hold(api: &Api, removed: &Value) {
     let keyed = async |method: &str, path: &str, key: &str, body: Option<&Value>| {
-        // Without a leader for a moment it is 503, and as the key says, the same request.
-        let answer = wait_for("an answer", DEADLINE, async || {
-            let answer = api.send(method, path, &[("Idempotency-Key", key)], body).await?;
-            if [503, 504].contains(&answer.status) { Err(answer.body.to_string()) } else { Ok(answer) }
+        // The status is 503 while there is briefly no leader. With the key, a retry is the same request.
+        let response = wait_for("an answer", DEADLINE, async || {
+            let response = api.send(method, path, &[("Idempotency-Key", key)], body).await?;
+            if [503, 504].contains(&response.status) { Err(response.body.to_string()) } else { Ok(response) }
         })
         .await;
-        (answer.status, answer.number("x-cluster-revision"), answer.body)
+        (response.status, response.number("x-cluster-revision"), response.body)
     };
     let (status, revision, first) = keyed("POST", "/v1/members", "in", Some(removed)).await;
     assert_eq!((status, &first["id"]), (200, &json!("n4")), "{first}");
@@ -202,8 +208,8 @@ async fn a_transfer_under_a_key_takes_effect_once_also_when_its_target_is_gone()
     let to = json!({"to": format!("n{}", target + 1)});
     let transfer = async |headers: &[(&str, &str)]| {
         wait_for("an answer to a transfer", DEADLINE, async || {
-            let answer = api.send("POST", "/v1/leader/transfer", headers, Some(&to)).await?;
-            if answer.status < 500 { Ok(answer) } else { Err(answer.body.to_string()) }
+            let response = api.send("POST", "/v1/leader/transfer", headers, Some(&to)).await?;
+            if response.status < 500 { Ok(response) } else { Err(response.body.to_string()) }
         })
         .await
     };
@@ -214,12 +220,12 @@ async fn a_transfer_under_a_key_takes_effect_once_also_when_its_target_is_gone()
     let again = transfer(&[("Idempotency-Key", "over")]).await;
     assert_eq!(again.status, 200, "{}", again.body);
     assert_eq!(first.number("x-cluster-revision"), again.number("x-cluster-revision"));
-    let anew = transfer(&[]).await;
-    assert_eq!(anew.status, 422, "{}", anew.body);
+    let fresh = transfer(&[]).await;
+    assert_eq!(fresh.status, 422, "{}", fresh.body);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_node_joins_by_itself_and_a_removed_one_says_so() {
+async fn empty_node_joins_by_itself_and_removed_node_reports_its_removal() {
     let options = Options::default().shards(1).flags(&["--max-voters", "4"]);
     let mut cluster = ControlCluster::start_with(options).await;
     let leader = cluster.wait_for_leader().await;
@@ -233,10 +239,10 @@ async fn an_empty_node_joins_by_itself_and_a_removed_one_says_so() {
     let read = || async { cluster.api(fifth).get_as::<Value>("/v1/map").await };
     wait_for("the learner to answer a linearizable read", DEADLINE, read).await;
 
-    // There was no seat for the fifth until the fourth was removed.
+    // There was no voter slot for the fifth node until the fourth was removed.
     let remove = async || {
-        let answer = api.send("DELETE", "/v1/members/n4", &[("Idempotency-Key", "out")], None).await?;
-        answer.ok::<Value>()
+        let response = api.send("DELETE", "/v1/members/n4", &[("Idempotency-Key", "out")], None).await?;
+        response.ok::<Value>()
     };
     wait_for("the fourth to be removed", DEADLINE, remove).await;
     wait_for_roles(&api, &["n1", "n2", "n3", "n5"], &[], (3, 4)).await;
@@ -244,14 +250,14 @@ async fn an_empty_node_joins_by_itself_and_a_removed_one_says_so() {
     keys_of_additions_hold(&api, &cluster.as_member(fourth)).await;
 
     let gone = cluster.api(fourth);
-    wait_until_it_knows(&gone).await;
+    wait_until_removal_is_known(&gone).await;
     for (path, status) in [("/v1/map", 503), ("/v1/map?consistency=stale", 200), ("/livez", 200)] {
-        let answer = gone.get(path).await.unwrap();
-        assert_eq!(answer.status, status, "{path}: {}", answer.body);
+        let response = gone.get(path).await.unwrap();
+        assert_eq!(response.status, status, "{path}: {}", response.body);
         assert!(
-            status == 200 || answer.body["detail"].to_string().contains("was removed"),
+            status == 200 || response.body["detail"].to_string().contains("was removed"),
             "{}",
-            answer.body
+            response.body
         );
     }
     let pause = gone.post("/v1/rebalance/pause", &json!({})).await.unwrap();
@@ -267,10 +273,10 @@ async fn an_empty_node_joins_by_itself_and_a_removed_one_says_so() {
     stays_out_until_it_is_empty(&mut cluster, fourth, &api).await;
 }
 
-/// It joined again by itself, as any node that finds a cluster by its seeds: who had removed it found it back.
+/// Regression: a removed node found the cluster through its seeds, and rejoined by itself.
 async fn stays_out_until_it_is_empty(cluster: &mut ControlCluster, removed: usize, api: &Api) {
     cluster.kill(removed);
-    // A supervisor does it again and again.
+    // A supervisor restarts the node repeatedly.
     for _ in 0..2 {
         cluster.spawn(removed);
         refuses_to_start(cluster, removed).await;

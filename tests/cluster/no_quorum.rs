@@ -6,21 +6,21 @@ use serde_json::{Value, json};
 
 use crate::support::{ControlCluster, DEADLINE, Options, wait_for};
 
-/// An operator's probes would take a node that is cut off out of service well within this time.
+/// A readiness probe would take a partitioned node out of service well within this time.
 const UNREADY_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_quorum_answers_a_write_with_no_leader() {
+async fn leader_without_quorum_rejects_a_write_with_no_leader() {
     let mut cluster = ControlCluster::start_with(Options::default().shards(1)).await;
     let leader = cluster.wait_for_leader().await;
     for node in (0..cluster.len()).filter(|node| *node != leader) {
         cluster.kill(node);
     }
-    // The lease of a leader that just lost its followers may still run; then the write is appended, and its outcome unknown.
+    // A leader that has just lost its followers may still have its lease. It then appends the write, whose outcome is unknown.
     let mut codes = Vec::new();
     for _ in 0..2 {
-        let answer = cluster.api(leader).post("/v1/rebalance/pause", &json!({})).await.unwrap();
-        codes.push((answer.status, answer.body["code"].as_str().unwrap_or_default().to_owned()));
+        let response = cluster.api(leader).post("/v1/rebalance/pause", &json!({})).await.unwrap();
+        codes.push((response.status, response.body["code"].as_str().unwrap_or_default().to_owned()));
     }
     assert!(
         [(503, "no_leader".to_owned()), (504, "outcome_unknown".to_owned())].contains(&codes[0]),
@@ -29,9 +29,9 @@ async fn a_leader_without_a_quorum_answers_a_write_with_no_leader() {
     assert_eq!(codes[1], (503, "no_leader".to_owned()));
 }
 
-/// It said that it was ready for as long as Raft named the last leader, which is without end.
+/// Regression: the node reported ready for as long as Raft named the last leader, which is forever.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_that_nobody_reaches_is_not_ready_until_it_is_reached_again() {
+async fn isolated_control_node_is_not_ready_until_it_is_reachable_again() {
     let mut cluster = ControlCluster::start_with(Options::default().shards(1)).await;
     for leads in [true, false] {
         let leader = cluster.wait_for_leader().await;
@@ -41,13 +41,13 @@ async fn a_control_node_that_nobody_reaches_is_not_ready_until_it_is_reached_aga
         wait_for("it to be ready", DEADLINE, ready).await;
         let others: Vec<usize> = (0..3).filter(|node| *node != left).collect();
         others.iter().for_each(|node| cluster.process(*node).pause());
-        let told = wait_for("it to say that it is not ready", UNREADY_WITHIN, async || {
-            let answer = api.get("/readyz").await?;
-            if answer.status == 503 { Ok(answer.body) } else { Err(answer.body.to_string()) }
+        let reported = wait_for("it to say that it is not ready", UNREADY_WITHIN, async || {
+            let response = api.get("/readyz").await?;
+            if response.status == 503 { Ok(response.body) } else { Err(response.body.to_string()) }
         })
         .await;
-        assert_eq!(told["code"], "unready", "{told}");
-        let detail = told["detail"].as_str().unwrap();
+        assert_eq!(reported["code"], "unready", "{reported}");
+        let detail = reported["detail"].as_str().unwrap();
         assert!(detail.contains("no quorum") || detail.contains("no leader"), "leads: {leads}, {detail}");
         others.iter().for_each(|node| cluster.process(*node).resume());
         wait_for("it to be ready again", DEADLINE, ready).await;

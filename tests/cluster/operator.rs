@@ -23,7 +23,7 @@ struct World {
 }
 
 impl World {
-    /// Each data node stands in a rack of its own.
+    /// Each data node is in its own rack.
     async fn start(count: usize, data_nodes: u64) -> Self {
         let cluster = ControlCluster::start_with(Options { count, ..Options::default() }.shards(8)).await;
         let mut nodes = Vec::new();
@@ -36,7 +36,7 @@ impl World {
         Self { cluster, nodes }
     }
 
-    /// Starts `ruvector-cluster LINE` in a shell, which ends in the program.
+    /// Starts `ruvector-cluster LINE` in a shell, which execs the program.
     fn spawn(&self, line: &str) -> Child {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("exec \"$0\" {line}")]).arg(program("ruvector-cluster"));
@@ -51,7 +51,7 @@ impl World {
             .unwrap()
     }
 
-    /// Its stdout, if it ends with `exit` and prints all `parts`.
+    /// Runs a command, and requires the exit code `exit` and all `parts` in its output. Returns its stdout.
     async fn attempt(&self, line: &str, exit: i32, parts: &[&str]) -> Result<String, String> {
         let ended = tokio::time::timeout(2 * DEADLINE, self.spawn(line).wait_with_output())
             .await
@@ -88,8 +88,8 @@ impl World {
         .await
     }
 
-    /// Pastes the remedy of a reason.
-    async fn mend(&self, code: &str) {
+    /// Runs the remedy of a health reason, as an operator would paste it.
+    async fn run_remedy(&self, code: &str) {
         let reason = self.reason(code, true).await.unwrap();
         self.until(reason["remedy"].as_str().unwrap().strip_prefix("ruvector-cluster ").unwrap(), 0, &[])
             .await;

@@ -21,23 +21,23 @@ use crate::support::data::DIMENSIONS;
 use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 const SHARDS: u32 = 4;
-/// Between two writes.
+/// The pause between two writes.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Who dies.
+/// The nodes that are killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dies {
-    /// The primary, which gives; it is started again at once.
+    /// The primary, which is the migration's source. It restarts at once.
     Source,
-    /// The same, and it is started again only when all is over.
+    /// Like `Source`, but it restarts only after the migration has ended.
     SourceForLong,
     Target,
     TargetForLong,
     Both,
     BothForLong,
-    /// The control cluster's.
+    /// The leader of the control cluster.
     Leader,
-    /// The leader and a follower; they are started again at once.
+    /// The leader and a follower. They restart at once.
     Majority,
 }
 
@@ -46,24 +46,25 @@ enum Dies {
 enum Ends {
     Done,
     Aborted,
-    /// Whichever comes first: a restart or the end of a lease.
+    /// The outcome depends on whether the restart or the lease's expiry comes first.
     Either,
 }
 
-/// What is expected where `dies` meets `phase`.
+/// Returns the expected outcome if `dies` is killed in `phase`.
 fn expected(phase: Phase, dies: Dies) -> Ends {
     match (dies, phase) {
-        // Nobody but the control nodes takes part in it, and they go on.
+        // The fault affects only control nodes, and those resume the migration.
         (Dies::Leader | Dies::Majority, _) => Ends::Done,
-        // Before the target is in sync it can't lead. Afterwards a failover may choose it, or the hand-over end before the verdict
-        // that it is down: then that one's failover follows.
+        // The target can't become primary before it is in sync. Afterwards a failover may promote it, or the hand-over may end before
+        // the node is declared down. A failover of the target then follows.
         (Dies::SourceForLong | Dies::TargetForLong | Dies::BothForLong, Phase::HandingOver) => Ends::Either,
         (Dies::SourceForLong | Dies::TargetForLong | Dies::BothForLong, _) => Ends::Aborted,
         (Dies::Source | Dies::Target | Dies::Both, _) => Ends::Either,
     }
 }
 
-/// Who does not act in a phase might not even see it, so short it is: then whoever acts is held back, and where.
+/// A phase may be so short that a node without a part in it never sees it. Returns the active node to hold back in that case, and
+/// the fail point that does so.
 fn held_back<'a>(
     phase: Phase,
     dies: Dies,
@@ -95,7 +96,7 @@ fn vector(n: usize) -> [f32; DIMENSIONS] {
 
 struct World {
     nodes: Vec<DataNode>,
-    // Dropped behind the nodes, whose logs are in its folder.
+    // Dropped after the nodes, whose logs are in its folder.
     cluster: ControlCluster,
     next_shard: u32,
 }
@@ -107,7 +108,7 @@ impl World {
         let nodes: Vec<DataNode> =
             ["d1", "d2", "d3", "d4"].map(|name| DataNode::start(&cluster, name, None)).into();
         cluster.wait_for_healthy(4).await;
-        // Only what a case asks for is to move.
+        // Only the migrations that a case requests may run.
         let api = cluster.any();
         let mut policy: Value = api.get_as("/v1/rebalance/policy").await.unwrap();
         policy["enabled"] = json!(false);
@@ -121,7 +122,7 @@ impl World {
         self.nodes.iter_mut().find(|node| node.name() == name).unwrap()
     }
 
-    /// One cell of the table.
+    /// Runs one combination of phase and fault.
     async fn run(&mut self, phase: Phase, dies: Dies) {
         eprintln!("{dies:?} in {phase:?}");
         let shard = self.next_shard;
@@ -155,13 +156,13 @@ impl World {
         if let Some((node, point)) = held {
             self.node(node).process().arm(point);
         }
-        let asked = json!({"shard": shard, "to": target});
+        let body = json!({"shard": shard, "to": target});
         let key = format!("{shard}-{}", map.revision);
         if controls.is_empty() {
-            self.begin(&key, &asked, &victims, &format!("kill.assigned.{}", phase.name())).await;
+            self.begin(&key, &body, &victims, &format!("kill.assigned.{}", phase.name())).await;
         } else {
-            // Whoever is asked may die before it answers.
-            drop(self.try_ask(&format!("{key}-0"), &asked).await);
+            // The control node may die before it responds.
+            drop(self.try_request(&format!("{key}-0"), &body).await);
         }
         for node in &controls {
             self.cluster.process(*node).exit_status(DEADLINE).await;
@@ -170,7 +171,7 @@ impl World {
         for node in controls {
             self.cluster.spawn(node);
         }
-        let id = self.ask(&key, &asked).await;
+        let id = self.request(&key, &body).await;
         for victim in &victims {
             self.node(victim).wait_for_death().await;
         }
@@ -190,15 +191,15 @@ impl World {
         let is_expected = if ended.phase == Phase::Done { may_be_done } else { may_be_aborted };
         assert!(is_expected, "{dies:?} in {phase:?}: {ended:?}");
         assert!(ended.phase == Phase::Done || ended.error.is_some(), "it says why: {ended:?}");
-        self.assert_whole(shard).await;
+        self.assert_complete(shard).await;
     }
 
-    /// Asks until the migration is taken. A primary that was restarted a moment ago may hand over by itself first, and a victim die in the
-    /// phase of that migration: it is started and armed again.
+    /// Retries until the migration is accepted. A primary that has just restarted may first hand over by itself, and a victim may die
+    /// in that migration's phase. The victim is then restarted and armed again.
     async fn begin(&mut self, key: &str, body: &Value, victims: &[&str], point: &str) {
         let (started, mut refusals) = (Instant::now(), 0);
-        while let Err(why) = self.try_ask(&format!("{key}-{refusals}"), body).await {
-            assert!(started.elapsed() < DEADLINE, "the migration is not taken: {why}");
+        while let Err(why) = self.try_request(&format!("{key}-{refusals}"), body).await {
+            assert!(started.elapsed() < DEADLINE, "the migration was not accepted: {why}");
             refusals += u64::from(why.contains("was refused"));
             for victim in victims {
                 let node = self.node(victim);
@@ -212,31 +213,31 @@ impl World {
         }
     }
 
-    /// Asks for the migration, always under the same key. A refusal is remembered under it: nodes that were killed a moment ago get nothing
-    /// for some heartbeats, and are asked for under another one then.
-    async fn ask(&self, key: &str, body: &Value) -> u64 {
+    /// Requests the migration with an idempotency key. Nodes that were just killed are not eligible for a few heartbeats. The cluster
+    /// replays a rejection for the same key, so each retry after one uses a new key.
+    async fn request(&self, key: &str, body: &Value) -> u64 {
         let refusals = AtomicU64::new(0);
-        let asked = async || {
+        let attempt = async || {
             let key = format!("{key}-{}", refusals.load(Ordering::Relaxed));
-            let answer = self.try_ask(&key, body).await;
-            let is_refused = answer.as_ref().is_err_and(|why| why.contains("was refused"));
+            let response = self.try_request(&key, body).await;
+            let is_refused = response.as_ref().is_err_and(|why| why.contains("was refused"));
             refusals.fetch_add(u64::from(is_refused), Ordering::Relaxed);
-            answer
+            response
         };
-        wait_for("the migration to be taken", DEADLINE, asked).await.id.0
+        wait_for("the migration to be accepted", DEADLINE, attempt).await.id.0
     }
 
-    async fn try_ask(&self, key: &str, body: &Value) -> Result<Migration, String> {
+    async fn try_request(&self, key: &str, body: &Value) -> Result<Migration, String> {
         let mut last = "no control node runs".to_owned();
         for node in self.cluster.running() {
             let (api, keyed) = (self.cluster.api(node), [("idempotency-key", key)]);
             match api.send("POST", "/v1/migrations", &keyed, Some(body)).await {
-                Ok(answer) if answer.status == 202 => return answer.ok(),
-                // It may have been taken all the same: the next one is asked under the same key.
-                Ok(answer) if answer.status >= 500 || answer.status == 429 => {
-                    last = format!("no answer to {body}: {}", answer.body);
+                Ok(response) if response.status == 202 => return response.ok(),
+                // The request may still have been accepted, so the retry uses the same key.
+                Ok(response) if response.status >= 500 || response.status == 429 => {
+                    last = format!("no final response to {body}: {}", response.body);
                 }
-                Ok(answer) => last = format!("{body} was refused: {}", answer.body),
+                Ok(response) => last = format!("{body} was refused: {}", response.body),
                 Err(error) => last = error,
             }
         }
@@ -246,18 +247,18 @@ impl World {
     async fn wait_for_end(&self, id: u64) -> Migration {
         wait_for(&format!("migration {id} to end"), DEADLINE, async || {
             for node in self.cluster.running() {
-                let asked = self.cluster.api(node).get_as::<Migration>(&format!("/v1/migrations/{id}")).await;
-                if let Ok(row) = asked {
+                let found = self.cluster.api(node).get_as::<Migration>(&format!("/v1/migrations/{id}")).await;
+                if let Ok(row) = found {
                     return if row.phase.is_ended() { Ok(row) } else { Err(format!("{row:?}")) };
                 }
             }
-            Err("nobody tells".to_owned())
+            Err("no control node responds".to_owned())
         })
         .await
     }
 
-    /// All shards are whole, nothing is under way, and each node holds what is its own and nothing else.
-    async fn assert_whole(&self, shard: u32) {
+    /// Waits until all shards have their copies, no migration is in flight, and each node holds exactly its assigned copies.
+    async fn assert_complete(&self, shard: u32) {
         self.cluster.wait_for_healthy(4).await;
         let api = self.cluster.any();
         let row: Shard = api.get_as(&format!("/v1/shards/{shard}")).await.unwrap();
@@ -291,7 +292,7 @@ impl World {
     }
 }
 
-/// Every phase under each of `faults`, while a writer goes on; afterwards every acknowledged vector is there.
+/// Injects each of `faults` into each phase, under writes. Every acknowledged vector must be readable afterwards.
 async fn run_all(faults: &[Dies], phases: &[Phase]) {
     let mut world = World::start().await;
     let retry = Retry::Until { timeout: DEADLINE * 10, pause: PAUSE };
@@ -320,7 +321,7 @@ async fn run_all(faults: &[Dies], phases: &[Phase]) {
 const PHASES: [Phase; 4] = [Phase::Preparing, Phase::Copying, Phase::Admitting, Phase::HandingOver];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_ends_well_whichever_data_node_dies_in_any_phase() {
+async fn migration_ends_safely_whichever_data_node_dies_in_any_phase() {
     let short = [Dies::Source, Dies::Target, Dies::Both];
     let long = [Dies::SourceForLong, Dies::TargetForLong, Dies::BothForLong];
     run_all(&[short, long].concat(), &PHASES).await;

@@ -10,7 +10,7 @@ use crate::support::{ControlCluster, DEADLINE, wait_for};
 const NODES: usize = 40;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_nodes_start_at_once_from_what_a_power_failure_left_of_their_rows() {
+async fn control_nodes_recover_their_rows_at_the_first_start_after_a_power_failure() {
     let mut cluster = ControlCluster::start(3).await;
     for n in 0..NODES {
         let body = json!({"addr": "127.0.0.1:1", "store_id": format!("s{n}")});
@@ -21,7 +21,7 @@ async fn control_nodes_start_at_once_from_what_a_power_failure_left_of_their_row
     for node in 0..3 {
         cluster.kill(node);
         let rows = cluster.data_dir(node).join("rows");
-        // What was never synced is gone, and the machine has another boot id than the one that wrote the rest.
+        // Unsynced data is lost, and the boot id differs from the one that wrote the remaining data.
         let db = OpenOptions::new().write(true).open(rows.join("db")).unwrap();
         db.write_all_at(&[0; 4_096], db.metadata().unwrap().len() / 2).unwrap();
         std::fs::write(rows.with_extension("boot"), "00000000-0000-0000-0000-000000000000").unwrap();

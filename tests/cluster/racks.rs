@@ -43,7 +43,7 @@ async fn no_planned_change_leaves_more_than_one_copy_to_a_single_rack() {
     .await;
     wait_for_rest(&cluster, 7).await;
 
-    // A node is drained, down to nothing.
+    // A node is drained until it is empty.
     cluster.any().post_as::<Value>("/v1/nodes/d1/drain", &json!({})).await.unwrap();
     wait_for("the drained node to be empty", DEADLINE, async || {
         let node: Node = cluster.any().get_as("/v1/nodes/d1").await?;

@@ -11,9 +11,9 @@ use crate::support::{Api, ControlCluster, DEADLINE, wait_for};
 async fn register(api: &Api, name: &str) -> Revision {
     let body = json!({"addr": "127.0.0.1:1", "store_id": format!("store-{name}")});
     let path = format!("/v1/nodes/{name}");
-    let answer: RegisterResponse =
+    let response: RegisterResponse =
         wait_for("a registration", DEADLINE, async || api.put_as(&path, &body).await).await;
-    answer.revision
+    response.revision
 }
 
 /// Waits until control node `node` has applied `revision` itself.
@@ -42,7 +42,7 @@ async fn a_killed_follower_catches_up_after_its_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_killed_as_a_whole_goes_on_where_it_was() {
+async fn cluster_keeps_its_state_after_all_control_nodes_are_killed() {
     let mut cluster = ControlCluster::start(3).await;
     let last = register(&cluster.any(), "d1").await;
     let before = cluster.view(0).await.unwrap();
@@ -63,14 +63,14 @@ async fn a_cluster_killed_as_a_whole_goes_on_where_it_was() {
     }
 }
 
-/// It ended with exit code 1, though its rows are only a cache.
+/// Regression: the node exited with 1, although its rows are only a cache.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_that_finds_no_room_to_open_its_rows_serves_without_them() {
+async fn control_node_without_disk_space_for_its_rows_serves_without_them() {
     let mut cluster = ControlCluster::start(1).await;
     let first = register(&cluster.any(), "d1").await;
     assert!(cluster.process(0).terminate(DEADLINE).await.success());
     cluster.forget(0);
-    // sled writes this file anew where it is empty; there is never room in this one.
+    // sled rewrites this file if it is empty, and the link's target never has free space.
     let (conf, kept) = (cluster.data_dir(0).join("rows/conf"), cluster.folder().join("kept"));
     std::fs::rename(&conf, &kept).unwrap();
     // If any of sled's files remained, the node would remove the link along with them.

@@ -27,21 +27,21 @@ pub(crate) async fn write(node: &DataNode, numbers: std::ops::Range<usize>) {
 }
 
 pub(crate) async fn back_up(api: &Api, file: &Path) {
-    let answer = api.http().get(format!("{}/v1/snapshot", api.base())).send().await.unwrap();
-    assert_eq!(answer.status(), 200);
-    assert!(answer.headers().contains_key("x-cluster-revision"));
-    std::fs::write(file, answer.bytes().await.unwrap()).unwrap();
+    let response = api.http().get(format!("{}/v1/snapshot", api.base())).send().await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert!(response.headers().contains_key("x-cluster-revision"));
+    std::fs::write(file, response.bytes().await.unwrap()).unwrap();
 }
 
 fn run(args: &[&str]) -> Output {
     Command::new(program("ruvector-cluster")).args(args).output().unwrap()
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Moves every other shard away from its primary: afterwards the backup's map is wrong about those.
+/// Moves every second shard away from its primary, so that the backup's map is outdated for those.
 async fn move_shards(cluster: &ControlCluster) {
     let api = cluster.any();
     let before = cluster.map().await;
@@ -59,8 +59,8 @@ async fn move_shards(cluster: &ControlCluster) {
     .await;
 }
 
-/// Asks for a move of a shard away from its primary of before. The map is read each time: levelling moves copies too, and a request
-/// whose answer was late may have been carried out.
+/// Requests a move of a shard away from its earlier primary. Each attempt reads the map again, because balancing also moves copies,
+/// and a request that timed out may have taken effect.
 async fn move_shard(api: &Api, shard: u32, before: &ShardMap) -> Result<(), String> {
     let map: ShardMap = api.get_as("/v1/map").await?;
     let row = &map.shards[shard as usize];
@@ -70,11 +70,11 @@ async fn move_shard(api: &Api, shard: u32, before: &ShardMap) -> Result<(), Stri
     let spare =
         map.nodes.keys().find(|node| row.primary.as_ref() != Some(node) && !row.replicas.contains(node));
     let to = spare.ok_or("no node is without a copy")?;
-    let answer = api.post("/v1/migrations", &json!({"shard": shard, "to": to})).await?;
-    if answer.status == 202 { Ok(()) } else { Err(format!("{answer:?}")) }
+    let response = api.post("/v1/migrations", &json!({"shard": shard, "to": to})).await?;
+    if response.status == 202 { Ok(()) } else { Err(format!("{response:?}")) }
 }
 
-/// All control nodes lose their disks, and the first gets a directory from the backup.
+/// All control nodes lose their disks, and the first one's directory is restored from the backup.
 pub(crate) fn lose_and_restore(cluster: &mut ControlCluster, backup: &Path, before: &ClusterView) {
     for node in 0..3 {
         cluster.kill(node);
@@ -82,16 +82,20 @@ pub(crate) fn lose_and_restore(cluster: &mut ControlCluster, backup: &Path, befo
     }
     let from = backup.to_str().unwrap();
     let inspected = run(&["snapshot", "inspect", "--from", from]);
-    assert!(inspected.status.success(), "{}", said(&inspected));
-    assert!(said(&inspected).contains(&format!("cluster: {}", before.cluster_id)), "{}", said(&inspected));
+    assert!(inspected.status.success(), "{}", output_text(&inspected));
+    assert!(
+        output_text(&inspected).contains(&format!("cluster: {}", before.cluster_id)),
+        "{}",
+        output_text(&inspected)
+    );
     let mut restore: Vec<String> = ["snapshot", "restore", "--from", from].map(str::to_owned).to_vec();
     restore.extend(cluster.server_flags(0));
     let restore: Vec<&str> = restore.iter().map(String::as_str).collect();
     let restored = run(&restore);
-    assert!(restored.status.success(), "{}", said(&restored));
+    assert!(restored.status.success(), "{}", output_text(&restored));
     let again = run(&restore);
-    assert_eq!(again.status.code(), Some(1), "{}", said(&again));
-    assert!(said(&again).contains("not empty"), "{}", said(&again));
+    assert_eq!(again.status.code(), Some(1), "{}", output_text(&again));
+    assert!(output_text(&again).contains("not empty"), "{}", output_text(&again));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +111,7 @@ async fn every_acknowledged_vector_is_found_after_all_control_nodes_were_lost() 
     let before: ClusterView = cluster.any().get_as("/v1/cluster").await.unwrap();
     move_shards(&cluster).await;
     write(&nodes[1], 40..60).await;
-    // A node that falls behind: of what it led by the backup's map it has the older copy.
+    // This node falls behind. The backup's map names it as the primary of shards of which it now has an outdated copy.
     nodes[2].kill();
     write(&nodes[1], 60..80).await;
     let lost: ClusterView = cluster.any().get_as("/v1/cluster").await.unwrap();
@@ -150,16 +154,16 @@ async fn every_acknowledged_vector_is_found_after_all_control_nodes_were_lost() 
     write(&nodes[2], 80..90).await;
     let map = cluster.map().await;
     assert!(map.shards.iter().all(|row| row.epoch.0 > 1 << 32), "{map:?}");
-    // Once more changes nothing.
+    // A second resume changes nothing.
     let again: ResumeResponse = api.post_as("/v1/cluster/resume", &json!({})).await.unwrap();
     assert!(!again.suspended && again.revision > resumed.revision);
-    // And under its key it is told the revision that it was told.
+    // A replay with the idempotency key returns the original revision.
     let again: ResumeResponse = resume(&api).await.ok().unwrap();
     assert_eq!((again.suspended, again.revision), (false, resumed.revision));
     assert_eq!((again.heard, again.led), (Vec::new(), 0));
 }
 
-/// Always under the same key: that of a refused resume is good for the next one, since what was missing is heard by then.
+/// Always uses the same idempotency key. The key of a rejected resume can be used again, once the missing nodes have reported.
 async fn resume(api: &Api) -> Answer {
     let key = [("idempotency-key", "resume-1")];
     api.send("POST", "/v1/cluster/resume", &key, Some(&json!({}))).await.unwrap()
@@ -182,9 +186,9 @@ async fn assert_nothing_is_served(api: &Api, nodes: &[DataNode]) {
     }
 }
 
-/// What an operator may hand to the command by mistake.
+/// Covers the files that an operator may pass to the command by mistake.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_backup_is_refused_with_its_byte_and_leaves_no_directory() {
+async fn damaged_backup_is_rejected_with_the_offset_and_leaves_no_directory() {
     let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }.shards(4)).await;
     let file = cluster.folder().join("backup.snapshot");
     back_up(&cluster.any(), &file).await;
@@ -199,8 +203,8 @@ async fn a_damaged_backup_is_refused_with_its_byte_and_leaves_no_directory() {
         run(&[&["snapshot", "inspect"][..], &from].concat()),
         run(&[&["snapshot", "restore"][..], &from, &flags].concat()),
     ] {
-        assert_eq!(output.status.code(), Some(1), "{}", said(&output));
-        assert!(said(&output).contains("byte"), "{}", said(&output));
+        assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
+        assert!(output_text(&output).contains("byte"), "{}", output_text(&output));
     }
     assert!(!dir.exists());
 }

@@ -1,4 +1,4 @@
-//! All data nodes are restarted, one after the other, under writes, by a script that waits for health between them.
+//! Restarts all data nodes one after another, under writes, as a script would that waits for health after each.
 
 use std::time::Duration;
 
@@ -33,16 +33,17 @@ fn start_writers(count: usize, apis: Vec<Api>) -> (Workload, RequestLog) {
     (writers, nodes.log().clone())
 }
 
-/// Whether every control node says that the node is missing, and nobody waits for it.
+/// Checks that every control node reports the node as stopped, and that no shard waits for it.
 async fn has_left(cluster: &ControlCluster, name: &str) -> Result<(), String> {
     for node in cluster.running() {
         let health: Health = cluster.api(node).get_as("/v1/health").await?;
-        let says = |code: &str| {
+        let has_reason = |code: &str| {
             let is_named = |why: &HealthReason| why.code == code && why.detail.contains(name);
             health.reasons.iter().any(is_named)
         };
-        let is_said = says("nodes_stopped") && says("nodes_down") && !says("heard_by_others");
-        if health.status != HealthStatus::Degraded || !is_said {
+        let is_reported =
+            has_reason("nodes_stopped") && has_reason("nodes_down") && !has_reason("heard_by_others");
+        if health.status != HealthStatus::Degraded || !is_reported {
             return Err(format!("{health:?}"));
         }
     }
@@ -57,7 +58,7 @@ async fn has_left(cluster: &ControlCluster, name: &str) -> Result<(), String> {
     }
 }
 
-/// `count` control nodes and three data nodes. No lease ends during a test.
+/// Starts `count` control nodes and three data nodes. No lease expires during a test.
 async fn start_with_long_lease(count: usize, shards: u32) -> (ControlCluster, [DataNode; 3]) {
     let flags = "--failure-timeout 10m --heartbeat-interval 300ms --election-timeout 3s";
     let flags = flags.split(' ').map(str::to_owned).collect();
@@ -68,7 +69,8 @@ async fn start_with_long_lease(count: usize, shards: u32) -> (ControlCluster, [D
     (cluster, nodes)
 }
 
-/// The gateway gave up a forwarded write 300 ms after the hand-over, and returned 504 although the old primary was alive.
+/// Regression: the gateway abandoned a forwarded write 300 ms after the hand-over, and returned 504 although the old primary was
+/// alive.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_that_stalls_while_it_hands_over_fails_no_write() {
     let (cluster, [slow, gateway, _third]) = start_with_long_lease(1, 24).await;
@@ -90,8 +92,8 @@ async fn a_primary_that_stalls_while_it_hands_over_fails_no_write() {
     assert!(log.failures().is_empty(), "{:#?}", log.failures());
 }
 
-/// Writes stalled, and health was `healthy` until the lease had run out: the script stopped the next node too early. The lease outlasts
-/// this test, so a write that waits for its end fails. tests/upgrade bounds the time of each write.
+/// Regression: writes stalled while health stayed `healthy` until the lease expired, so the script stopped the next node too early.
+/// The lease outlasts this test, so a write that waits for its expiry fails. tests/upgrade bounds the latency of each write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_data_nodes_by_health_fails_and_stalls_no_write() {
     let (cluster, mut nodes) = start_with_long_lease(3, 12).await;

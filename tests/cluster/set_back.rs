@@ -22,7 +22,7 @@ pub(super) fn copy_directory(from: &Path, to: &Path) {
     assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
-/// Sets back the shards' files only, so that the stored incarnation is current.
+/// Rolls back only the shards' files, so that the stored incarnation is current.
 fn start_with_older_shards(node: &mut DataNode, snapshot: &Path) {
     std::fs::remove_dir_all(node.folder().join("shards")).unwrap();
     copy_directory(&snapshot.join("shards"), &node.folder().join("shards"));
@@ -60,7 +60,7 @@ async fn wait_until_restart_is_committed(cluster: &ControlCluster) {
     .await;
 }
 
-/// Waits until health names the set-back copies of d1 with this advice.
+/// Waits until health names the rolled-back copies of d1 with this advice.
 async fn wait_for_advice(cluster: &ControlCluster, part: &str) -> String {
     wait_for("health to name the copies", DEADLINE, async || {
         let health: Value = cluster.any().get("/v1/health").await?.body;
@@ -81,7 +81,7 @@ async fn assert_nothing_is_lost(cluster: &ControlCluster, nodes: &[DataNode]) {
     }
 }
 
-/// It led alone, the intact copies were aligned to it, and health was `healthy`.
+/// Regression: the node became the only primary, the intact copies were aligned to it, and health was `healthy`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_returns_first_with_an_older_disk_waits_for_the_others() {
     let (mut cluster, mut nodes, snapshot) = written_since_a_snapshot().await;
@@ -98,7 +98,7 @@ async fn a_node_that_returns_first_with_an_older_disk_waits_for_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shards_whose_last_in_sync_copy_was_set_back_wait_for_an_operator() {
+async fn shards_whose_last_in_sync_copy_was_rolled_back_wait_for_an_operator() {
     let (cluster, mut nodes, snapshot) = written_since_a_snapshot().await;
     nodes[2].stop().await;
     nodes[1].stop().await;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::{ControlCluster, DEADLINE, ScriptedNode, wait_for};
 
-/// The revision that control node `node` has applied, and the hash of what is replicated there.
+/// Returns the revision that control node `node` has applied, and the hash of its replicated state.
 async fn digest_of(cluster: &ControlCluster, node: usize) -> Result<(u64, String), String> {
     let view: Value = cluster.api(node).get_as("/v1/cluster?consistency=stale&state_hash=true").await?;
     let revision = view["revision"].as_u64().ok_or_else(|| view.to_string())?;
@@ -17,14 +17,14 @@ async fn digest_of(cluster: &ControlCluster, node: usize) -> Result<(u64, String
 
 #[derive(Default)]
 struct Digests {
-    /// At each revision: the digest, and who had it first.
+    /// By revision: the hash, and the first node that reported it.
     by_revision: BTreeMap<u64, (String, usize)>,
-    /// How often a second node was seen at a revision that another one had been seen at.
+    /// How often two nodes were seen at the same revision.
     compared: usize,
 }
 
 impl Digests {
-    async fn look(&mut self, cluster: &ControlCluster) {
+    async fn poll(&mut self, cluster: &ControlCluster) {
         for node in cluster.running() {
             let Ok((revision, digest)) = digest_of(cluster, node).await else { continue };
             let (known, first) = self.by_revision.entry(revision).or_insert_with(|| (digest.clone(), node));
@@ -33,9 +33,9 @@ impl Digests {
         }
     }
 
-    async fn look_until_equal(&mut self, cluster: &ControlCluster) -> u64 {
+    async fn poll_until_equal(&mut self, cluster: &ControlCluster) -> u64 {
         wait_for("all control nodes at one revision", DEADLINE, async || {
-            self.look(cluster).await;
+            self.poll(cluster).await;
             let mut at = Vec::new();
             for node in cluster.running() {
                 at.push(digest_of(cluster, node).await?);
@@ -53,10 +53,10 @@ async fn all_states_hash_equal_at_equal_revision() {
     let mut nodes = Vec::new();
     for name in ["d1", "d2", "d3", "d4"] {
         nodes.push(ScriptedNode::start(&cluster, name, None).await);
-        digests.look(&cluster).await;
+        digests.poll(&cluster).await;
     }
     cluster.wait_for_healthy(4).await;
-    let first = digests.look_until_equal(&cluster).await;
+    let first = digests.poll_until_equal(&cluster).await;
 
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % 3;
@@ -68,12 +68,12 @@ async fn all_states_hash_equal_at_equal_revision() {
             api.send("PATCH", "/v1/nodes/d1", &[], Some(&labels)).await?.ok::<Value>()
         })
         .await;
-        digests.look(&cluster).await;
+        digests.poll(&cluster).await;
     }
     nodes[3].fall_silent();
     cluster.spawn(follower);
     cluster.wait_for_leader().await;
-    let last = digests.look_until_equal(&cluster).await;
+    let last = digests.poll_until_equal(&cluster).await;
     assert!(last >= first + 20, "nothing happened between {first} and {last}");
     assert!(digests.compared >= 4, "only {} digests were compared", digests.compared);
 }

@@ -20,7 +20,7 @@ async fn with_data_nodes(count: usize) -> (ControlCluster, Vec<ScriptedNode>) {
     (cluster, nodes)
 }
 
-/// Every control node says that the cluster is not healthy, with a reason of this code that has all these parts.
+/// Waits until every control node reports an unhealthy cluster, with a reason that has this code and contains all these parts.
 async fn wait_until_named(cluster: &ControlCluster, code: &str, parts: &[&str]) {
     for node in cluster.running() {
         wait_for(&format!("n{} to name {parts:?}", node + 1), DEADLINE, async || {
@@ -28,8 +28,8 @@ async fn wait_until_named(cluster: &ControlCluster, code: &str, parts: &[&str]) 
             let is_meant = |detail: &str| parts.iter().all(|part| detail.contains(part));
             let is_named =
                 health.reasons.iter().any(|reason| reason.code == code && is_meant(&reason.detail));
-            let is_told = is_named && health.status != HealthStatus::Healthy;
-            if is_told { Ok(()) } else { Err(format!("{health:?}")) }
+            let is_reported = is_named && health.status != HealthStatus::Healthy;
+            if is_reported { Ok(()) } else { Err(format!("{health:?}")) }
         })
         .await;
     }
@@ -44,7 +44,7 @@ async fn wait_until_it_leads_nothing(cluster: &ControlCluster, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_is_full_leads_nothing_and_is_named_until_there_is_room() {
+async fn node_with_a_full_disk_loses_its_primaries_and_is_reported_until_it_has_space() {
     let (cluster, nodes) = with_data_nodes(3).await;
     cluster.any().post_as::<Value>("/v1/rebalance/pause", &json!({})).await.unwrap();
     let mut trouble = Trouble::default();
@@ -54,8 +54,8 @@ async fn a_node_whose_disk_is_full_leads_nothing_and_is_named_until_there_is_roo
     wait_until_it_leads_nothing(&cluster, "d1").await;
     wait_until_named(&cluster, "copies_failing", &["d1", "no space left", "free disk space"]).await;
     for node in cluster.running() {
-        let told: Explanation = cluster.api(node).get_as("/v1/shards/0/explain").await.unwrap();
-        assert!(told.summary.contains("d1 has a full disk"), "{}", told.summary);
+        let reported: Explanation = cluster.api(node).get_as("/v1/shards/0/explain").await.unwrap();
+        assert!(reported.summary.contains("d1 has a full disk"), "{}", reported.summary);
     }
     nodes[0].tell_trouble(Trouble::default());
     let healthy: Health = cluster.any().get_as("/v1/health?wait_for=healthy&wait_ms=30000").await.unwrap();
@@ -64,7 +64,7 @@ async fn a_node_whose_disk_is_full_leads_nothing_and_is_named_until_there_is_roo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_others_cannot_reach_leads_nothing_and_is_named() {
+async fn unreachable_node_loses_its_primaries_and_is_reported() {
     let (cluster, nodes) = with_data_nodes(4).await;
     let mut trouble = Trouble::default();
     trouble.unreachable = vec![UnreachableNode {
@@ -81,9 +81,9 @@ async fn a_node_that_others_cannot_reach_leads_nothing_and_is_named() {
     assert_eq!(node.status, NodeStatus::Alive);
 }
 
-/// The new leader has heard neither of them, ever.
+/// The new leader has never had contact with either of them.
 #[tokio::test(flavor = "multi_thread")]
-async fn control_nodes_that_died_with_the_leader_are_named_by_all_others_after_five_seconds_of_silence() {
+async fn control_nodes_that_died_with_the_leader_are_reported_after_five_seconds() {
     let options = Options::default().shards(1).flags(&["--max-voters", "3"]);
     let mut cluster = ControlCluster::start_with(options).await;
     let learner = cluster.add();
@@ -125,9 +125,10 @@ async fn control_nodes_that_died_with_the_leader_are_named_by_all_others_after_f
     }
 }
 
-/// Its databases took other vectors. One written through it was refused by those of every other copy, and all of them counted as lost.
+/// Regression: the node's databases had other dimensions. All other copies rejected a vector that was written through it, and
+/// then counted as lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_node_for_other_vectors_gets_no_copy_and_harms_none() {
+async fn data_node_with_other_dimensions_gets_no_copy_and_harms_none() {
     let cluster = ControlCluster::start_with(Options::default().shards(4)).await;
     let nodes: Vec<DataNode> = (1..=3).map(|n| DataNode::start(&cluster, &format!("d{n}"), None)).collect();
     cluster.wait_for_healthy(3).await;
@@ -153,19 +154,19 @@ async fn a_data_node_for_other_vectors_gets_no_copy_and_harms_none() {
         let read = async || nodes[n % 3].read(&format!("k{n}")).await;
         wait_for("what was written", DEADLINE, read).await;
     }
-    // A client that goes by an old map is told that this is another node.
+    // A client with an outdated map gets an error that says that this is another node.
     let path = "/v1/vectors/k0";
     for (name, value, status) in
         [("x-node-id", "d1", 200), ("x-node-id", "d9", 421), ("x-cluster-id", "another", 421)]
     {
-        let answer = nodes[0].api().send("GET", path, &[(name, value)], None).await.unwrap();
-        assert_eq!(answer.status, status, "{name}: {value}");
+        let response = nodes[0].api().send("GET", path, &[(name, value)], None).await.unwrap();
+        assert_eq!(response.status, status, "{name}: {value}");
     }
 }
 
-/// Any status counted as the node's answer.
+/// Regression: a proxy's response with any status counted as a response of the node.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_address_leads_to_a_proxy_without_it_is_not_reached() {
+async fn node_behind_a_failing_proxy_counts_as_unreachable() {
     let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }.shards(6)).await;
     let _nodes = ["d1", "d2", "d3"].map(|name| DataNode::start(&cluster, name, None));
     cluster.wait_for_healthy(3).await;

@@ -8,11 +8,11 @@ use ruvector_cluster_protocol::wire::{Node, Shard, WatchChange};
 
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, Watcher, wait_for};
 
-/// Vectors written before.
+/// The number of vectors that are written before the wipe.
 const VECTORS: u16 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_node_loses_its_seats_and_is_never_promoted_empty() {
+async fn wiped_node_leaves_the_in_sync_sets_and_is_never_promoted_empty() {
     let cluster = ControlCluster::start_with(Options::default().shards(8)).await;
     let mut nodes: Vec<DataNode> =
         ["d1", "d2", "d3"].iter().map(|name| DataNode::start(&cluster, name, None)).collect();
@@ -39,7 +39,7 @@ async fn a_wiped_node_loses_its_seats_and_is_never_promoted_empty() {
     cluster.wait_for_healthy(3).await;
     let end = cluster.map().await.revision;
 
-    // As the watch tells it: from the revision of the new store on, the node has a seat only where it was a learner copy first.
+    // From the revision of its new store on, the watch must show the node as a learner of a shard before it is in sync.
     let seen = watcher.up_to(end).await;
     let mut is_replaced = false;
     let mut refilled: BTreeSet<ShardId> = BTreeSet::new();
@@ -68,10 +68,10 @@ async fn a_wiped_node_loses_its_seats_and_is_never_promoted_empty() {
             assert!(is_filled || !leads, "{}: an empty store leads: {shard:?}", event.revision);
         }
     }
-    assert!(is_replaced, "the watch did not tell of the new store");
+    assert!(is_replaced, "the watch did not report the new store");
     assert_eq!(refilled.len(), 8, "not every shard was copied again: {refilled:?}");
 
-    // What it was given back is whole: it serves alone what the others no longer can.
+    // The refilled copies are complete: the node serves all vectors without the others.
     nodes[1].kill();
     nodes[2].kill();
     wait_for("the refilled node to lead every shard", DEADLINE, async || {

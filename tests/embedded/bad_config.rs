@@ -5,30 +5,30 @@ use std::time::Duration;
 
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError};
 
-use crate::embedded::{Places, settled};
+use crate::embedded::{Layout, settled};
 
-fn alone(places: &Places) -> ClusterConfig {
-    ClusterConfig { seeds: Vec::new(), ..places.config(0) }
+fn alone(layout: &Layout) -> ClusterConfig {
+    ClusterConfig { seeds: Vec::new(), ..layout.config(0) }
 }
 
-/// What is wrong with it, and that nothing was made or kept.
-async fn refusal(places: &Places, config: ClusterConfig) -> String {
+/// Returns the error for the configuration, and checks that no directory or listener is left behind.
+async fn refusal(layout: &Layout, config: ClusterConfig) -> String {
     let folder = config.data_dir.clone().unwrap();
     let error = Cluster::new(config).await.expect_err("it is refused");
     assert!(!folder.exists(), "{error}: nothing is on disk");
-    drop(TcpListener::bind(places.addr(0)).expect("the address is free"));
+    drop(TcpListener::bind(layout.addr(0)).expect("the address is free"));
     error.to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_bad_field_is_named_with_what_would_be_right() {
-    let places = Places::new(1);
+async fn each_bad_field_is_named_with_its_valid_values() {
+    let layout = Layout::new(1);
     let with = |change: &dyn Fn(&mut ClusterConfig)| {
-        let mut config = alone(&places);
+        let mut config = alone(&layout);
         change(&mut config);
         config
     };
-    let any: SocketAddr = format!("0.0.0.0:{}", places.addr(0).port()).parse().unwrap();
+    let any: SocketAddr = format!("0.0.0.0:{}", layout.addr(0).port()).parse().unwrap();
     let cases: Vec<(ClusterConfig, &str, &str)> = vec![
         (with(&|c| c.replication_factor = 0), "replication_factor", "between 1 and 7"),
         (with(&|c| c.replication_factor = 8), "replication_factor", "between 1 and 7"),
@@ -57,26 +57,29 @@ async fn each_bad_field_is_named_with_what_would_be_right() {
         (with(&|c| c.bootstrap_expect = Some(0)), "bootstrap_expect", "between 1 and 99"),
     ];
     for (config, field, remedy) in cases {
-        let told = refusal(&places, config).await;
-        assert!(told.starts_with(&format!("{field}: ")) && told.contains(remedy), "{field}: {told}");
+        let response = refusal(&layout, config).await;
+        assert!(
+            response.starts_with(&format!("{field}: ")) && response.contains(remedy),
+            "{field}: {response}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_in_use_is_named_and_the_other_one_is_free_again() {
-    let places = Places::new(1);
-    let holder = TcpListener::bind(places.addr(0)).unwrap();
-    let error = Cluster::new(alone(&places)).await.unwrap_err();
+    let layout = Layout::new(1);
+    let holder = TcpListener::bind(layout.addr(0)).unwrap();
+    let error = Cluster::new(alone(&layout)).await.unwrap_err();
     assert!(matches!(&error, ClusterError::Listen { field: "listen_addr", .. }), "{error}");
-    assert!(error.to_string().contains(&places.addr(0).to_string()), "{error}");
+    assert!(error.to_string().contains(&layout.addr(0).to_string()), "{error}");
     drop(holder);
 
-    let peer = SocketAddr::new(places.addr(0).ip(), places.addr(0).port() + 1_000);
+    let peer = SocketAddr::new(layout.addr(0).ip(), layout.addr(0).port() + 1_000);
     let holder = TcpListener::bind(peer).unwrap();
-    let cluster = Cluster::new(alone(&places)).await.unwrap();
+    let cluster = Cluster::new(alone(&layout)).await.unwrap();
     let error = cluster.start().await.unwrap_err();
     assert!(matches!(&error, ClusterError::Listen { field: "peer_addr", .. }), "{error}");
-    drop(TcpListener::bind(places.addr(0)).expect("nothing runs"));
+    drop(TcpListener::bind(layout.addr(0)).expect("nothing runs"));
     drop(holder);
     cluster.start().await.unwrap();
     cluster.wait_for_stable().await.unwrap();
@@ -85,30 +88,30 @@ async fn an_address_in_use_is_named_and_the_other_one_is_free_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seeds_of_other_clusters_are_refused_before_anything_is_started() {
-    let places = Places::new(3);
-    let single = |node: usize| ClusterConfig { seeds: Vec::new(), ..places.config(node) };
+    let layout = Layout::new(3);
+    let single = |node: usize| ClusterConfig { seeds: Vec::new(), ..layout.config(node) };
     let clusters = settled([single(0), single(1)]).await;
 
-    let of_two = ClusterConfig { seeds: vec![places.addr(0), places.addr(1)], ..places.config(2) };
+    let of_two = ClusterConfig { seeds: vec![layout.addr(0), layout.addr(1)], ..layout.config(2) };
     let third = Cluster::new(of_two).await.unwrap();
-    let told = third.start().await.unwrap_err().to_string();
-    assert!(told.starts_with("seeds: ") && told.contains("different clusters"), "{told}");
+    let response = third.start().await.unwrap_err().to_string();
+    assert!(response.starts_with("seeds: ") && response.contains("different clusters"), "{response}");
     drop(third);
 
     clusters[1].stop().await.unwrap();
-    let moved = ClusterConfig { seeds: vec![places.addr(0)], ..places.config(1) };
+    let moved = ClusterConfig { seeds: vec![layout.addr(0)], ..layout.config(1) };
     drop(clusters);
-    let first = settled_again(&places).await;
+    let first = settled_again(&layout).await;
     let second = Cluster::new(moved).await.unwrap();
-    let told = second.start().await.unwrap_err().to_string();
-    assert!(told.starts_with("seeds: ") && told.contains("data_dir"), "{told}");
+    let response = second.start().await.unwrap_err().to_string();
+    assert!(response.starts_with("seeds: ") && response.contains("data_dir"), "{response}");
     first.stop().await.unwrap();
 }
 
-/// The first of them, once it has ended, and again.
-async fn settled_again(places: &Places) -> Cluster {
+/// Restarts the first cluster once it has stopped.
+async fn settled_again(layout: &Layout) -> Cluster {
     crate::support::wait_for("the first cluster to start again", crate::support::DEADLINE, async || {
-        let cluster = Cluster::new(ClusterConfig { seeds: Vec::new(), ..places.config(0) }).await?;
+        let cluster = Cluster::new(ClusterConfig { seeds: Vec::new(), ..layout.config(0) }).await?;
         cluster.start().await?;
         cluster.wait_for_stable().await?;
         Ok::<_, ClusterError>(cluster)

@@ -1,4 +1,4 @@
-//! What is assigned to a process reaches its handler.
+//! A process's assignments reach its handler.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +10,10 @@ use ruvector_cluster::client::handler::{Duty, DutyError, Progress};
 use ruvector_cluster::client::wire::{Assignment, HeldShard, Role};
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardHandler, ShardId};
 
-use crate::embedded::{Places, settled};
+use crate::embedded::{Layout, settled};
 use crate::support::{DEADLINE, wait_for};
 
-/// Remembers what it was told and asked.
+/// A handler that records its calls.
 #[derive(Default)]
 struct Remembering {
     roles: Mutex<BTreeMap<ShardId, Role>>,
@@ -44,7 +44,7 @@ impl ShardHandler for Remembering {
     }
 }
 
-/// Keeps the leases that it is given, and panics where it is told to.
+/// A handler that retains its leases, and panics on demand.
 #[derive(Default)]
 struct Leased {
     leases: Mutex<Vec<LeaseWatch>>,
@@ -63,12 +63,12 @@ impl ShardHandler for Leased {
     }
 }
 
-/// The process lives on: its old handler could have gone on answering beside the new one.
+/// The process outlives the stop, so its old handler could otherwise keep serving beside the new one.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_lease_runs_after_a_stop() {
-    let places = Places::new(1);
+async fn no_lease_is_valid_after_a_stop() {
+    let layout = Layout::new(1);
     let handler: Arc<Leased> = Arc::default();
-    let config = ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..places.config(0) };
+    let config = ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..layout.config(0) };
     let cluster = settled([config]).await.remove(0);
     wait_for("a lease", DEADLINE, async || match handler.leases.lock().unwrap()[0].runs() {
         true => Ok(()),
@@ -84,13 +84,13 @@ async fn no_lease_runs_after_a_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handler_that_panics_is_told_of() {
-    let places = Places::new(1);
+async fn handler_panic_is_reported() {
+    let layout = Layout::new(1);
     let handler: Arc<Leased> = Arc::default();
-    let config = ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..places.config(0) };
+    let config = ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..layout.config(0) };
     let cluster = settled([config]).await.remove(0);
     handler.panics.store(true, Ordering::SeqCst);
-    wait_for("the panic to be told", DEADLINE, async || match cluster.wait_for_stable().await {
+    wait_for("the panic to be reported", DEADLINE, async || match cluster.wait_for_stable().await {
         Err(ClusterError::Registration(why)) if why.contains("as the test wants it") => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -98,12 +98,12 @@ async fn a_handler_that_panics_is_told_of() {
     cluster.stop().await.unwrap();
 }
 
-/// The old copy was kept for the failure timeout, since nothing said that the new primary has one.
+/// Regression: the old copy was retained for the failure timeout, since nothing reported that the new primary has one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_to_a_node_whose_handler_lists_no_copies_does_not_wait_for_the_failure_timeout() {
-    let places = Places::new(3);
+    let layout = Layout::new(3);
     let failure_timeout = DEADLINE * 10;
-    let config = |node| ClusterConfig { replication_factor: 2, failure_timeout, ..places.config(node) };
+    let config = |node| ClusterConfig { replication_factor: 2, failure_timeout, ..layout.config(node) };
     let clusters = settled((0..3).map(config)).await;
     let mut shard = ShardId(0);
     loop {
@@ -121,8 +121,8 @@ async fn a_move_to_a_node_whose_handler_lists_no_copies_does_not_wait_for_the_fa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handler_is_told_its_shards_and_copies_what_moves_to_it() {
-    let places = Places::new(3);
+async fn handler_receives_its_shards_and_copies_those_that_move_to_it() {
+    let layout = Layout::new(3);
     let handlers: Vec<Arc<Remembering>> = (0..3).map(|_| Arc::default()).collect();
     let config = |node: usize| ClusterConfig {
         shard_handler: handlers[node].clone(),
@@ -130,7 +130,7 @@ async fn a_handler_is_told_its_shards_and_copies_what_moves_to_it() {
         // The first assignment waits two heartbeat intervals for more nodes, and must include all three.
         heartbeat_interval: std::time::Duration::from_secs(1),
         failure_timeout: std::time::Duration::from_secs(5),
-        ..places.config(node)
+        ..layout.config(node)
     };
     let clusters = settled((0..3).map(config)).await;
     let shard = (0..16).map(ShardId).find(|shard| !handlers[2].roles.lock().unwrap().contains_key(shard));
@@ -151,14 +151,14 @@ async fn a_handler_is_told_its_shards_and_copies_what_moves_to_it() {
     }
 }
 
-/// A process that had lost its control node's files founded another cluster, and the handler's copies were that one's to delete.
+/// Regression: a process that had lost its control node's files bootstrapped a new cluster, which could delete the handler's copies.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_founded_in_place_of_a_lost_one_assigns_nothing_to_the_handler() {
+async fn new_cluster_in_place_of_a_lost_one_assigns_nothing_to_the_handler() {
     for (lost, handler_keeps_id) in [("control-node", false), ("", true)] {
-        let places = Places::new(1);
+        let layout = Layout::new(1);
         let handler: Arc<Remembering> = Arc::default();
         let config =
-            || ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..places.config(0) };
+            || ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..layout.config(0) };
         settled([config()]).await.remove(0).stop().await.unwrap();
         let old = handler.cluster_id().unwrap();
         handler.cluster_id.lock().unwrap().take_if(|_| !handler_keeps_id);

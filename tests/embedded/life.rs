@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardId};
 
-use crate::embedded::{Places, settled};
+use crate::embedded::{Layout, settled};
 use crate::support::{DEADLINE, wait_for};
 
-/// A cluster of one.
-fn alone(places: &Places) -> ClusterConfig {
-    ClusterConfig { seeds: Vec::new(), ..places.config(0) }
+/// Returns the configuration of a single-node cluster.
+fn alone(layout: &Layout) -> ClusterConfig {
+    ClusterConfig { seeds: Vec::new(), ..layout.config(0) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_was_stopped_starts_again_with_what_it_had() {
-    let places = Places::new(1);
-    let cluster = Cluster::new(alone(&places)).await.unwrap();
+async fn stopped_cluster_restarts_with_its_state() {
+    let layout = Layout::new(1);
+    let cluster = Cluster::new(alone(&layout)).await.unwrap();
     assert!(matches!(cluster.get_shard_for_key("k"), Err(ClusterError::NotRunning)));
     assert!(matches!(cluster.nodes().await, Err(ClusterError::NotRunning)));
     assert_eq!((cluster.node_count().await, cluster.is_leader().await), (0, false));
@@ -29,23 +29,23 @@ async fn a_cluster_that_was_stopped_starts_again_with_what_it_had() {
     cluster.stop().await.unwrap();
     cluster.stop().await.unwrap();
     assert!(matches!(cluster.health().await, Err(ClusterError::NotRunning)));
-    drop(TcpListener::bind(places.addr(0)).expect("the address is free after a stop"));
+    drop(TcpListener::bind(layout.addr(0)).expect("the address is free after a stop"));
 
     cluster.start().await.unwrap();
     cluster.wait_for_stable().await.unwrap();
     let after = cluster.nodes().await.unwrap();
     assert_eq!((after.len(), &after[0].id, &after[0].shards), (1, &before[0].id, &before[0].shards));
-    assert!(cluster.shard(ShardId(0)).await.unwrap().epoch > epoch, "the process began anew");
+    assert!(cluster.shard(ShardId(0)).await.unwrap().epoch > epoch, "the process restarted");
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropping_a_cluster_stops_it() {
-    let places = Places::new(1);
-    drop(settled([alone(&places)]).await);
+    let layout = Layout::new(1);
+    drop(settled([alone(&layout)]).await);
     // The directory is locked, and the address taken, as long as it runs.
     wait_for("the dropped cluster to have ended", DEADLINE, async || {
-        let again = Cluster::new(alone(&places)).await?;
+        let again = Cluster::new(alone(&layout)).await?;
         again.start().await?;
         again.wait_for_stable().await?;
         again.stop().await
@@ -55,9 +55,9 @@ async fn dropping_a_cluster_stops_it() {
 
 // On a single thread, the spawned task can't finish during the first poll.
 #[tokio::test]
-async fn a_start_that_is_given_up_half_way_leaves_nothing_running() {
-    let places = Places::new(1);
-    let cluster = Cluster::new(alone(&places)).await.unwrap();
+async fn start_cancelled_half_way_leaves_nothing_running() {
+    let layout = Layout::new(1);
+    let cluster = Cluster::new(alone(&layout)).await.unwrap();
     {
         let starting = cluster.start();
         futures::pin_mut!(starting);
@@ -69,29 +69,29 @@ async fn a_start_that_is_given_up_half_way_leaves_nothing_running() {
     cluster.stop().await.unwrap();
 }
 
-/// What was started died in the channel that told of it, and went on for ever.
+/// Regression: the started node was dropped inside the channel that should have returned it, and kept running forever.
 // On a single thread, the spawned task can't finish during the first poll.
 #[tokio::test]
-async fn a_start_that_is_given_up_at_its_end_leaves_nothing_running() {
-    let places = Places::new(1);
-    let cluster = Cluster::new(alone(&places)).await.unwrap();
+async fn start_cancelled_at_its_end_leaves_nothing_running() {
+    let layout = Layout::new(1);
+    let cluster = Cluster::new(alone(&layout)).await.unwrap();
     {
         let starting = cluster.start();
         futures::pin_mut!(starting);
         assert!(futures::poll!(&mut starting).is_pending());
-        // It runs, and nobody asks for the answer.
-        let url = format!("http://{}/livez", places.addr(0));
+        // The node runs, but nothing polls the future for its result.
+        let url = format!("http://{}/livez", layout.addr(0));
         wait_for("the node to run", DEADLINE, async || reqwest::get(&url).await.map(drop)).await;
     }
     drop(cluster);
-    wait_for("the address to be free", DEADLINE, async || TcpListener::bind(places.addr(0)).map(drop)).await;
+    wait_for("the address to be free", DEADLINE, async || TcpListener::bind(layout.addr(0)).map(drop)).await;
 }
 
 // On a single thread, the spawned task can't finish during the first poll.
 #[tokio::test]
-async fn a_start_during_a_stop_that_was_given_up_waits_for_its_end() {
-    let places = Places::new(1);
-    let cluster = settled([alone(&places)]).await.remove(0);
+async fn start_waits_for_a_cancelled_stop_to_finish() {
+    let layout = Layout::new(1);
+    let cluster = settled([alone(&layout)]).await.remove(0);
     {
         let stopping = cluster.stop();
         futures::pin_mut!(stopping);
@@ -104,10 +104,10 @@ async fn a_start_during_a_stop_that_was_given_up_waits_for_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_that_was_left_open_is_kept() {
-    let places = Places::new(1);
+async fn port_chosen_by_the_system_is_kept_across_restarts() {
+    let layout = Layout::new(1);
     let any = "127.0.0.1:0".parse().unwrap();
-    let cluster = Cluster::new(ClusterConfig { listen_addr: any, ..alone(&places) }).await.unwrap();
+    let cluster = Cluster::new(ClusterConfig { listen_addr: any, ..alone(&layout) }).await.unwrap();
     for _ in 0..2 {
         cluster.start().await.unwrap();
         cluster.wait_for_stable().await.unwrap();
@@ -117,13 +117,13 @@ async fn a_port_that_was_left_open_is_kept() {
     }
 }
 
-/// A runtime that ended took the node with it, and its files stayed locked.
+/// Regression: the node ended with its runtime, but its files stayed locked.
 #[test]
 fn a_cluster_whose_runtime_ended_starts_again_on_another() {
-    let places = Places::new(1);
+    let layout = Layout::new(1);
     let runtime = || tokio::runtime::Runtime::new().unwrap();
     let first = runtime();
-    let cluster = first.block_on(async { settled([alone(&places)]).await.remove(0) });
+    let cluster = first.block_on(async { settled([alone(&layout)]).await.remove(0) });
     drop(first);
     runtime().block_on(async {
         assert!(matches!(cluster.health().await, Err(ClusterError::NotRunning)));
@@ -133,9 +133,9 @@ fn a_cluster_whose_runtime_ended_starts_again_on_another() {
     });
 }
 
-/// They are awaited in tasks.
+/// Callers await these futures in spawned tasks.
 #[test]
-fn what_the_methods_return_can_be_sent_between_threads() {
+fn futures_of_the_methods_are_send() {
     fn is_send<T: Send>(_: T) {}
     #[allow(unreachable_code, clippy::diverging_sub_expression, reason = "compiled, not run")]
     fn all(cluster: &Cluster, mut watch: ruvector_cluster::ClusterWatch) {
@@ -148,29 +148,29 @@ fn what_the_methods_return_can_be_sent_between_threads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_says_what_is_waited_for() {
-    let places = Places::new(2);
-    let config = ClusterConfig { stable_timeout: Duration::from_millis(1_500), ..places.config(0) };
+async fn timeout_names_the_awaited_condition() {
+    let layout = Layout::new(2);
+    let config = ClusterConfig { stable_timeout: Duration::from_millis(1_500), ..layout.config(0) };
     let cluster = Cluster::new(config).await.unwrap();
     cluster.start().await.unwrap();
     let error = cluster.wait_for_stable().await.unwrap_err();
     let ClusterError::NotStable { waited_ms, waiting_for } = &error else { panic!("{error}") };
     assert!(*waited_ms >= 1_500, "{waited_ms}");
-    let told = waiting_for.join("; ");
-    assert!(told.contains("seeds") && told.contains(&places.addr(1).to_string()), "{told}");
+    let response = waiting_for.join("; ");
+    assert!(response.contains("seeds") && response.contains(&layout.addr(1).to_string()), "{response}");
     assert!(matches!(cluster.get_shard_for_key("k"), Err(ClusterError::NotFounded)));
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_are_watched_in_order_and_a_watch_ends_with_its_cluster() {
-    let places = Places::new(2);
-    let clusters = settled([places.config(0), places.config(1)]).await;
+    let layout = Layout::new(2);
+    let clusters = settled([layout.config(0), layout.config(1)]).await;
     let mut watch = clusters[0].watch().unwrap();
     let row = clusters[0].shard(ShardId(3)).await.unwrap();
-    // The same program in two processes asks for the same at the same time.
-    let asked = clusters.iter().map(|cluster| cluster.migrate_shard(ShardId(3), &row.replicas[0]));
-    futures::future::join_all(asked).await.into_iter().for_each(|moved| moved.unwrap());
+    // Two processes of the same program send the same request at the same time.
+    let migrations = clusters.iter().map(|cluster| cluster.migrate_shard(ShardId(3), &row.replicas[0]));
+    futures::future::join_all(migrations).await.into_iter().for_each(|moved| moved.unwrap());
     let mut last = watch.revision();
     let seen = tokio::time::timeout(DEADLINE, async {
         loop {

@@ -1,4 +1,4 @@
-//! Each snippet of the origin's README, as it stands there but for the addresses, against a live cluster of three.
+//! Runs each snippet of the origin's README, unchanged except for the addresses, against a live cluster of three nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use ruvector_cluster::client::clock::{Clock, SystemClock};
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ClusterHealth, HealthStatus};
 use ruvector_cluster::{Node, NodeId, NodeStatus, Shard, ShardId, ShardStatus};
 
-use crate::embedded::{Places, settled};
+use crate::embedded::{Layout, settled};
 use crate::support::{DEADLINE, wait_for};
 
 type Done = Result<(), Box<dyn std::error::Error>>;
 
 /// "Quick start".
 #[rustfmt::skip]
-async fn start(places: &Places) -> Result<Cluster, Box<dyn std::error::Error>> {
-    let (first, second) = (places.addr(1).to_string(), places.addr(2).to_string());
+async fn start(layout: &Layout) -> Result<Cluster, Box<dyn std::error::Error>> {
+    let (first, second) = (layout.addr(1).to_string(), layout.addr(2).to_string());
     // Configure cluster
     let config = ClusterConfig {
         node_id: "node-1".to_string(),
-        listen_addr: format!("0.0.0.0:{}", places.addr(0).port()).parse()?,
+        listen_addr: format!("0.0.0.0:{}", layout.addr(0).port()).parse()?,
         seeds: vec![first.parse()?, second.parse()?],
         replication_factor: 3,
         num_shards: 64,
-        data_dir: places.config(0).data_dir,
+        data_dir: layout.config(0).data_dir,
         ..Default::default()
     };
 
@@ -61,7 +61,7 @@ async fn shard(cluster: &Cluster, target_node: &NodeId) -> Done {
 
 /// "Health".
 #[rustfmt::skip]
-async fn look(cluster: &Cluster) -> Done {
+async fn poll(cluster: &Cluster) -> Done {
     // Check cluster health
     let health = cluster.health().await?;
     println!("Status: {:?}", health.status);
@@ -79,7 +79,7 @@ async fn look(cluster: &Cluster) -> Done {
     Ok(())
 }
 
-/// The types that stand there, field by field and method by method: compiled, not run.
+/// The README's types, field by field and method by method. This is compiled, but not run.
 #[allow(dead_code, reason = "that it compiles is the test")]
 async fn types(
     cluster: Cluster,
@@ -108,19 +108,19 @@ async fn types(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_snippets_of_the_origin_run_against_three_nodes() {
-    let places = Places::new(3);
+    let layout = Layout::new(3);
     let others = [1, 2].map(|node| ClusterConfig {
         replication_factor: 3,
         num_shards: 64,
         heartbeat_interval: ClusterConfig::default().heartbeat_interval,
         failure_timeout: ClusterConfig::default().failure_timeout,
-        ..places.config(node)
+        ..layout.config(node)
     });
     let others = tokio::spawn(async move { settled(others).await });
-    let cluster = tokio::time::timeout(DEADLINE, start(&places)).await.unwrap().unwrap();
+    let cluster = tokio::time::timeout(DEADLINE, start(&layout)).await.unwrap().unwrap();
     let others = others.await.unwrap();
     assert_eq!(cluster.node_count().await, 3);
-    assert_eq!(cluster.advertised(), places.addr(0).to_string(), "found from the seeds");
+    assert_eq!(cluster.advertised(), layout.addr(0).to_string(), "found from the seeds");
 
     // XXH64 and jump hash, as `crates/protocol/tests/data/hash_vectors.json` has them.
     let shard_id: ShardId = cluster.get_shard_for_key("vector-123").unwrap();
@@ -134,7 +134,7 @@ async fn the_snippets_of_the_origin_run_against_three_nodes() {
     assert_eq!(cluster.shard(shard_id).await.unwrap().primary, target);
     assert!(cluster.shard(shard_id).await.unwrap().epoch > row.epoch);
 
-    look(&cluster).await.unwrap();
+    poll(&cluster).await.unwrap();
     let health = cluster.health().await.unwrap();
     assert_eq!((health.healthy_nodes, health.total_nodes), (3, 3));
     assert_ne!(health.status, HealthStatus::Unavailable);

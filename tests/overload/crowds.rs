@@ -10,26 +10,26 @@ use crate::support::process::{Process, program};
 use crate::support::raw::Connection;
 use crate::support::{Api, ControlCluster, DEADLINE, Options, ScriptedNode, wait_for};
 
-/// File descriptors that the control nodes of this test have: 1,024 places for connections.
+/// The file descriptor limit of this test's control nodes. It gives them 1,024 connection permits.
 const DESCRIPTORS: u32 = 2_048;
-/// Connections to the client listener, and to the peers', of one control node: more than there are places for.
+/// The numbers of connections to one control node's client and peer listeners. Both exceed their limits.
 const TO_CLIENTS: usize = 3_000;
 const TO_PEERS: usize = 600;
-/// Heartbeats of a data node that sends ten a second: they span more than a lease.
+/// The number of heartbeats. At ten per second, they span more than a lease.
 const HEARTBEATS: usize = 30;
-/// Watches and long polls that a control node with so many places has places for.
+/// The limit on watches and long polls that follows from that many connection permits.
 const WATCHES: usize = 768;
-/// And so many more are asked for.
+/// The number of watches requested beyond that limit.
 const TOO_MANY: usize = 20;
 
-/// This process holds the other ends.
+/// Raises this process's limit, since it holds the client ends of all connections.
 fn allow_many_files() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
 }
 
-/// So many control nodes, with few file descriptors.
-fn cramped(count: usize) -> (ControlCluster, Vec<Process>) {
+/// Starts `count` control nodes with few file descriptors.
+fn start_with_few_descriptors(count: usize) -> (ControlCluster, Vec<Process>) {
     let cluster = ControlCluster::prepare(Options { count, ..Options::default() });
     let start = |node| {
         let flags = cluster.server_flags(node);
@@ -43,14 +43,14 @@ fn cramped(count: usize) -> (ControlCluster, Vec<Process>) {
     (cluster, processes)
 }
 
-/// The term and the leader's place, as `api` tells them.
+/// Returns the term and the leader's name, according to `api`.
 async fn leadership(api: &Api) -> Result<(u64, String), String> {
     let view: Value = api.get_as("/v1/cluster").await?;
     let leader = view["leader"]["id"].as_str().ok_or_else(|| view.to_string())?;
     Ok((view["term"].as_u64().unwrap(), leader.to_owned()))
 }
 
-/// Connections that say nothing, or a part of something, and are kept.
+/// Opens connections that send nothing or a partial request, and keeps them open.
 async fn crowd(addr: &str, count: usize) -> Vec<Connection> {
     let mut all = Vec::new();
     for n in 0..count {
@@ -71,7 +71,7 @@ async fn crowd(addr: &str, count: usize) -> Vec<Connection> {
 async fn thousands_of_idle_connections_lock_out_neither_a_heartbeat_nor_a_peer() {
     let _alone = crate::ALONE.lock().await;
     allow_many_files();
-    let (cluster, _processes) = cramped(3);
+    let (cluster, _processes) = start_with_few_descriptors(3);
     let apis: Vec<Api> = (0..cluster.len()).map(|node| cluster.api(node)).collect();
     let (term, leader) = wait_for("a leader", DEADLINE, async || leadership(&apis[0]).await).await;
     let leading = leader.trim_start_matches('n').parse::<usize>().unwrap() - 1;
@@ -80,7 +80,7 @@ async fn thousands_of_idle_connections_lock_out_neither_a_heartbeat_nor_a_peer()
 
     let _idle = crowd(&cluster.addr(leading), TO_CLIENTS).await;
     let _idle_peers = crowd(&cluster.peer_addr(leading), TO_PEERS).await;
-    // For longer than a lease: new connections find a place, and the node's heartbeats are granted.
+    // For longer than a lease, new connections get a permit and the node's heartbeats succeed.
     let (path, mut heard) = ("/v1/nodes/d1", BTreeSet::new());
     wait_for("heartbeats to go on", DEADLINE, async || {
         let body = json!({"labels": {"n": heard.len().to_string()}});
@@ -100,7 +100,7 @@ async fn thousands_of_idle_connections_lock_out_neither_a_heartbeat_nor_a_peer()
 async fn a_watch_beyond_the_limit_is_refused_and_a_heartbeat_is_not() {
     let _alone = crate::ALONE.lock().await;
     allow_many_files();
-    let (cluster, _process) = cramped(1);
+    let (cluster, _process) = start_with_few_descriptors(1);
     let api = cluster.api(0);
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let poll = |from: u64| {
@@ -121,16 +121,16 @@ async fn a_watch_beyond_the_limit_is_refused_and_a_heartbeat_is_not() {
         let problem: Value = refused.json().await.unwrap();
         assert_eq!(problem["code"], "overloaded", "{problem}");
     }
-    assert!(waiting.try_join_next().is_none(), "somebody was answered");
+    assert!(waiting.try_join_next().is_none(), "a watch ended early");
     let body = json!({"addr": "127.0.0.1:1", "store_id": "s"});
     let registered: Value = api.put_as("/v1/nodes/d1", &body).await.unwrap();
     let beat =
         json!({"incarnation": registered["incarnation"], "installed_revision": registered["revision"]});
     let granted: Value = api.post_as("/v1/nodes/d1/heartbeat", &beat).await.unwrap();
     assert!(granted["lease_ms"].as_u64().unwrap() > 0, "{granted}");
-    // All of them are told of the registration, and their places are free again.
-    while let Some(answer) = waiting.join_next().await {
-        assert_eq!(answer.unwrap().unwrap().status().as_u16(), 200);
+    // All watches deliver the registration, and then release their permits.
+    while let Some(response) = waiting.join_next().await {
+        assert_eq!(response.unwrap().unwrap().status().as_u16(), 200);
     }
     let later = poll(from).await.unwrap();
     assert_eq!(later.status().as_u16(), 200);

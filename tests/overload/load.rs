@@ -18,18 +18,18 @@ use crate::support::raw::{Connection, Response};
 use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 const SECONDS: u64 = 15;
-/// Data nodes with vectors, by the real client library.
+/// The number of data nodes that store vectors, with the real client library.
 const DATA_NODES: usize = 5;
-/// Connections that write: more than a control node has places for on the leader, some on the others.
+/// The writing connections per control node. Those at the leader exceed its concurrency limit.
 const WRITERS: [usize; 3] = [600, 30, 30];
 /// Connections of each kind, on each control node.
 const EACH: [(Kind, usize); 4] =
     [(Kind::Linearizable, 30), (Kind::Stale, 10), (Kind::Map, 2), (Kind::Cluster, 5)];
-/// Streams of changes on each control node.
+/// The number of watch streams on each control node.
 const WATCHES: usize = 10;
-/// A refused client asks again after this, though it was told to wait for a second.
+/// A rejected client retries after this pause, although the response asks it to wait a second.
 const RUDE_PAUSE: Duration = Duration::from_millis(100);
-/// The most memory that a control node ever took, of some 100 MiB for the changes that it keeps for watches.
+/// The limit on a control node's peak memory. About 100 MiB of it are the changes that the node retains for watches.
 const MEMORY_LIMIT_KIB: u64 = 768 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ impl Kind {
     }
 }
 
-/// What the clients met.
+/// What the clients observed.
 #[derive(Default)]
 struct Seen {
     served: Mutex<BTreeMap<Kind, u64>>,
@@ -76,34 +76,37 @@ impl Seen {
         }
     }
 
-    /// Whether it was served.
-    fn note(&self, kind: Kind, sent: &str, told: &Response) -> bool {
-        match told.status {
+    /// Records a response, and returns whether the request was served.
+    fn note(&self, kind: Kind, sent: &str, reported: &Response) -> bool {
+        match reported.status {
             200 => {
                 *self.served.lock().unwrap().entry(kind).or_default() += 1;
                 if kind == Kind::Write {
-                    let revision = told.header("x-cluster-revision").and_then(|text| text.parse().ok());
+                    let revision = reported.header("x-cluster-revision").and_then(|text| text.parse().ok());
                     self.written.lock().unwrap().insert(revision.unwrap(), sent.to_owned());
                 }
                 return true;
             }
             429 | 503 => {
-                let problem = told.json();
+                let problem = reported.json();
                 let code = problem["code"].as_str().unwrap_or_default().to_owned();
-                let expected = if told.status == 429 { "overloaded" } else { "no_leader" };
-                if told.header("retry-after").is_none() || code != expected || problem["retryable"] != true {
-                    self.wrong(format!("{kind:?}: {} {} {problem}", told.status, told.head));
+                let expected = if reported.status == 429 { "overloaded" } else { "no_leader" };
+                if reported.header("retry-after").is_none()
+                    || code != expected
+                    || problem["retryable"] != true
+                {
+                    self.wrong(format!("{kind:?}: {} {} {problem}", reported.status, reported.head));
                 }
-                *self.refused.lock().unwrap().entry((told.status, code)).or_default() += 1;
+                *self.refused.lock().unwrap().entry((reported.status, code)).or_default() += 1;
             }
-            status => self.wrong(format!("{kind:?}: {status} {}", told.json())),
+            status => self.wrong(format!("{kind:?}: {status} {}", reported.json())),
         }
         false
     }
 }
 
-/// Asks without pause, on one connection.
-async fn ask_on(kind: Kind, client: usize, addr: String, seen: Arc<Seen>, stop: CancellationToken) {
+/// Sends requests on one connection, without pausing.
+async fn send_requests(kind: Kind, client: usize, addr: String, seen: Arc<Seen>, stop: CancellationToken) {
     let mut connection = match Connection::open(&addr).await {
         Ok(connection) => connection,
         Err(error) => return seen.wrong(format!("{kind:?}: cannot connect: {error}")),
@@ -113,9 +116,9 @@ async fn ask_on(kind: Kind, client: usize, addr: String, seen: Arc<Seen>, stop: 
             return;
         }
         let (method, path, body) = kind.request(client, n);
-        match connection.ask(method, &path, &body).await {
-            Ok(told) => {
-                if !seen.note(kind, &body, &told) {
+        match connection.request(method, &path, &body).await {
+            Ok(reported) => {
+                if !seen.note(kind, &body, &reported) {
                     tokio::time::sleep(RUDE_PAUSE).await;
                 }
             }
@@ -136,15 +139,15 @@ async fn watch_on(addr: String, seen: Arc<Seen>, stop: CancellationToken) {
     }
 }
 
-/// A primary that answers has its lease.
+/// A primary that serves a request has its lease.
 async fn read_vectors(nodes: Vec<(String, Api)>, seen: Arc<Seen>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         for (id, api) in &nodes {
             match api.get(&format!("/v1/vectors/{id}")).await {
-                Ok(answer) if answer.status == 200 => {
+                Ok(response) if response.status == 200 => {
                     seen.streamed_bytes.fetch_add(1, Ordering::Relaxed);
                 }
-                told => seen.wrong(format!("vector {id}: {told:?}")),
+                reported => seen.wrong(format!("vector {id}: {reported:?}")),
             }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -164,7 +167,7 @@ fn clients(
         let writers = (Kind::Write, writers);
         for (kind, count) in std::iter::once(writers).chain(EACH) {
             for _ in 0..count {
-                all.spawn(ask_on(kind, client, addr.clone(), seen.clone(), stop.clone()));
+                all.spawn(send_requests(kind, client, addr.clone(), seen.clone(), stop.clone()));
                 client += 1;
             }
         }
@@ -187,8 +190,8 @@ async fn check_changes(api: &Api, from: u64, seen: &Seen) {
     let mut from = from;
     loop {
         let path = format!("/v1/watch?from={from}");
-        let answer = api.send("GET", &path, &[("accept", "application/json")], None).await.unwrap();
-        let page: WatchResponse = answer.ok().unwrap();
+        let response = api.send("GET", &path, &[("accept", "application/json")], None).await.unwrap();
+        let page: WatchResponse = response.ok().unwrap();
         for event in &page.events {
             for change in &event.changes {
                 let WatchChange::Node(node) = change else { continue };
@@ -209,7 +212,7 @@ async fn check_changes(api: &Api, from: u64, seen: &Seen) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_clients_than_places_cost_neither_a_leader_nor_a_lease() {
+async fn more_clients_than_permits_cost_neither_a_leader_nor_a_lease() {
     let _alone = crate::ALONE.lock().await;
     let seconds = std::env::var("RUVECTOR_CLUSTER_OVERLOAD_SECONDS");
     let time = Duration::from_secs(seconds.map_or(SECONDS, |seconds| seconds.parse().unwrap()));
@@ -233,8 +236,8 @@ async fn more_clients_than_places_cost_neither_a_leader_nor_a_lease() {
     clients.spawn(read_vectors(vectors, seen.clone(), stop.clone()));
     let begun = Instant::now();
     while begun.elapsed() < time {
-        // A node that is suspect was heard late, and has its lease. The question may be refused like any other.
-        if let Ok(Ok(list)) = api.get("/v1/nodes").await.map(|answer| answer.ok::<Value>()) {
+        // A suspect node's heartbeat was late, but it still has its lease. This request may be rejected like any other.
+        if let Ok(Ok(list)) = api.get("/v1/nodes").await.map(|response| response.ok::<Value>()) {
             for node in list["nodes"].as_array().unwrap() {
                 if node["status"] == "down" {
                     seen.wrong(format!("{:?}: {node}", begun.elapsed()));
@@ -245,7 +248,7 @@ async fn more_clients_than_places_cost_neither_a_leader_nor_a_lease() {
     }
     stop.cancel();
     let ended = tokio::time::timeout(DEADLINE, async { while clients.join_next().await.is_some() {} }).await;
-    ended.expect("every request is answered");
+    ended.expect("every request gets a response");
 
     let (served, refused) = (seen.served.lock().unwrap().clone(), seen.refused.lock().unwrap().clone());
     let memory: Vec<u64> =

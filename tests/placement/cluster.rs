@@ -137,9 +137,9 @@ impl Cluster {
         self.nodes[place].condition = condition;
         let is_up = |node: &usize| !self.nodes[*node].condition.is_down();
         for copies in self.shards.iter_mut().map(|shard| &mut shard.copies) {
-            let heir = copies.iter().position(is_up);
-            if let Some(heir) = heir.filter(|_| !is_up(&copies[0])) {
-                copies.swap(0, heir);
+            let successor = copies.iter().position(is_up);
+            if let Some(successor) = successor.filter(|_| !is_up(&copies[0])) {
+                copies.swap(0, successor);
             }
         }
     }
@@ -213,8 +213,8 @@ impl Cluster {
             }
         }
         log.coordinate(changes);
-        let said = led.into_iter().enumerate().chain(lost.into_iter().enumerate());
-        for (place, reports) in said.filter(|(_, reports)| !reports.is_empty()) {
+        let batches = led.into_iter().enumerate().chain(lost.into_iter().enumerate());
+        for (place, reports) in batches.filter(|(_, reports)| !reports.is_empty()) {
             log.apply(Command::Reports { node: self.id(place), incarnation: Incarnation(1), reports });
         }
     }
@@ -268,17 +268,17 @@ impl Cluster {
 
     /// Applies all planned moves to the cluster. Returns a description of each rule that a move violated.
     pub(crate) fn carry_out(&mut self, planned: &Planned) -> Vec<String> {
-        let places: BTreeMap<NodeId, usize> =
+        let layout: BTreeMap<NodeId, usize> =
             (0..self.nodes.len()).map(|node| (self.id(node), node)).collect();
         for (shard, copies) in &planned.assigned {
-            self.shards[shard.0 as usize].copies = copies.iter().map(|node| places[node]).collect();
+            self.shards[shard.0 as usize].copies = copies.iter().map(|node| layout[node]).collect();
         }
-        let wrong = planned.plan.moves.iter().filter_map(|step| self.carry_out_one(step, &places).err());
+        let wrong = planned.plan.moves.iter().filter_map(|step| self.carry_out_one(step, &layout).err());
         wrong.collect()
     }
 
-    fn carry_out_one(&mut self, step: &Move, places: &BTreeMap<NodeId, usize>) -> Result<(), String> {
-        let place = |node: &Option<NodeId>| node.as_ref().map(|node| places[node]);
+    fn carry_out_one(&mut self, step: &Move, layout: &BTreeMap<NodeId, usize>) -> Result<(), String> {
+        let place = |node: &Option<NodeId>| node.as_ref().map(|node| layout[node]);
         let (from, to) = (place(&step.from), place(&step.to));
         let Shard { copies, lost, .. } = &mut self.shards[step.shard.0 as usize];
         lost.retain(|node| Some(*node) != to && Some(*node) != from);

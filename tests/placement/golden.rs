@@ -20,7 +20,7 @@ use ruvector_cluster_protocol::wire::{MigrationKind, Plan, RebalancePolicy, Stra
 
 use super::cluster::{Cluster, Condition, NOW_MS, Node, Shard};
 
-/// Time enough for a node to count as dead.
+/// Long enough for a node to count as dead.
 const LATER_MS: u64 = 3_600_000;
 
 struct Runner {
@@ -79,7 +79,7 @@ impl Runner {
             }
             ["plan"] => {
                 let planned = self.plan();
-                let mut text = told(&planned);
+                let mut text = explanation(&planned);
                 self.carry_out(&planned);
                 text.push_str(&self.held());
                 assert_eq!(self.plan().plan.moves, [], "planning a plan's result gives none");
@@ -110,7 +110,7 @@ impl Runner {
         assert_eq!(self.cluster.carry_out(planned).first(), None);
     }
 
-    /// What each node holds.
+    /// Formats the copies of each node.
     fn held(&self) -> String {
         let mut text = String::new();
         for (place, node) in self.cluster.nodes.iter().enumerate() {
@@ -124,8 +124,8 @@ impl Runner {
     }
 }
 
-/// The plan, as an operator reads it.
-fn told(planned: &Planned) -> String {
+/// Formats the plan as an operator sees it.
+fn explanation(planned: &Planned) -> String {
     let Plan { moves, lower_bound_moves, infeasible, .. } = &planned.plan;
     let copying = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
     let transfers = moves.iter().filter(|step| copying(step.kind)).count();
@@ -161,12 +161,12 @@ fn plans_are_as_written() {
     let mut differing = Vec::new();
     for path in paths {
         let text = fs::read_to_string(&path).unwrap();
-        let said = text.split("---\n").next().unwrap();
+        let commands = text.split("---\n").next().unwrap();
         let mut runner =
             Runner { cluster: Cluster::default(), strategy: Strategy::default(), later_ms: LATER_MS };
-        let lines = said.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let answers: String = lines.map(|line| runner.line(line)).collect();
-        let now = format!("{said}---\n{answers}");
+        let lines = commands.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let output: String = lines.map(|line| runner.line(line)).collect();
+        let now = format!("{commands}---\n{output}");
         if update {
             fs::write(&path, &now).unwrap();
         } else if now != text {

@@ -45,15 +45,15 @@ async fn each_mistake_of_a_command_has_its_exit_code() {
         .fails(5, &["cut.json: is not valid JSON", "copy the access file"]);
 
     world.run(&format!("security init --out other --url {addr}")).await.ok();
-    let says = ["other/", &addr, "control node n1", "another cluster", "security init"];
-    world.run("tokens list --access other/admin.json").await.fails(5, &says);
+    let parts = ["other/", &addr, "control node n1", "another cluster", "security init"];
+    world.run("tokens list --access other/admin.json").await.fails(5, &parts);
     world
         .run("security refresh other/admin.json --security-dir control")
         .await
         .fails(1, &["another cluster"]);
     world.nodes.push(DataNode::prepare(&world.cluster, "d1"));
     world.spawn_data(0, "other/join");
-    world.wait_for_log("d1", &says[1..]).await;
+    world.wait_for_log("d1", &parts[1..]).await;
     world.nodes[0].stop().await;
 
     let listed: Value = serde_json::from_str(&world.run("tokens list -o json").await.ok()).unwrap();

@@ -6,22 +6,22 @@ use serde_json::{Value, json};
 use crate::security::world::{DAY_MS, World, api, wait_for_status};
 use crate::support::{DEADLINE, wait_for};
 
-async fn assert_refused_everywhere(world: &World, who: &Credentials, says: &[&str]) {
+async fn assert_refused_everywhere(world: &World, who: &Credentials, parts: &[&str]) {
     for (api, path) in [(world.control(0, who), "/v1/map"), (world.data(0, who), "/peer/v1/hello")] {
         let detail = wait_for_status(&api, path, 401).await;
-        assert!(says.iter().all(|words| detail.contains(words)), "{detail}");
+        assert!(parts.iter().all(|words| detail.contains(words)), "{detail}");
     }
-    assert!(!world.peer_port_answers("hello", Some(who)).await);
+    assert!(!world.peer_port_responds("hello", Some(who)).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
+async fn expired_early_foreign_and_removed_certificates_are_rejected_on_every_port() {
     let world = World::start(1, 1).await;
     let ((key, valid), ours) = (world.join("x").await, world.access("admin"));
     for kind in [NodeKind::Control, NodeKind::Data] {
         let foreign =
             Authority::generate(now_ms()).unwrap().issue(kind, "x", key.public_pem(), now_ms()).unwrap();
-        for (issued, says) in [
+        for (issued, parts) in [
             (
                 world.issue(kind, "x", &key, now_ms() - 90 * DAY_MS),
                 ["node x", "expired at", "renew the certificate"],
@@ -34,7 +34,7 @@ async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
         ] {
             let who = Credentials::of_node(&key, &issued).unwrap();
             who.trust(&ours.trust, &ours.ca_pem).unwrap();
-            assert_refused_everywhere(&world, &who, &says).await;
+            assert_refused_everywhere(&world, &who, &parts).await;
         }
     }
     world.wait_for_page("/v1/security", &["data node x has a signed key but is not registered"]).await;
@@ -103,7 +103,7 @@ async fn a_recorded_key_renews_without_a_token_and_another_key_needs_a_rekeying(
     }
 }
 
-/// Writes a certificate of a CA that stands for a company's, and returns a client that trusts only that CA.
+/// Writes a certificate of a CA that simulates a company's, and returns a client that trusts only that CA.
 fn write_own(world: &World, age_days: u64) -> Credentials {
     let (company, key) = (Authority::generate(now_ms()).unwrap(), NodeKey::generate().unwrap());
     let issued: Issued =
@@ -116,11 +116,11 @@ fn write_own(world: &World, age_days: u64) -> Credentials {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_own_certificate_is_shown_for_other_names_and_replaced_while_it_serves() {
+async fn custom_certificate_is_presented_for_other_names_and_replaced_while_serving() {
     let mut world = World::prepare(1).await;
     let (first, [pem, key]) = (write_own(&world, 80), ["own.pem", "own.key"].map(|name| world.file(name)));
     world.spawn_control(0, &["--tls-cert", pem.to_str().unwrap(), "--tls-key", key.to_str().unwrap()]);
-    world.ask_as("admin");
+    world.authenticate_as("admin");
     world.wait_for_page("/v1/health", &["certificate_ends", "control node n1", "--tls-cert"]).await;
     std::fs::write(&pem, &std::fs::read(&pem).unwrap()[..200]).unwrap();
     world.wait_for_page("/v1/health", &["security_files", "own.pem: contains a truncated"]).await;

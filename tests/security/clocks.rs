@@ -49,13 +49,13 @@ async fn run_with_clock(world: &World, node: usize, clock: Arc<Skewed>) -> Abort
     }))
 }
 
-/// Waits until n1 reports that so many voters may fail, and for the reason with all of `says`.
-async fn wait_for_health(world: &World, failures_tolerated: u64, says: &[&str]) {
-    wait_for(&format!("{says:?}"), DEADLINE, async || {
+/// Waits until n1 reports this fault tolerance, and a reason that contains all of `expected_parts`.
+async fn wait_for_health(world: &World, failures_tolerated: u64, expected_parts: &[&str]) {
+    wait_for(&format!("{expected_parts:?}"), DEADLINE, async || {
         let health: HealthReport = world.cluster.api(0).get_as("/v1/health").await?;
         let mut reasons = health.reasons.iter().map(|reason| format!("{}: {}", reason.code, reason.detail));
-        let is_named =
-            says.is_empty() || reasons.any(|reason| says.iter().all(|words| reason.contains(words)));
+        let is_named = expected_parts.is_empty()
+            || reasons.any(|reason| expected_parts.iter().all(|words| reason.contains(words)));
         let holds = health.leader.is_some() && health.failures_tolerated == failures_tolerated;
         if holds && is_named { Ok(()) } else { Err(format!("{health:?}")) }
     })
@@ -67,8 +67,8 @@ async fn a_voter_with_a_wrong_clock_is_named_is_not_counted_and_recovers() {
     let (mut world, clock) = (World::prepare(3).await, Arc::new(Skewed::default()));
     (0..2).for_each(|node| world.spawn_control(node, &[]));
     let _n3 = run_with_clock(&world, 2, clock.clone()).await;
-    world.ask_as("admin");
-    world.insist("leader transfer --to n1").await;
+    world.authenticate_as("admin");
+    world.run_until_ok("leader transfer --to n1").await;
 
     // Its certificate is not due yet, so nothing is refused.
     clock.0.store(20, Ordering::Relaxed);
@@ -84,5 +84,5 @@ async fn a_voter_with_a_wrong_clock_is_named_is_not_counted_and_recovers() {
 
     clock.0.store(0, Ordering::Relaxed);
     wait_for_health(&world, 1, &[]).await;
-    world.insist("leader transfer --to n3").await;
+    world.run_until_ok("leader transfer --to n3").await;
 }

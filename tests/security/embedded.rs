@@ -31,8 +31,8 @@ async fn embedded_nodes_need_no_token_and_no_join_token_takes_their_names() {
         assert!(!cluster.nodes().await.unwrap().is_empty());
     }
     assert_eq!(world.cluster.api(0).get("/v1/map").await.unwrap().status, 401);
-    world.insist("security status").await;
-    world.ask_as("join");
+    world.run_until_ok("security status").await;
+    world.authenticate_as("join");
     let body = json!({"public_key_pem": NodeKey::generate().unwrap().public_pem()});
     wait_for("the refusal", DEADLINE, async || {
         let taken = world.cluster.api(0).post("/v1/nodes/e0/certificate", &body).await?;

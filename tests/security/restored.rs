@@ -8,7 +8,7 @@ use crate::security::world::{World, wait_for_status};
 use crate::support::{Api, DEADLINE, DataNode, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cluster_is_enforced_and_its_commanding_tokens_are_void() {
+async fn restored_cluster_enforces_security_and_revokes_its_privileged_tokens() {
     let mut world = World::start(1, 1).await;
     let (reader, operator) = (world.create("app", "reader").await, world.create("night", "operator").await);
     let api = world.cluster.any();
@@ -32,7 +32,7 @@ async fn a_restored_cluster_is_enforced_and_its_commanding_tokens_are_void() {
         "app\njoin\n"
     );
     world.create("admin", "admin --security-dir control").await;
-    world.insist("cluster resume").await;
+    world.run_until_ok("cluster resume").await;
     world.wait_until_served().await;
     wait_for_status(&world.data(0, &operator), "/v1/stats", 401).await;
 }
@@ -71,7 +71,7 @@ async fn restore_keeps_later_revocations_and_waits_for_a_refused_node() {
     world.run("cluster resume --security-dir control").await.fails(1, &["d2", "--role join"]);
     let remedy = refusal.lines().find_map(|line| line.strip_prefix("  ruvector-cluster ")).unwrap();
     std::fs::write(world.file("later.json"), world.run(remedy).await.ok()).unwrap();
-    world.insist("cluster resume --security-dir control").await;
+    world.run_until_ok("cluster resume --security-dir control").await;
     wait_for_status(&world.control(0, &leaked), "/v1/map", 401).await;
     wait_for_status(&world.data(0, &leaked), "/v1/stats", 401).await;
     wait_for_status(&world.data(1, &kept), "/v1/stats", 200).await;
@@ -83,17 +83,17 @@ async fn backup_from_before_security_does_not_open_the_cluster() {
     world.cluster.spawn(0);
     world.cluster.wait_for_leader().await;
     world.run_with(&format!("snapshot save backup --url {}", world.cluster.addrs()), &[]).await.ok();
-    world.ask_as("admin");
+    world.authenticate_as("admin");
     lose_and_restore(&mut world).await;
     let anonymous = Api::new(&world.cluster.addr(0)).post("/v1/cluster/resume", &json!({})).await.unwrap();
     assert_eq!(anonymous.status, 401);
-    world.insist("security enforce --off --security-dir control").await;
+    world.run_until_ok("security enforce --off --security-dir control").await;
     wait_for_status(&Api::new(&world.cluster.addr(0)), "/v1/map", 200).await;
     wait_for_status(&world.cluster.any(), "/v1/tokens", 401).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_security_directory_is_taken_in_only_on_request() {
+async fn another_security_directory_is_adopted_only_on_request() {
     let mut world = World::start(1, 0).await;
     world.create("app", "reader").await;
     world.run(&format!("security init --out new --url {}", world.cluster.addrs())).await.ok();
@@ -102,7 +102,7 @@ async fn another_security_directory_is_taken_in_only_on_request() {
     world.wait_for_page("/v1/health", &["security_files", "belongs to another cluster now"]).await;
     world.cluster.kill(0);
     world.spawn_control(0, &[]);
-    world.ask_as("new/admin");
+    world.authenticate_as("new/admin");
     world.wait_for_log("n1", &["use the cluster's own directory"]).await;
     wait_for_status(&world.cluster.any(), "/v1/tokens", 401).await;
     world.run("security enforce --off --security-dir control").await.ok();

@@ -104,7 +104,7 @@ const DATA_NODE: &str = "
     DELETE /v1/vectors/{id}               writer admin control
     POST   /peer/v1/{*path}               own other control";
 
-/// What stands for `{*path}`.
+/// The value that replaces `{*path}`.
 const PEER_CALLS: [&str; 6] =
     ["hello", "search", "shards/0/messages", "shards/0/writes", "shards/0/reads", "at/c/d1/hello"];
 
@@ -117,7 +117,7 @@ fn rows(table: &str) -> impl Iterator<Item = (&str, &str, Vec<&str>)> {
 }
 
 #[test]
-fn the_tables_know_every_route() {
+fn tables_cover_every_route() {
     let known: BTreeSet<_> = rows(CONTROL_NODE).map(|(method, path, _)| (method, path)).collect();
     assert_eq!(known, ROUTES.iter().map(|route| (route.method, route.path)).collect());
     let mut served = BTreeSet::new();
@@ -136,7 +136,7 @@ fn the_tables_know_every_route() {
     assert_eq!(served, rows(DATA_NODE).map(|(method, path, _)| (method, path)).collect());
 }
 
-/// A change has a body that no route takes, so that it gets as far as its handler on the leader, and does nothing.
+/// A write has a body that no route accepts, so it reaches its handler on the leader but has no effect.
 async fn try_all(table: &str, api: &Api, caller: &str) {
     for (method, path, allowed) in rows(table) {
         let query = if path == "/v1/watch" { "?from=0&wait_ms=1" } else { "" };
@@ -146,22 +146,22 @@ async fn try_all(table: &str, api: &Api, caller: &str) {
             methods.flat_map(|method| BTreeSet::from_iter(&paths).into_iter().map(move |path| (method, path)))
         {
             let body = (!matches!(method, "GET" | "HEAD")).then(|| json!("no object"));
-            let answer = wait_for("a decision", DEADLINE, async || {
-                let answer = api.send(method, path, &[], body.as_ref()).await?;
-                if answer.status >= 503 { Err(format!("{answer:?}")) } else { Ok(answer) }
+            let response = wait_for("a decision", DEADLINE, async || {
+                let response = api.send(method, path, &[], body.as_ref()).await?;
+                if response.status >= 503 { Err(format!("{response:?}")) } else { Ok(response) }
             })
             .await;
             let is_right = match caller {
                 _ if allowed.contains(&caller) => {
-                    matches!(answer.status, 200 | 204 | 307 | 400 | 404 | 410 | 421)
+                    matches!(response.status, 200 | 204 | 307 | 400 | 404 | 410 | 421)
                 }
                 "plain" | "nobody" => {
-                    answer.status == 401
-                        && answer.header("www-authenticate") == Some(r#"Bearer realm="ruvector-cluster""#)
+                    response.status == 401
+                        && response.header("www-authenticate") == Some(r#"Bearer realm="ruvector-cluster""#)
                 }
-                _ => answer.status == 403 && (method == "HEAD" || answer.body["code"] == "forbidden"),
+                _ => response.status == 403 && (method == "HEAD" || response.body["code"] == "forbidden"),
             };
-            assert!(is_right, "{caller}: {method} {}{path}: {answer:?}", api.base());
+            assert!(is_right, "{caller}: {method} {}{path}: {response:?}", api.base());
         }
     }
 }
@@ -190,7 +190,7 @@ async fn each_caller_gets_its_routes_and_no_other_on_every_port() {
         try_all(DATA_NODE, &api(&world.nodes[0].addr(), NodeKind::Data, who.as_ref()), caller).await;
         for kind in RpcKind::ALL {
             assert_eq!(
-                world.peer_port_answers(kind.name(), who.as_ref()).await,
+                world.peer_port_responds(kind.name(), who.as_ref()).await,
                 *caller == "control",
                 "{caller}: {kind:?}"
             );

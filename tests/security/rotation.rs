@@ -34,7 +34,7 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
         let line = format!("{command} --security-dir control");
         if command.ends_with("--finish") {
             // A new leader has no reports yet.
-            world.insist(&line).await;
+            world.run_until_ok(&line).await;
         } else {
             world.run(&line).await.ok();
         }
@@ -51,8 +51,8 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
             world.wait_for_log(&format!("n{}", node + 1), &["a new certificate", ca]).await;
             clients.assert_served(command).await;
         }
-        world.insist("security refresh admin.json join.json app.json --security-dir control").await;
-        // Clients look at their files this often, and tell nobody.
+        world.run_until_ok("security refresh admin.json join.json app.json --security-dir control").await;
+        // Clients reread their files at this interval, and nothing reports when they have.
         tokio::time::sleep(REREAD_EVERY).await;
         clients.assert_served("refresh").await;
     }
@@ -66,7 +66,7 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     world.run("tokens revoke app").await.ok();
     clients.assert_served("the revocation").await;
     drop(clients);
-    // A node that never had the old gossip key is heard, and hears.
+    // A node that never had the old gossip key can gossip in both directions.
     world.add_data_nodes(1).await;
     world.wait_for_page("/metrics", &["gossip_members{kind=\"data\"} 4"]).await;
 
@@ -75,7 +75,7 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     let access = world.access("admin");
     lost.trust(&access.trust, &access.ca_pem).unwrap();
     assert!(wait_for_status(&world.control(0, &lost), "/v1/map", 401).await.contains("missed a rotation"));
-    assert!(!world.peer_port_answers("hello", Some(&lost)).await);
+    assert!(!world.peer_port_responds("hello", Some(&lost)).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +149,7 @@ async fn a_rotation_does_not_finish_until_each_data_node_has_saved_its_certifica
     world.run(finish).await.fails(3, &["d1", "nothing was changed"]);
 
     std::fs::remove_dir(&obstacle).unwrap();
-    world.insist("security refresh admin.json --security-dir control").await;
+    world.run_until_ok("security refresh admin.json --security-dir control").await;
     world.nodes[0].kill();
     world.run(&format!("{finish} --anyway")).await.ok();
     world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;

@@ -46,7 +46,7 @@ async fn watches_and_long_polls_end_with_their_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_token_counts_at_once_at_a_follower_and_a_data_node_and_no_file_of_a_node_holds_it() {
+async fn new_token_is_valid_at_once_everywhere_and_no_node_stores_it() {
     let world = World::start(3, 1).await;
     let leader = world.cluster.wait_for_leader().await;
     let (follower, admin) = ((leader + 1) % 3, world.access("admin"));
@@ -74,14 +74,14 @@ async fn a_new_token_counts_at_once_at_a_follower_and_a_data_node_and_no_file_of
     std::fs::write(world.file("backup"), backup).unwrap();
     world.wait_for_log("n1", &["audit", "token:admin", "/v1/snapshot"]).await;
     world.wait_for_log("d1", &["audit", "refused", "a read"]).await;
-    for (secret, places) in [
+    for (secret, layout) in [
         ("rvc_[0-9a-f]{64}", "n1 n1.log d1 d1.log backup control"),
         ("PRIVATE KEY", "n1 n1.log d1.log backup"),
     ] {
         let mut grep = std::process::Command::new("grep");
         let found = grep
             .args(["-rlE", secret])
-            .args(places.split(' '))
+            .args(layout.split(' '))
             .current_dir(world.cluster.folder())
             .output()
             .unwrap();
@@ -104,21 +104,21 @@ async fn a_write_whose_body_arrives_after_the_revocation_is_refused() {
             "POST {path} HTTP/1.1\r\nhost: n\r\nauthorization: Bearer {}\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n",
             world.access("slow").token.unwrap().expose()
         );
-        let mut answer = [0; 25];
+        let mut response = [0; 25];
         stream.write_all(head.as_bytes()).await.unwrap();
-        stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"HTTP/1.1 100 Continue\r\n\r\n");
+        stream.read_exact(&mut response).await.unwrap();
+        assert_eq!(&response, b"HTTP/1.1 100 Continue\r\n\r\n");
         world.run("tokens revoke slow").await.ok();
         wait_for_status(&world.data(0, &slow), "/v1/stats", 401).await;
         stream.write_all(b"{}").await.unwrap();
-        stream.read_exact(&mut answer).await.unwrap();
-        assert!(matches!(&answer[9..12], b"401" | b"503"), "{kind}: {}", answer.escape_ascii());
+        stream.read_exact(&mut response).await.unwrap();
+        assert!(matches!(&response[9..12], b"401" | b"503"), "{kind}: {}", response.escape_ascii());
     }
 }
 
-/// The test takes the part of a follower that is behind, and has let a request pass.
+/// The test acts as a lagging follower that has authorized a request.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_judges_a_forwarded_request_again() {
+async fn leader_authorizes_a_forwarded_request_again() {
     let world = World::start(2, 0).await;
     let leader = world.cluster.wait_for_leader().await;
     let view: ClusterView = world.cluster.view(leader).await.unwrap();
@@ -139,16 +139,16 @@ async fn the_leader_judges_a_forwarded_request_again() {
         let head = json!({"method": "POST", "uri": "/v1/rebalance/pause", "headers": [], "proof": proof});
         let (url, message) =
             (format!("http://{}", world.cluster.peer_addr(leader)), Bytes::from(format!("{head}\n")));
-        let answer = transport
+        let response = transport
             .rpc(&url, RpcKind::App, envelope.clone(), message, Duration::from_secs(20))
             .await
             .unwrap();
-        assert!(answer.starts_with(format!("{{\"status\":{status}").as_bytes()), "{answer:?}");
+        assert!(response.starts_with(format!("{{\"status\":{status}").as_bytes()), "{response:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_tokens_are_taken_in_once_and_the_directory_replaces_a_lost_admin() {
+async fn initial_tokens_are_imported_once_and_the_directory_replaces_a_lost_admin() {
     let mut world = World::start(1, 0).await;
     world.run("tokens revoke admin --security-dir control").await.ok();
     world.cluster.process(0).stop(DEADLINE).await;

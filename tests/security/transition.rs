@@ -85,16 +85,16 @@ async fn an_open_cluster_becomes_secure_and_no_request_fails_twice() {
         assert_eq!(plain[0].0.post(path, &json!({})).await.unwrap().status, 401, "{path}");
     }
     world.run("security enforce").await.fails(1, &["127.0.0.1", "without TLS", "--anyway"]);
-    world.ask_as("admin");
+    world.authenticate_as("admin");
     world.wait_for_page("/v1/security", &["at control node n1", "at data node d1"]).await;
     clients.switch_to(&world, &world.holder("admin"));
-    world.insist("security enforce").await;
+    world.run_until_ok("security enforce").await;
     world.wait_for_all("enforcement", |report| report.enforced).await;
     clients.assert_served("enforce").await;
     for (api, path) in &plain {
         assert_eq!(api.get(path).await.unwrap().status, 401);
     }
-    assert!(!world.peer_port_answers("hello", None).await);
+    assert!(!world.peer_port_responds("hello", None).await);
 
     world.run("security enforce --off").await.ok();
     world.wait_for_all("the end of enforcement", |report| !report.enforced).await;
@@ -108,7 +108,7 @@ async fn an_open_cluster_becomes_secure_and_no_request_fails_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_control_node_with_security_speaks_no_plain() {
+async fn empty_control_node_with_security_refuses_plaintext() {
     let mut world = World::prepare(2).await;
     world.spawn_control(0, &[]);
     world.cluster.spawn(1);
@@ -117,6 +117,6 @@ async fn an_empty_control_node_with_security_speaks_no_plain() {
     wait_for_status(&world.cluster.api(1), "/readyz", 503).await;
     world.cluster.kill(1);
     world.spawn_control(1, &[]);
-    world.ask_as("admin");
+    world.authenticate_as("admin");
     world.wait_for_all("enforcement", |report| report.enforced).await;
 }

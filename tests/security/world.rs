@@ -13,11 +13,11 @@ pub(crate) const DAY_MS: u64 = 86_400_000;
 
 pub(crate) struct World {
     pub(crate) nodes: Vec<DataNode>,
-    // Dropped behind the nodes, whose logs are in its folder.
+    // Dropped after the nodes, whose logs are in its folder.
     pub(crate) cluster: ControlCluster,
 }
 
-/// A command that has ended.
+/// The result of a command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: i32,
@@ -33,13 +33,13 @@ impl Ran {
     }
 
     #[track_caller]
-    pub(crate) fn fails(self, code: i32, says: &[&str]) {
-        assert!(self.code == code && says.iter().all(|words| self.stderr.contains(words)), "{self:?}");
+    pub(crate) fn fails(self, code: i32, parts: &[&str]) {
+        assert!(self.code == code && parts.iter().all(|words| self.stderr.contains(words)), "{self:?}");
     }
 }
 
 impl World {
-    /// Nothing runs yet. A busy machine brings about neither an election nor a failover.
+    /// Starts no process. The timeouts are so long that a busy machine causes neither an election nor a failover.
     pub(crate) async fn prepare(count: usize) -> Self {
         let flags = "--failure-timeout 20s --heartbeat-interval 300ms --election-timeout 2s";
         let flags = flags.split(' ').map(str::to_owned).collect();
@@ -58,7 +58,7 @@ impl World {
     }
 
     pub(crate) async fn add_data_nodes(&mut self, count: usize) {
-        self.ask_as("admin");
+        self.authenticate_as("admin");
         self.cluster.wait_for_leader().await;
         for node in (self.nodes.len()..).take(count) {
             self.nodes.push(DataNode::prepare(&self.cluster, &format!("d{}", node + 1)));
@@ -99,12 +99,12 @@ impl World {
         self.nodes[node].spawn_program(&program("vector-node"), &["--access", file.to_str().unwrap()]);
     }
 
-    /// Sets the access file that [`ControlCluster`] asks with.
-    pub(crate) fn ask_as(&mut self, name: &str) {
+    /// Sets the access file that [`ControlCluster`] uses for its requests.
+    pub(crate) fn authenticate_as(&mut self, name: &str) {
         self.cluster.tls = Some(Https::new(&self.holder(name), NodeKind::Control));
     }
 
-    /// Runs `ruvector-cluster` in the cluster's folder, as the admin unless the line says otherwise.
+    /// Runs `ruvector-cluster` in the cluster's folder, as the admin unless the line names other credentials.
     pub(crate) async fn run(&self, line: &str) -> Ran {
         self.run_with(line, &[("RUVECTOR_CLUSTER_ACCESS", "admin.json")]).await
     }
@@ -123,7 +123,7 @@ impl World {
     }
 
     /// Repeats a command until it succeeds.
-    pub(crate) async fn insist(&self, line: &str) {
+    pub(crate) async fn run_until_ok(&self, line: &str) {
         wait_for(line, DEADLINE * 2, async || {
             let ran = self.run(line).await;
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
@@ -147,14 +147,14 @@ impl World {
         Credentials::of_client(&self.access(name)).unwrap()
     }
 
-    /// TLS without a token.
+    /// Returns credentials for TLS without a token.
     pub(crate) fn nobody(&self) -> Credentials {
         let mut access = self.access("admin");
         access.token = None;
         Credentials::of_client(&access).unwrap()
     }
 
-    /// Has a key signed and recorded, as a data node does.
+    /// Requests a certificate for a new key, as a data node does.
     pub(crate) async fn join(&self, name: &str) -> (NodeKey, Credentials) {
         let (key, api) = (NodeKey::generate().unwrap(), self.control(0, &self.holder("join")));
         let body = json!({"public_key_pem": key.public_pem()});
@@ -163,7 +163,7 @@ impl World {
         (key, credentials)
     }
 
-    /// A certificate of the cluster's CA, as if it were signed at `at_ms`.
+    /// Issues a certificate of the cluster's CA, dated `at_ms`.
     pub(crate) fn issue(&self, kind: NodeKind, name: &str, key: &NodeKey, at_ms: u64) -> Issued {
         let authority = SecurityDir::read(&self.file("control"), now_ms()).unwrap().authority;
         authority.issue(kind, name, key.public_pem(), at_ms).unwrap()
@@ -182,8 +182,8 @@ impl World {
         api(&self.nodes[node].addr(), NodeKind::Data, Some(who))
     }
 
-    /// Whether a peer port answers a message of this kind with HTTP, whatever the answer is.
-    pub(crate) async fn peer_port_answers(&self, kind: &str, who: Option<&Credentials>) -> bool {
+    /// Whether a peer port sends any HTTP response to a message of this kind.
+    pub(crate) async fn peer_port_responds(&self, kind: &str, who: Option<&Credentials>) -> bool {
         let api = api(&self.cluster.peer_addr(0), NodeKind::Control, who);
         api.send("POST", &format!("/peer/v1/{kind}"), &[], None).await.is_ok()
     }
@@ -197,24 +197,24 @@ impl World {
         .await;
     }
 
-    pub(crate) async fn wait_for_log(&self, node: &str, says: &[&str]) {
+    pub(crate) async fn wait_for_log(&self, node: &str, parts: &[&str]) {
         let log =
             async || std::fs::read_to_string(self.file(&format!("{node}.log"))).map_err(|e| e.to_string());
-        wait_for_text(says, log).await;
+        wait_for_text(parts, log).await;
     }
 
-    pub(crate) async fn wait_for_page(&self, path: &str, says: &[&str]) {
+    pub(crate) async fn wait_for_page(&self, path: &str, parts: &[&str]) {
         let api = self.cluster.any();
         let text = |body: Value| body.as_str().map_or(body.to_string(), str::to_owned);
-        wait_for_text(says, async || api.get_as(path).await.map(text)).await;
+        wait_for_text(parts, async || api.get_as(path).await.map(text)).await;
     }
 }
 
-/// Waits for a line with all of `says`.
-async fn wait_for_text(says: &[&str], read: impl AsyncFn() -> Result<String, String>) {
-    wait_for(&format!("{says:?}"), DEADLINE, async || {
+/// Waits for a line that contains all of `parts`.
+async fn wait_for_text(parts: &[&str], read: impl AsyncFn() -> Result<String, String>) {
+    wait_for(&format!("{parts:?}"), DEADLINE, async || {
         let text = read().await?;
-        if text.lines().any(|line| says.iter().all(|words| line.contains(words))) {
+        if text.lines().any(|line| parts.iter().all(|words| line.contains(words))) {
             Ok(())
         } else {
             Err(text)
@@ -223,7 +223,7 @@ async fn wait_for_text(says: &[&str], read: impl AsyncFn() -> Result<String, Str
     .await;
 }
 
-/// Plain without `who`.
+/// Returns a client for one node. It uses plaintext if `who` is `None`.
 pub(crate) fn api(addr: &str, kind: NodeKind, who: Option<&Credentials>) -> Api {
     Api::new(addr).over(who.map(|who| Https::new(who, kind)))
 }
@@ -231,11 +231,11 @@ pub(crate) fn api(addr: &str, kind: NodeKind, who: Option<&Credentials>) -> Api 
 /// Waits until `GET path` has this status, and returns the `detail` of its problem.
 pub(crate) async fn wait_for_status(api: &Api, path: &str, status: u16) -> String {
     wait_for(&format!("{status} for {path}"), DEADLINE, async || {
-        let answer = api.get(path).await?;
-        if answer.status == status {
-            Ok(answer.body["detail"].to_string())
+        let response = api.get(path).await?;
+        if response.status == status {
+            Ok(response.body["detail"].to_string())
         } else {
-            Err(format!("{answer:?}"))
+            Err(format!("{response:?}"))
         }
     })
     .await

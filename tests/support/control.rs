@@ -14,37 +14,37 @@ use super::ports::PortPair;
 use super::process::{Process, program};
 use super::wait::{DEADLINE, wait_for};
 
-/// Unless a test's flags name another. Nodes on a busy machine miss the default of 150 ms, and elect without a fault.
+/// The default for tests. On a busy machine, nodes miss the product's default of 150 ms, and hold elections without a fault.
 const ELECTION_TIMEOUT: &str = "1s";
 
 /// How a test's cluster is started.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Control nodes.
+    /// The number of control nodes.
     pub count: usize,
-    /// Shards.
+    /// The number of shards.
     pub num_shards: u32,
-    /// More flags, for all of them.
+    /// Extra flags for every control node.
     pub flags: Vec<String>,
-    /// Each is given the first one's address as its only seed.
+    /// Whether each node gets the first node's address as its only seed.
     pub one_seed: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        // Data nodes fail faster than by default, so that a test that waits for it ends sooner.
+        // These timeouts are shorter than the defaults, so that a test that waits for a data node's failure ends sooner.
         let flags = ["--failure-timeout", "2500ms", "--heartbeat-interval", "300ms"];
         Self { count: 3, num_shards: 16, flags: flags.map(str::to_owned).to_vec(), one_seed: false }
     }
 }
 
 impl Options {
-    /// The same with so many shards.
+    /// Sets the number of shards.
     pub fn shards(self, num_shards: u32) -> Self {
         Self { num_shards, ..self }
     }
 
-    /// The same with more flags.
+    /// Adds flags.
     pub fn flags(mut self, more: &[&str]) -> Self {
         self.flags.extend(more.iter().map(|flag| (*flag).to_owned()));
         self
@@ -57,18 +57,18 @@ struct ControlNode {
     process: Option<Process>,
 }
 
-/// A control cluster; its processes die and its files go with it.
+/// A control cluster. Dropping it kills its processes and deletes its files.
 pub struct ControlCluster {
     nodes: Vec<ControlNode>,
     options: Options,
-    /// How its API is asked.
+    /// The TLS client for requests to its API, or `None` for plaintext.
     pub tls: Option<Https>,
-    // Dropped behind the processes.
+    // Dropped after the processes.
     folder: TempDir,
 }
 
 impl ControlCluster {
-    /// Names and ports, nothing running yet.
+    /// Allocates names and ports. Starts no process.
     pub fn prepare(options: Options) -> Self {
         let nodes = (1..=options.count)
             .map(|n| ControlNode {
@@ -80,12 +80,12 @@ impl ControlCluster {
         Self { nodes, options, tls: None, folder: tempfile::tempdir().unwrap() }
     }
 
-    /// `count` control nodes with a leader.
+    /// Starts `count` control nodes, and waits for a leader.
     pub async fn start(count: usize) -> Self {
         Self::start_with(Options { count, ..Options::default() }).await
     }
 
-    /// A cluster with a leader.
+    /// Starts a cluster, and waits for a leader.
     pub async fn start_with(options: Options) -> Self {
         let mut cluster = Self::prepare(options);
         for node in 0..cluster.nodes.len() {
@@ -95,22 +95,22 @@ impl ControlCluster {
         cluster
     }
 
-    /// Starts control node `node` (again), with the flags of all.
+    /// Starts or restarts control node `node` with the common flags.
     pub fn spawn(&mut self, node: usize) {
         self.spawn_with(node, &[]);
     }
 
-    /// Starts it with more flags.
+    /// Like [`Self::spawn`], with extra flags.
     pub fn spawn_with(&mut self, node: usize, more: &[&str]) {
         self.spawn_program(&program("ruvector-cluster"), node, more);
     }
 
-    /// The same with the binary of another build.
+    /// Like [`Self::spawn_with`], with the binary of another build.
     pub fn spawn_program(&mut self, program: &Path, node: usize, more: &[&str]) {
         let args = self.args(node, more);
         let log = self.folder.path().join(format!("{}.log", self.nodes[node].name));
         let node = &mut self.nodes[node];
-        assert!(node.process.is_none(), "{} runs", node.name);
+        assert!(node.process.is_none(), "{} is still running", node.name);
         node.process = Some(Process::spawn(&node.name, program, &args, &log));
     }
 
@@ -139,23 +139,23 @@ impl ControlCluster {
         args
     }
 
-    /// A name, ports and an empty directory for one more; all that are started from now on know its address.
+    /// Allocates a name and ports for one more node. Nodes that start from now on have it among their seeds.
     pub fn add(&mut self) -> usize {
         let name = format!("n{}", self.nodes.len() + 1);
         self.nodes.push(ControlNode { name, ports: Arc::new(PortPair::reserve()), process: None });
         self.nodes.len() - 1
     }
 
-    /// The same at the ports of `node`, which died: a new machine under the old one's address.
+    /// Like [`Self::add`], but reuses the ports of the dead node `node`, as a new machine at the old address would.
     pub fn add_in_place_of(&mut self, node: usize) -> usize {
-        assert!(self.nodes[node].process.is_none(), "{} runs", self.nodes[node].name);
+        assert!(self.nodes[node].process.is_none(), "{} is still running", self.nodes[node].name);
         let name = format!("n{}", self.nodes.len() + 1);
         let ports = Arc::clone(&self.nodes[node].ports);
         self.nodes.push(ControlNode { name, ports, process: None });
         self.nodes.len() - 1
     }
 
-    /// What `POST /v1/members` is told of control node `node`.
+    /// Returns the body of `POST /v1/members` for control node `node`.
     pub fn as_member(&self, node: usize) -> serde_json::Value {
         serde_json::json!({
             "id": self.nodes[node].name,
@@ -169,7 +169,7 @@ impl ControlCluster {
         self.folder.path().join(&self.nodes[node].name)
     }
 
-    /// A folder that goes with the cluster.
+    /// Returns a directory that is deleted with the cluster.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -185,7 +185,7 @@ impl ControlCluster {
         self.nodes[node].ports.addr()
     }
 
-    /// Where control node `node` hears its peers, and gossips.
+    /// Returns the address on which control node `node` listens for peers and gossip.
     pub fn peer_addr(&self, node: usize) -> String {
         format!("127.0.0.1:{}", self.nodes[node].ports.port + 1_000)
     }
@@ -212,20 +212,20 @@ impl ControlCluster {
 
     /// The process of control node `node`.
     pub fn process(&mut self, node: usize) -> &mut Process {
-        self.nodes[node].process.as_mut().expect("it runs")
+        self.nodes[node].process.as_mut().expect("the node is running")
     }
 
-    /// SIGKILL.
+    /// Kills a control node with SIGKILL.
     pub fn kill(&mut self, node: usize) {
-        self.nodes[node].process.take().expect("it runs").kill();
+        self.nodes[node].process.take().expect("the node is running").kill();
     }
 
-    /// Forgets a process that has ended by itself.
+    /// Drops the handle of a process that has exited.
     pub fn forget(&mut self, node: usize) {
         self.nodes[node].process = None;
     }
 
-    /// What control node `node` says of the cluster, asked for what it has applied itself.
+    /// Returns the view of control node `node`, by a stale read.
     pub async fn view(&self, node: usize) -> Result<ClusterView, String> {
         self.api(node).get_as("/v1/cluster?consistency=stale").await
     }
@@ -235,20 +235,21 @@ impl ControlCluster {
         let mut agreed = None;
         for node in self.running() {
             let view = self.view(node).await?;
-            let leader = view.leader.ok_or_else(|| format!("n{} knows none", node + 1))?;
+            let leader = view.leader.ok_or_else(|| format!("n{} knows no leader", node + 1))?;
             let index = self.nodes.iter().position(|node| node.name == leader.id.as_str());
-            let index = index.ok_or_else(|| format!("{} leads, and is none of ours", leader.id))?;
+            let index = index
+                .ok_or_else(|| format!("{} is the leader, but not a node of this cluster", leader.id))?;
             if self.nodes[index].process.is_none() {
-                return Err(format!("{} is named, and dead", leader.id));
+                return Err(format!("the reported leader {} is dead", leader.id));
             }
             if *agreed.get_or_insert((index, view.term)) != (index, view.term) {
-                return Err("they do not agree".to_owned());
+                return Err("the nodes disagree on the leader or term".to_owned());
             }
         }
-        agreed.map(|(index, _)| index).ok_or_else(|| "none runs".to_owned())
+        agreed.map(|(index, _)| index).ok_or_else(|| "no control node is running".to_owned())
     }
 
-    /// Waits for that, and for a linearizable answer.
+    /// Waits until all running control nodes agree on a leader, and it serves a linearizable read.
     pub async fn wait_for_leader(&self) -> usize {
         wait_for("a leader that all running control nodes agree on", DEADLINE, async || {
             let leader = self.leader().await?;
@@ -267,7 +268,7 @@ impl ControlCluster {
         .await;
     }
 
-    /// The map, as the cluster agrees on it now.
+    /// Reads the map linearizably.
     pub async fn map(&self) -> ShardMap {
         wait_for("the map", DEADLINE, async || self.any().get_as("/v1/map").await).await
     }

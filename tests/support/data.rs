@@ -1,4 +1,4 @@
-//! Vector nodes as processes: the reference data node, built beside the control node's binary.
+//! Data nodes as `vector-node` processes. That binary is built beside the control node's.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -13,10 +13,10 @@ use super::ports::PortPair;
 use super::process::{Process, program};
 use super::wait::DEADLINE;
 
-/// Numbers in a vector of these tests.
+/// The dimensions of these tests' vectors.
 pub const DIMENSIONS: usize = 4;
 
-/// One vector node.
+/// One data node.
 pub struct DataNode {
     name: String,
     rack: Option<String>,
@@ -29,19 +29,19 @@ pub struct DataNode {
 }
 
 impl DataNode {
-    /// A vector node that registers with `cluster`.
+    /// Starts a data node that registers with `cluster`.
     pub fn start(cluster: &ControlCluster, name: &str, rack: Option<&str>) -> Self {
         Self::prepare_at(cluster, name, rack, Arc::new(PortPair::reserve()), DIMENSIONS).started()
     }
 
-    /// One for vectors with so many numbers.
+    /// Starts a data node with other dimensions.
     pub fn start_for(dimensions: usize, cluster: &ControlCluster, name: &str) -> Self {
         Self::prepare_at(cluster, name, None, Arc::new(PortPair::reserve()), dimensions).started()
     }
 
-    /// One that is given the address of `other`, which died.
+    /// Starts a data node at the address of the dead node `other`.
     pub fn start_in_place_of(other: &Self, cluster: &ControlCluster, name: &str) -> Self {
-        assert!(other.process.is_none(), "{} runs", other.name);
+        assert!(other.process.is_none(), "{} is still running", other.name);
         Self::prepare_at(cluster, name, None, other.ports.clone(), DIMENSIONS).started()
     }
 
@@ -50,7 +50,7 @@ impl DataNode {
         self
     }
 
-    /// One that does not run yet.
+    /// Allocates a data node without starting it.
     pub fn prepare(cluster: &ControlCluster, name: &str) -> Self {
         Self::prepare_at(cluster, name, None, Arc::new(PortPair::reserve()), DIMENSIONS)
     }
@@ -74,12 +74,12 @@ impl DataNode {
         }
     }
 
-    /// Starts it again, on the files that it has.
+    /// Starts or restarts the node on its files.
     pub fn spawn(&mut self) {
         self.spawn_program(&program("vector-node"), &[]);
     }
 
-    /// The same with this binary, and more flags.
+    /// Like [`Self::spawn`], with another binary and extra flags.
     pub fn spawn_program(&mut self, program: &std::path::Path, more: &[&str]) {
         let mut args: Vec<String> = more.iter().map(|flag| (*flag).to_owned()).collect();
         args.extend(flags::vector_node(
@@ -92,7 +92,7 @@ impl DataNode {
         if let Some(rack) = &self.rack {
             args.extend(["--rack".to_owned(), rack.clone()]);
         }
-        assert!(self.process.is_none(), "{} runs", self.name);
+        assert!(self.process.is_none(), "{} is still running", self.name);
         self.process = Some(Process::spawn(&self.name, program, &args, &self.log));
     }
 
@@ -113,17 +113,17 @@ impl DataNode {
 
     /// Its process.
     pub fn process(&self) -> &Process {
-        self.process.as_ref().expect("it runs")
+        self.process.as_ref().expect("the node is running")
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits until the node has killed itself at a fail point.
     pub async fn wait_for_death(&mut self) {
-        let status = self.process.as_mut().expect("it runs").exit_status(DEADLINE).await;
-        assert_eq!(status.signal(), Some(9), "{} ended otherwise", self.name);
+        let status = self.process.as_mut().expect("the node is running").exit_status(DEADLINE).await;
+        assert_eq!(status.signal(), Some(9), "{} was not killed by SIGKILL", self.name);
         self.process = None;
     }
 
-    /// Whether its process has not ended, whoever ended it.
+    /// Whether its process is still running.
     pub fn is_alive(&mut self) -> bool {
         self.process.as_mut().is_some_and(Process::is_running)
     }
@@ -133,44 +133,44 @@ impl DataNode {
         self.process.is_some()
     }
 
-    /// SIGTERM, and waits for its end.
+    /// Stops the node with SIGTERM, and requires a clean exit.
     pub async fn stop(&mut self) {
-        self.process.as_mut().expect("it runs").stop(DEADLINE).await;
+        self.process.as_mut().expect("the node is running").stop(DEADLINE).await;
         self.process = None;
     }
 
-    /// Where its files are.
+    /// Returns its data directory.
     pub fn folder(&self) -> &std::path::Path {
         &self.folder
     }
 
-    /// SIGKILL.
+    /// Kills the node with SIGKILL.
     pub fn kill(&mut self) {
-        self.process.take().expect("it runs").kill();
+        self.process.take().expect("the node is running").kill();
     }
 
     /// Deletes its files.
     pub fn wipe(&mut self) {
-        assert!(self.process.is_none(), "{} runs", self.name);
+        assert!(self.process.is_none(), "{} is still running", self.name);
         std::fs::remove_dir_all(&self.folder).unwrap();
     }
 
     /// Writes one vector and waits for the acknowledgement.
     ///
     /// # Errors
-    /// Whatever came instead.
+    /// If the write is not acknowledged.
     pub async fn write(&self, id: &str, vector: [f32; DIMENSIONS]) -> Result<(), String> {
         let body = json!({"points": [{"id": id, "vector": vector}]});
-        let answer: Value = self.api().post_as("/v1/vectors", &body).await?;
-        if answer["written"] == 1 { Ok(()) } else { Err(format!("{answer}")) }
+        let response: Value = self.api().post_as("/v1/vectors", &body).await?;
+        if response["written"] == 1 { Ok(()) } else { Err(format!("{response}")) }
     }
 
     /// Reads one vector.
     ///
     /// # Errors
-    /// Whatever came instead.
+    /// If the read fails, or the vector does not exist.
     pub async fn read(&self, id: &str) -> Result<Vec<f32>, String> {
-        let answer: Value = self.api().get_as(&format!("/v1/vectors/{id}")).await?;
-        serde_json::from_value(answer["vector"].clone()).map_err(|e| format!("{e}: {answer}"))
+        let response: Value = self.api().get_as(&format!("/v1/vectors/{id}")).await?;
+        serde_json::from_value(response["vector"].clone()).map_err(|e| format!("{e}: {response}"))
     }
 }

@@ -10,7 +10,7 @@ use ruvector_cluster_local::process;
 /// An error that a data node of 1089ecb sometimes logs while it exits, although nothing failed. This build has no such message.
 const FALSE_ERROR_OF_FIRST_RELEASE: &str = "the shard's store task has ended, and so does the shard's";
 
-/// The built binary `name`: beside our own, or in the folder that RUVECTOR_CLUSTER_TEST_BIN_DIR names (a release build, say).
+/// Returns the binary `name` beside the control node's, or in RUVECTOR_CLUSTER_TEST_BIN_DIR, such as a release build.
 pub fn program(name: &str) -> PathBuf {
     let ours = Path::new(env!("CARGO_BIN_EXE_ruvector-cluster")).parent().unwrap();
     let dir =
@@ -18,7 +18,7 @@ pub fn program(name: &str) -> PathBuf {
     process::binary(&dir, name).unwrap()
 }
 
-/// A running (or stopped, or ended) child.
+/// A child process, which may be running, paused or exited.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -27,7 +27,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `program`; what it prints is appended to `log`.
+    /// Starts `program`, and appends its output to `log`.
     pub fn spawn(name: &str, program: &Path, args: &[String], log: &Path) -> Self {
         let mut command = Command::new(program);
         command.args(args).env("RUVECTOR_CLUSTER_FAIL_POINTS", Self::points(log));
@@ -36,7 +36,7 @@ impl Process {
         Self { name: name.to_owned(), inner, log: log.to_path_buf() }
     }
 
-    /// Where fail points of the process that logs to `log` are armed; the next run of it is under them too.
+    /// Returns the directory of armed fail points for the process that logs to `log`. They stay armed across restarts.
     fn points(log: &Path) -> PathBuf {
         log.with_extension("points")
     }
@@ -48,7 +48,7 @@ impl Process {
         std::fs::write(folder.join(point), "").unwrap();
     }
 
-    /// Takes that back.
+    /// Disarms a fail point.
     pub fn disarm(&self, point: &str) {
         std::fs::remove_file(Self::points(&self.log).join(point)).unwrap();
     }
@@ -57,28 +57,28 @@ impl Process {
         self.inner.signal(signal).unwrap_or_else(|e| panic!("cannot signal {}: {e}", self.name));
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Kills the process with SIGKILL, and reaps it.
     pub fn kill(mut self) {
         self.inner.kill();
     }
 
-    /// SIGSTOP: the process keeps its connections and answers nothing.
+    /// Pauses the process with SIGSTOP. Its connections stay open, but it does not respond.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// SIGTERM, and waits for the exit.
+    /// Sends SIGTERM, and waits for the exit.
     pub async fn terminate(&mut self, deadline: Duration) -> ExitStatus {
         self.signal(Signal::TERM);
         self.exit_status(deadline).await
     }
 
-    /// SIGTERM. The process has to end with 0, and without an error in its log.
+    /// Sends SIGTERM, and requires the exit code 0 and no new error in the log.
     pub async fn stop(&mut self, deadline: Duration) {
         let before = self.log().lines().count();
         let status = self.terminate(deadline).await;
@@ -89,25 +89,25 @@ impl Process {
         assert!(errors.is_empty(), "{} logged errors at an orderly stop: {errors:#?}", self.name);
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits until the process exits.
     pub async fn exit_status(&mut self, deadline: Duration) -> ExitStatus {
         let status = self.inner.wait(deadline).await.unwrap();
         status.unwrap_or_else(|| panic!("{} did not exit within {deadline:?}", self.name))
     }
 
-    /// Whether it has not ended.
+    /// Whether the process has not exited.
     pub fn is_running(&mut self) -> bool {
         self.inner.try_wait().unwrap().is_none()
     }
 
-    /// The most memory that it has had at once, in KiB.
+    /// Returns the peak resident memory, in KiB.
     pub fn memory_peak_kib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.inner.id())).unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        peak.and_then(|peak| peak.trim().strip_suffix(" kB")?.parse().ok()).expect("the kernel tells it")
+        peak.and_then(|peak| peak.trim().strip_suffix(" kB")?.parse().ok()).expect("the status has VmHWM")
     }
 
-    /// All that it (and its earlier runs) printed.
+    /// Returns the whole log, including the output of earlier runs.
     pub fn log(&self) -> String {
         self.inner.log()
     }

@@ -12,14 +12,14 @@ pub struct Connection {
     stream: BufReader<TcpStream>,
 }
 
-/// What was answered.
+/// A response.
 #[derive(Debug)]
 pub struct Response {
-    /// HTTP's.
+    /// The HTTP status.
     pub status: u16,
-    /// The headers, in small letters.
+    /// The headers, in lower case.
     pub head: String,
-    /// As it came.
+    /// The raw body.
     pub body: Vec<u8>,
 }
 
@@ -29,7 +29,7 @@ impl Response {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
     }
 
-    /// The body; null where it is no JSON.
+    /// Parses the body. Returns null if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
@@ -43,7 +43,7 @@ impl Connection {
     /// Connects to `addr` (`host:port`).
     ///
     /// # Errors
-    /// When nobody listens.
+    /// If the connection is refused.
     pub async fn open(addr: &str) -> io::Result<Self> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
@@ -53,31 +53,31 @@ impl Connection {
     /// Sends these bytes and nothing else.
     ///
     /// # Errors
-    /// When it is closed.
+    /// If the connection is closed.
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes).await
     }
 
-    /// One request whose answer has a length.
+    /// Sends a request whose response has a `Content-Length`.
     ///
     /// # Errors
-    /// When the connection breaks.
-    pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> io::Result<Response> {
+    /// If the connection breaks.
+    pub async fn request(&mut self, method: &str, path: &str, body: &str) -> io::Result<Response> {
         let len = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nhost: node\r\ncontent-length: {len}\r\n\r\n");
         self.send((head + body).as_bytes()).await?;
         let (status, head) = self.head().await?;
-        let mut told = Response { status, head, body: Vec::new() };
-        let len = told.header("content-length").and_then(|len| len.parse().ok());
-        told.body = vec![0; len.ok_or_else(|| broken("an answer without a length"))?];
-        self.stream.read_exact(&mut told.body).await?;
-        Ok(told)
+        let mut response = Response { status, head, body: Vec::new() };
+        let len = response.header("content-length").and_then(|len| len.parse().ok());
+        response.body = vec![0; len.ok_or_else(|| broken("a response without a length"))?];
+        self.stream.read_exact(&mut response.body).await?;
+        Ok(response)
     }
 
-    /// Asks for a stream, and reads until it ends.
+    /// Requests a stream, and reads it to its end.
     ///
     /// # Errors
-    /// When it is refused, or the connection breaks.
+    /// If the request is rejected, or the connection breaks.
     pub async fn follow(&mut self, path: &str) -> io::Result<u64> {
         self.send(format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n").as_bytes()).await?;
         let (status, _) = self.head().await?;

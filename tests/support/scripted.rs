@@ -1,4 +1,4 @@
-//! A data node in the test's own process: it speaks the protocol of docs/reference/api.md ("What data nodes send") and holds no data.
+//! A data node in the test's own process. It implements docs/reference/api.md ("What data nodes send"), and holds no data.
 //!
 //! It carries out and reports every assignment at once. Unlike a real data node, it can stop its heartbeats on demand.
 
@@ -19,7 +19,7 @@ use super::control::ControlCluster;
 use super::http::Api;
 use super::wait::{DEADLINE, wait_for};
 
-/// Between two heartbeats, and two looks at the assignments.
+/// The heartbeat interval. The node polls its assignments four times as often.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ struct State {
     installed: Revision,
     held: BTreeSet<ShardId>,
     is_silent: bool,
-    /// Reads and writes a second, in thousandths, that it tells of the shards that it leads.
+    /// The reads and writes per second, in thousandths, that it reports for the shards whose primary it is.
     load: BTreeMap<ShardId, (u64, u64)>,
     trouble: Trouble,
 }
@@ -37,13 +37,13 @@ struct State {
 /// A data node without a process.
 pub struct ScriptedNode {
     id: NodeId,
-    speaker: Speaker,
-    // Ends with the node.
+    client: Client,
+    // Dropping this aborts the node's tasks.
     _tasks: JoinSet<()>,
 }
 
 #[derive(Clone)]
-struct Speaker {
+struct Client {
     id: NodeId,
     apis: Vec<Api>,
     state: Arc<Mutex<State>>,
@@ -56,15 +56,15 @@ impl ScriptedNode {
         Self::start_at(apis, name, rack).await
     }
 
-    /// The same, with these control nodes.
+    /// Like [`Self::start`], with these control nodes.
     pub async fn start_at(apis: Vec<Api>, name: &str, rack: Option<&str>) -> Self {
         let id = NodeId::new(name).unwrap();
-        let speaker = Speaker { id: id.clone(), apis, state: Arc::default() };
-        speaker.register(rack, &format!("store-of-{name}")).await;
+        let client = Client { id: id.clone(), apis, state: Arc::default() };
+        client.register(rack, &format!("store-of-{name}")).await;
         let mut tasks = JoinSet::new();
-        tasks.spawn(speaker.clone().send_heartbeats());
-        tasks.spawn(speaker.clone().carry_out());
-        Self { id, speaker, _tasks: tasks }
+        tasks.spawn(client.clone().send_heartbeats());
+        tasks.spawn(client.clone().carry_out());
+        Self { id, client, _tasks: tasks }
     }
 
     /// Its name.
@@ -72,48 +72,48 @@ impl ScriptedNode {
         &self.id
     }
 
-    /// What it was assigned last.
+    /// Returns its latest assignments.
     pub fn assigned(&self) -> BTreeMap<ShardId, Assignment> {
-        self.speaker.state.lock().unwrap().assigned.clone()
+        self.client.state.lock().unwrap().assigned.clone()
     }
 
-    /// Its run.
+    /// Returns its incarnation.
     pub fn incarnation(&self) -> Incarnation {
-        self.speaker.state.lock().unwrap().incarnation
+        self.client.state.lock().unwrap().incarnation
     }
 
-    /// It goes on believing what it was assigned, and is not heard any more.
+    /// Stops all requests to the control nodes. The node keeps its last assignments.
     pub fn fall_silent(&self) {
-        self.speaker.state.lock().unwrap().is_silent = true;
+        self.client.state.lock().unwrap().is_silent = true;
     }
 
-    /// It is heard again.
+    /// Resumes the requests.
     pub fn speak(&self) {
-        self.speaker.state.lock().unwrap().is_silent = false;
+        self.client.state.lock().unwrap().is_silent = false;
     }
 
-    /// From now on it tells so many thousandths of a read and of a write a second of these shards, while it leads them.
+    /// Sets the reads and writes per second, in thousandths, that it reports for these shards while it is their primary.
     #[allow(dead_code, reason = "not every test binary that shares this file has load")]
     pub fn tell_load(&self, load: BTreeMap<ShardId, (u64, u64)>) {
-        self.speaker.state.lock().unwrap().load = load;
+        self.client.state.lock().unwrap().load = load;
     }
 
-    /// From now on its heartbeats say that this is wrong.
+    /// Sets the problems that its heartbeats report.
     #[allow(dead_code, reason = "not every test binary that shares this file has nodes in trouble")]
     pub fn tell_trouble(&self, trouble: Trouble) {
-        self.speaker.state.lock().unwrap().trouble = trouble;
+        self.client.state.lock().unwrap().trouble = trouble;
     }
 
-    /// Sends reports past its own judgement.
+    /// Sends these reports, regardless of its assignments.
     ///
     /// # Errors
-    /// When none of the control nodes took the request.
+    /// If no control node accepted the request.
     pub async fn report(&self, reports: Vec<Report>) -> Result<ReportsResponse, String> {
-        self.speaker.report(reports).await
+        self.client.report(reports).await
     }
 }
 
-impl Speaker {
+impl Client {
     async fn register(&self, rack: Option<&str>, store_id: &str) {
         let body = json!({"addr": format!("{}.invalid:1", self.id), "store_id": store_id, "rack": rack});
         let path = format!("/v1/nodes/{}", self.id);
@@ -149,7 +149,7 @@ impl Speaker {
             };
             let body = serde_json::to_value(&request).unwrap();
             let path = format!("/v1/nodes/{}/heartbeat", self.id);
-            // A missed heartbeat is made good by the next, which asks another control node.
+            // The next heartbeat makes up for a missed one, and goes to another control node.
             self.apis[turn % self.apis.len()].post_as::<HeartbeatResponse>(&path, &body).await.ok();
         }
     }
@@ -162,22 +162,22 @@ impl Speaker {
             }
             let path = format!("/v1/nodes/{}/assignments?since=0", self.id);
             let api = &self.apis[turn % self.apis.len()];
-            let Ok(answer) = api.get_as::<AssignmentsResponse>(&path).await else { continue };
-            let reports = self.install(answer);
+            let Ok(response) = api.get_as::<AssignmentsResponse>(&path).await else { continue };
+            let reports = self.install(response);
             if !reports.is_empty() {
-                // Said again on the next turn, until the assignments show that it was heard.
+                // The next turn repeats the reports, until the assignments show their effect.
                 self.report(reports).await.ok();
             }
         }
     }
 
-    fn install(&self, answer: AssignmentsResponse) -> Vec<Report> {
+    fn install(&self, response: AssignmentsResponse) -> Vec<Report> {
         let mut state = self.state.lock().unwrap();
-        if answer.revision < state.installed || answer.incarnation != state.incarnation {
+        if response.revision < state.installed || response.incarnation != state.incarnation {
             return Vec::new();
         }
-        state.installed = answer.revision;
-        state.assigned = answer.assignments.into_iter().map(|a| (a.shard, a)).collect();
+        state.installed = response.revision;
+        state.assigned = response.assignments.into_iter().map(|a| (a.shard, a)).collect();
         let assigned: Vec<Assignment> = state.assigned.values().cloned().collect();
         for assignment in &assigned {
             match assignment.role {
@@ -188,7 +188,7 @@ impl Speaker {
         assigned.iter().filter_map(|assignment| self.report_of(assignment)).collect()
     }
 
-    /// What docs/reference/api.md asks a node to report, by phase.
+    /// Returns the report that docs/reference/api.md requires in the assignment's phase.
     fn report_of(&self, assignment: &Assignment) -> Option<Report> {
         let mut report = Report::new(assignment.shard, assignment.epoch);
         let is_target = |end: &Option<NodeAddr>| end.as_ref().is_some_and(|end| end.node == self.id);
@@ -209,8 +209,8 @@ impl Speaker {
             Role::Primary => report.in_sync_set = in_sync_set(assignment),
             Role::Replica | Role::Learner => {}
         }
-        let says_something = report.done || report.retired || report.in_sync_set.is_some();
-        says_something.then_some(report)
+        let has_content = report.done || report.retired || report.in_sync_set.is_some();
+        has_content.then_some(report)
     }
 
     async fn report(&self, reports: Vec<Report>) -> Result<ReportsResponse, String> {
@@ -220,7 +220,7 @@ impl Speaker {
         let mut last = String::new();
         for api in &self.apis {
             match api.post_as(&path, &body).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(e) => last = e,
             }
         }
@@ -228,8 +228,8 @@ impl Speaker {
     }
 }
 
-/// The set that the primary wants, where it is another than the committed one: every full copy that is not down, and
-/// the target of a migration once it is being admitted.
+/// Returns the in-sync set that the primary proposes, if it differs from the committed one. It has every full copy that is not
+/// down, and the target of a migration once that is being admitted.
 fn in_sync_set(assignment: &Assignment) -> Option<InSyncProposal> {
     let migration = assignment.migration.as_ref();
     if migration.is_some_and(|migration| migration.phase == Phase::HandingOver) {

@@ -6,27 +6,27 @@ use std::time::Duration;
 use ruvector_cluster_witness::requests::{Kind, RequestLog};
 use tokio::time::Instant;
 
-/// Enough for anything that should happen soon, on a loaded machine.
+/// Long enough for anything that should happen soon, even on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Pause between two looks.
+/// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(25);
 
-/// Calls `look` until it finds what is waited for.
+/// Calls `poll` until it succeeds.
 ///
 /// # Panics
-/// When `deadline` passes first; says what was waited for and what was seen last.
+/// If `deadline` passes first. The message has the condition and the last error.
 #[track_caller]
 pub fn wait_for<T, E: Display>(
     what: &str,
     deadline: Duration,
-    mut look: impl AsyncFnMut() -> Result<T, E>,
+    mut poll: impl AsyncFnMut() -> Result<T, E>,
 ) -> impl Future<Output = T> {
     let caller = std::panic::Location::caller();
     async move {
         let started = Instant::now();
         loop {
-            let seen = match look().await {
+            let seen = match poll().await {
                 Ok(found) => return found,
                 Err(seen) => seen,
             };

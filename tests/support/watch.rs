@@ -12,28 +12,28 @@ use super::control::ControlCluster;
 use super::http::Api;
 use super::wait::{DEADLINE, wait_for};
 
-/// What was seen.
+/// The events that a watcher has received.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// The map that it began with.
+    /// The initial snapshot.
     pub start: Option<ShardMap>,
     /// Every change since, in order.
     pub events: Vec<WatchEvent>,
-    /// Up to where the watch is known to be complete.
+    /// The revision up to which the watch is known to be complete.
     pub revision: Revision,
-    /// What the watch did wrong.
+    /// Descriptions of the watch's protocol violations.
     pub wrong: Vec<String>,
 }
 
 /// A follower of the watch.
 pub struct Watcher {
     seen: Arc<Mutex<Seen>>,
-    // Ends with the watcher.
+    // Dropping this aborts the watcher's task.
     _tasks: JoinSet<()>,
 }
 
 impl Watcher {
-    /// Begins to watch; the first snapshot is there on return.
+    /// Starts watching, and waits for the first snapshot.
     pub async fn start(cluster: &ControlCluster) -> Self {
         let apis = cluster.running().into_iter().map(|node| cluster.api(node)).collect();
         let seen = Arc::new(Mutex::new(Seen::default()));
@@ -47,12 +47,12 @@ impl Watcher {
         watcher
     }
 
-    /// What was seen so far.
+    /// Returns the events so far.
     pub fn seen(&self) -> Seen {
         self.seen.lock().unwrap().clone()
     }
 
-    /// What was seen up to `revision`, or further.
+    /// Waits until the watch has reached `revision`, and returns the events so far.
     pub async fn up_to(&self, revision: Revision) -> Seen {
         wait_for(&format!("the watch to reach revision {revision}"), DEADLINE, async || {
             let seen = self.seen();
@@ -84,14 +84,14 @@ async fn read_stream(api: &Api, from: Option<Revision>, seen: &Mutex<Seen>) -> R
     while let Some(chunk) = stream.next().await {
         pending.push_str(&String::from_utf8_lossy(&chunk?).replace("\r\n", "\n"));
         while let Some((message, rest)) = pending.split_once("\n\n") {
-            note(message, &mut seen.lock().unwrap());
+            record(message, &mut seen.lock().unwrap());
             pending = rest.to_owned();
         }
     }
     Ok(())
 }
 
-fn note(message: &str, seen: &mut Seen) {
+fn record(message: &str, seen: &mut Seen) {
     let field = |name: &str| {
         let line = message.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         line.map(str::trim_start)
@@ -106,7 +106,7 @@ fn note(message: &str, seen: &mut Seen) {
         Some("change") => {
             let event: WatchEvent = serde_json::from_str(data).unwrap();
             if event.revision <= seen.revision {
-                seen.wrong.push(format!("{} told after {}", event.revision, seen.revision));
+                seen.wrong.push(format!("{} was delivered after {}", event.revision, seen.revision));
             }
             seen.revision = event.revision;
             seen.events.push(event);

@@ -152,7 +152,7 @@ impl Stored {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_directories_of_each_release_open_whole() {
+async fn directories_of_each_release_open_with_all_data() {
     for release in super::releases() {
         let stored = Stored::copy_of(&release.join("stored"));
         let _control =
@@ -190,7 +190,7 @@ async fn the_directories_of_each_release_are_indexed_and_filtered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_shards_that_each_release_stored_split() {
+async fn shards_stored_by_each_release_can_split() {
     for release in super::releases() {
         let stored = Stored::copy_of(&release.join("stored"));
         let _control =
@@ -214,7 +214,7 @@ async fn the_shards_that_each_release_stored_split() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_backup_of_each_release_is_restored_whole() {
+async fn backup_of_each_release_is_restored_with_all_data() {
     for release in super::releases() {
         let stored = Stored::copy_of(&release.join("stored"));
         let (backup, flags) = (stored.path("backup.snapshot"), stored.control_flags());
@@ -233,7 +233,7 @@ async fn the_backup_of_each_release_is_restored_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn split_directories_of_each_release_open_whole_and_split_again() {
+async fn split_directories_of_each_release_open_and_split_again() {
     for release in super::releases().into_iter().filter(|release| super::can_split(release)) {
         let stored = Stored::copy_of(&release.join("stored-split"));
         let _control =

@@ -3,7 +3,7 @@ use serde_json::json;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_say_who_changed_the_policy_through_any_control_node() {
+async fn events_name_who_changed_the_policy_through_any_control_node() {
     let world = World::start(3, 3).await;
     let mut following = world.spawn("events --follow --kind policy -o json");
     let mut lines = BufReader::new(following.stdout.take().unwrap());
@@ -36,7 +36,7 @@ async fn events_say_who_changed_the_policy_through_any_control_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_command_answers_and_mistakes_are_named() {
+async fn each_command_works_and_mistakes_are_named() {
     let world = World::start(1, 3).await;
     world.run("rebalance policy set enabled=false", 0, &["true", "false"]).await;
     world.until("status", 0, &["Migrations: none"]).await;

@@ -3,7 +3,7 @@ mod restores;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_former_leader_is_a_row_and_is_replaced_by_one_command() {
+async fn dead_former_leader_is_listed_and_replaced_by_one_command() {
     let mut world = World::start(3, 3).await;
     let leader = world.cluster.wait_for_leader().await;
     let name = format!("n{}", leader + 1);
@@ -22,7 +22,7 @@ async fn a_dead_former_leader_is_a_row_and_is_replaced_by_one_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_survivor_shows_what_it_has_and_its_backup_brings_the_cluster_back() {
+async fn survivor_shows_its_state_and_its_backup_restores_the_cluster() {
     let mut world = World::start(3, 3).await;
     wait_for("a write", DEADLINE, async || world.nodes[0].write("a", [1.0; 4]).await).await;
     world.until("snapshot save daily", 0, &["Saved and verified"]).await;
@@ -39,24 +39,24 @@ async fn a_survivor_shows_what_it_has_and_its_backup_brings_the_cluster_back() {
     assert!(bundle["data_nodes"]["d1"]["metrics"].to_string().contains("node_vectors 1"));
     // The client began with a random control node, dead or not.
     world.run("snapshot save other --stale", 0, &[]).await;
-    world.mend("no_leader").await;
+    world.run_remedy("no_leader").await;
     world.cluster.kill(2);
     std::fs::remove_dir_all(world.cluster.data_dir(0)).unwrap();
     let flags = world.cluster.server_flags(0).join(" ");
     world.run(&format!("snapshot restore survivor.snapshot {flags}"), 0, &["cluster resume"]).await;
     world.cluster.spawn(0);
-    world.mend("suspended").await;
+    world.run_remedy("suspended").await;
     world.run("cluster resume --without d1", 2, &["will be lost: d1", "--yes"]).await;
     world.until("cluster resume", 0, &["The cluster is serving"]).await;
     assert_eq!(wait_for("a read", DEADLINE, async || world.nodes[1].read("a").await).await, [1.0; 4]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_without_an_answer_prints_the_line_that_repeats_it() {
+async fn write_without_a_response_prints_the_command_that_retries_it() {
     let world = World { cluster: ControlCluster::prepare(Options::default()), nodes: Vec::new() };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let line = format!("nodes remove --url {} -- -d", listener.local_addr().unwrap());
-    // As a proxy answers whose control node died after it was found ready.
+    // A proxy responds like this if its control node died after passing the readiness check.
     let proxy = axum::Router::new().route("/readyz", axum::routing::get(async || "OK"));
     tokio::spawn(axum::serve(listener, proxy.fallback(async || http::StatusCode::BAD_GATEWAY)).into_future());
     world.run(&line, 6, &["may have taken effect", " --idempotency-key ", " -- -d\n"]).await;

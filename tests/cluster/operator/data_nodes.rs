@@ -4,7 +4,7 @@ use serde_json::json;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_data_node_is_named_logged_and_counted_and_its_remedies_end_in_health() {
+async fn dead_data_node_is_reported_and_its_remedies_restore_health() {
     let mut world = World::start(1, 4).await;
     let name = world.json("shards show 0").await["primary"].as_str().unwrap().to_owned();
     world.nodes.iter_mut().find(|node| node.name() == name).unwrap().kill();
@@ -35,16 +35,16 @@ async fn a_dead_data_node_is_named_logged_and_counted_and_its_remedies_end_in_he
     })
     .await;
     // First it is drained, and then removed.
-    world.mend("nodes_down").await;
+    world.run_remedy("nodes_down").await;
     world.until("health", 0, &["notice [nodes_down]"]).await;
-    world.mend("nodes_down").await;
+    world.run_remedy("nodes_down").await;
     world.until("health --wait", 0, &["3 of 3 data nodes"]).await;
     world.run(&format!("nodes remove {name}"), 0, &["is removed"]).await;
     world.run("nodes remove d9", 1, &["no node d9"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_that_stands_still_says_why_outlasts_ctrl_c_and_ends_with_its_remedy() {
+async fn stalled_drain_is_explained_survives_ctrl_c_and_ends_with_its_remedy() {
     let world = World::start(3, 4).await;
     world.until("rebalance pause", 0, &[]).await;
     world
@@ -57,10 +57,10 @@ async fn a_drain_that_stands_still_says_why_outlasts_ctrl_c_and_ends_with_its_re
     let name = world.json("shards show 0").await["primary"].as_str().unwrap().to_owned();
     world.until(&format!("nodes drain {name} --dry-run"), 0, &["Nothing was started"]).await;
     let mut waiting = world.spawn(&format!("nodes drain {name} --wait"));
-    let mut said = BufReader::new(waiting.stderr.take().unwrap());
-    read_until(&mut said, "is stalled: automatic migrations are paused").await;
+    let mut stderr_lines = BufReader::new(waiting.stderr.take().unwrap());
+    read_until(&mut stderr_lines, "is stalled: automatic migrations are paused").await;
     kill_process(Pid::from_raw(waiting.id().unwrap().try_into().unwrap()).unwrap(), Signal::INT).unwrap();
-    read_until(&mut said, "the drain continues").await;
+    read_until(&mut stderr_lines, "the drain continues").await;
     assert_eq!(waiting.wait().await.unwrap().code(), Some(3));
     for node in world.cluster.running() {
         world
@@ -71,7 +71,7 @@ async fn a_drain_that_stands_still_says_why_outlasts_ctrl_c_and_ends_with_its_re
             )
             .await;
     }
-    world.mend("drain_stalled").await;
+    world.run_remedy("drain_stalled").await;
     world.until(&format!("nodes drain {name} --wait"), 0, &["it is safe to stop it"]).await;
     assert_eq!(world.until(&format!("shards list --node {name} -o name"), 0, &[]).await, "");
     world.until(&format!("shards explain 7 --node {name}"), 0, &["Why it is not on", "drained"]).await;
@@ -94,7 +94,7 @@ async fn a_node_that_came_back_in_another_rack_is_named_although_nothing_has_to_
     assert_eq!(world.until("shards list --rack r9 -o name", 0, &[]).await.lines().count(), 8);
     assert_eq!(world.until("shards list --rack r9 --zone z -o name", 0, &[]).await, "");
     world.until("nodes set d1 --label confirms=nothing", 0, &[]).await;
-    world.mend("place_changed").await;
+    world.run_remedy("place_changed").await;
     world.reason("place_changed", false).await;
     assert_eq!(world.json("nodes show d1").await["rack"], odd);
 }
@@ -115,11 +115,11 @@ async fn status_counts_each_vector_once_through_any_control_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_watermark_holds_for_a_disk_that_no_option_has_named() {
+async fn watermark_applies_to_a_disk_without_a_configured_capacity() {
     let world = World::start(1, 3).await;
     let node = world.json("nodes show d1").await;
     assert!(node["disk_total_bytes"].as_u64() > node["disk_free_bytes"].as_u64(), "{node}");
-    // The same disk for any machine: a node that reports as the library does.
+    // A scripted node reports its disk as the library does, so the figures are the same on any machine.
     let api = world.cluster.any();
     let joined: Value = api
         .put_as("/v1/nodes/full", &json!({"addr": "127.0.0.1:1", "store_id": "s", "capacity": 0}))
@@ -137,14 +137,14 @@ async fn the_watermark_holds_for_a_disk_that_no_option_has_named() {
 async fn a_data_node_without_a_lease_is_ready_only_if_it_keeps_serving() {
     let mut world = World::start(1, 3).await;
     let api = world.nodes[0].api();
-    let answers = async |status: u16| {
+    let responses = async |status: u16| {
         wait_for("the probe", DEADLINE, async || {
-            let answer = api.get("/readyz").await?;
-            if answer.status == status { Ok(()) } else { Err(format!("{answer:?}")) }
+            let response = api.get("/readyz").await?;
+            if response.status == status { Ok(()) } else { Err(format!("{response:?}")) }
         })
         .await;
     };
-    answers(200).await;
+    responses(200).await;
     world
         .until(
             &format!("status --url {}", world.nodes[0].addr()),
@@ -161,7 +161,7 @@ async fn a_data_node_without_a_lease_is_ready_only_if_it_keeps_serving() {
     };
     world.cluster.kill(0);
     has_lease(0).await;
-    answers(200).await;
+    responses(200).await;
     world.cluster.spawn(0);
     world.until("settings set without_quorum=stop", 0, &[]).await;
     has_lease(1).await;
@@ -175,7 +175,7 @@ async fn a_data_node_without_a_lease_is_ready_only_if_it_keeps_serving() {
         .await;
     }
     world.cluster.kill(0);
-    answers(503).await;
+    responses(503).await;
     has_lease(0).await;
 }
 

@@ -50,7 +50,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollback_of_the_control_node_past_a_split_voids_no_copy() {
+async fn rollback_of_the_control_node_past_a_split_discards_no_copy() {
     let mut world = World::with_one_shard().await;
     world.copy_control_node();
     world.until("shards split 0 --wait", 0, &[]).await;

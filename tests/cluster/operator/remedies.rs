@@ -36,7 +36,7 @@ const FOLDERS: [(&str, Printer); 9] = [
 /// Flags and names of other software.
 const FOREIGN: [&str; 2] = ["--ulimit", "close_notify"];
 
-/// What exists.
+/// The commands, flags, routes and identifiers that exist.
 struct Known {
     grammar: clap::Command,
     data_node_help: String,
@@ -129,7 +129,7 @@ impl Known {
         Self { grammar, data_node_help: help(None), file_commands_help, names }
     }
 
-    /// What `message` names that does not exist.
+    /// Returns the things that `message` names but that don't exist.
     fn missing(&self, message: &str, printer: Printer) -> Vec<String> {
         let (mut missing, mut prose) = (Vec::new(), String::new());
         for (index, part) in message.split('`').enumerate() {
@@ -188,7 +188,7 @@ impl Known {
             .collect()
     }
 
-    /// Whether it looks like a variable of the environment, a field or a key of the policy, and is none.
+    /// Whether it looks like an environment variable, a field or a policy key, but doesn't exist.
     fn is_unknown_name(&self, word: &str) -> bool {
         if let Some(option) = word.strip_prefix(ENV_PREFIX).filter(|option| !option.is_empty()) {
             let is_option = OPTIONS.iter().any(|known| known.key.replace('-', "_").to_uppercase() == option);
@@ -200,7 +200,7 @@ impl Known {
     }
 }
 
-/// Each `METHOD /path` that is no route of a control node.
+/// Returns each `METHOD /path` that is not a route of a control node.
 fn missing_routes(message: &str) -> Vec<String> {
     let words: Vec<&str> = message.split([' ', '`', '(', ')', ',', ';', '?', '\n']).collect();
     let is_route = |method: &str, path: &str| {

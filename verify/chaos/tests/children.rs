@@ -19,9 +19,9 @@ fn a_child_is_killed_with_its_parent() {
         let stat = std::fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_default();
         stat.contains(") Z ")
     };
-    let wait = |what: &str, look: &dyn Fn() -> bool| {
+    let wait = |what: &str, poll: &dyn Fn() -> bool| {
         for _ in 0..2_000 {
-            if look() {
+            if poll() {
                 return;
             }
             std::thread::sleep(Duration::from_millis(5));

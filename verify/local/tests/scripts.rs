@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 
-/// Half a minute: far more than anything here takes.
-const LOOKS: u32 = 3_000;
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The polls of a wait. They take half a minute, which is far longer than any condition here needs.
+const POLLS: u32 = 3_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A script whose program starts a node, and then runs `$THEN`. The node is ready once its command line names the directory.
 const SCRIPT: &str = r#"
@@ -34,7 +34,7 @@ const SCRIPT: &str = r#"
     '
 "#;
 
-/// A script under way.
+/// A running script.
 struct Script {
     child: Child,
     folder: tempfile::TempDir,
@@ -44,12 +44,12 @@ impl Script {
     /// `rest` is what the script does after its program.
     fn start(then: &str, rest: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        // Whoever runs the tests in the background has them ignore SIGINT or SIGHUP, which a shell could not undo.
+        // Tests that run in the background inherit an ignored SIGINT or SIGHUP, which a shell could not undo.
         let child = Command::new("env")
             .args(["--default-signal=INT,HUP", "bash", "-c", &format!("{SCRIPT}{rest}")])
             .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
             .env("THEN", then)
-            // Another spelling than that of the folder's canonical form, which nodes have in their command lines.
+            // This differs from the directory's canonical path, which nodes have in their command lines.
             .env("TMPDIR", format!("{}/.", folder.path().display()))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -59,7 +59,7 @@ impl Script {
         Self { child, folder }
     }
 
-    /// The folder that the script made, once its node runs.
+    /// Waits until the node runs, and returns the script's work directory.
     fn work(&self) -> PathBuf {
         let mut found = None;
         wait_for("the node to run", || {
@@ -74,7 +74,7 @@ impl Script {
         Pid::from_child(&self.child)
     }
 
-    /// Waits until the script has ended, and so has its node. Says how it ended, and whether its files are gone.
+    /// Waits until the script and its node have exited. Returns the exit code, and whether the script's files are gone.
     fn assert_leaves_no_node(&mut self, node: Pid) -> (Option<i32>, bool) {
         let mut ended = None;
         wait_for("the script to end", || {
@@ -88,7 +88,7 @@ impl Script {
 }
 
 impl Drop for Script {
-    /// Also where a test fails.
+    /// Stops the script even if the test fails.
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             kill_process(self.pid(), Signal::TERM).ok();
@@ -97,14 +97,14 @@ impl Drop for Script {
     }
 }
 
-fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
-    for _ in 0..LOOKS {
-        if is_so() {
+fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
+    for _ in 0..POLLS {
+        if condition() {
             return;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    panic!("waited in vain for {what}");
+    panic!("timed out waiting for {what}");
 }
 
 fn node_in(work: &Path) -> Pid {
@@ -112,14 +112,14 @@ fn node_in(work: &Path) -> Pid {
     Pid::from_raw(text.trim().parse().unwrap()).unwrap()
 }
 
-/// One that nobody has waited for yet is dead all the same.
+/// A zombie counts as dead.
 fn is_running(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
     test_kill_process(pid).is_ok() && !stat.is_ok_and(|stat| stat.contains(") Z "))
 }
 
 #[test]
-fn a_signal_to_the_script_alone_ends_program_and_nodes() {
+fn signal_to_the_script_alone_stops_program_and_nodes() {
     for signal in [Signal::TERM, Signal::HUP, Signal::INT] {
         let mut script = Script::start("sleep 1000", "");
         let node = node_in(&script.work());
@@ -145,9 +145,9 @@ fn a_signal_right_after_the_start_ends_the_program() {
 }
 
 #[test]
-fn a_second_ctrl_c_does_not_stop_the_cleaning_up() {
+fn second_ctrl_c_does_not_interrupt_the_cleanup() {
     let slow = r#"
-        trap ': >"$work/told"' TERM
+        trap ': >"$work/signalled"' TERM
         : >"$work/trapped"
         until [ -e "$work/end" ]; do sleep 0.02; done
     "#;
@@ -156,7 +156,7 @@ fn a_second_ctrl_c_does_not_stop_the_cleaning_up() {
     let node = node_in(&work);
     wait_for("the program to trap SIGTERM", || work.join("trapped").exists());
     kill_process_group(script.pid(), Signal::INT).unwrap();
-    wait_for("the program to be told to end", || work.join("told").exists());
+    wait_for("the program to receive SIGTERM", || work.join("signalled").exists());
     kill_process_group(script.pid(), Signal::INT).unwrap();
     fs::write(work.join("end"), "").unwrap();
     assert_eq!(script.assert_leaves_no_node(node), (Some(130), true));
@@ -172,14 +172,14 @@ fn a_program_that_fails_or_is_killed_leaves_logs_and_no_node() {
 }
 
 #[test]
-fn a_failing_line_of_the_script_ends_them_too() {
+fn failing_line_of_the_script_stops_the_nodes() {
     let mut script = Script::start("exit 0", "false\nstatus=0");
     let node = node_in(&script.work());
     assert_eq!(script.assert_leaves_no_node(node), (Some(1), false));
 }
 
 #[test]
-fn nodes_that_are_to_be_kept_run_on_where_all_went_well() {
+fn kept_nodes_keep_running_after_a_success() {
     let mut script = Script::start("exit 0", "keep=--keep status=0");
     let node = node_in(&script.work());
     let ended = script.child.wait().unwrap();

@@ -37,10 +37,10 @@ impl Cluster {
 
     /// Reads `point(0)` through `node`, and returns the node that served the read.
     async fn served_by(&self, node: &str, consistency: &str) -> String {
-        let answer = self.get_point(node, &format!("consistency={consistency}")).send().await.unwrap();
-        assert_eq!(answer.status(), 200, "{}", answer.text().await.unwrap());
-        let served_by = answer.headers()["x-served-by"].to_str().unwrap().to_owned();
-        assert_eq!(answer.json::<IdPoint>().await.unwrap(), point(0));
+        let response = self.get_point(node, &format!("consistency={consistency}")).send().await.unwrap();
+        assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
+        let served_by = response.headers()["x-served-by"].to_str().unwrap().to_owned();
+        assert_eq!(response.json::<IdPoint>().await.unwrap(), point(0));
         served_by
     }
 
@@ -53,8 +53,8 @@ impl Cluster {
 
     async fn until_metric(&self, node: &str, ending: &str) {
         for _ in 0..1_500 {
-            let answer = self.http.get(self.url(node, "/metrics")).send().await.unwrap();
-            if answer.text().await.unwrap().lines().any(|line| line.ends_with(ending)) {
+            let response = self.http.get(self.url(node, "/metrics")).send().await.unwrap();
+            if response.text().await.unwrap().lines().any(|line| line.ends_with(ending)) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

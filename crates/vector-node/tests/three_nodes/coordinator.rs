@@ -68,12 +68,12 @@ async fn pass_on(State(front): State<Front>, request: Request) -> Response {
         Ok(answer) if answer.status().is_success() && sources_at.is_some() => {
             let body = Body::from_stream(answer.into_body());
             let bytes = axum::body::to_bytes(body, MAX_BODY_BYTES).await.unwrap();
-            let mut told: AssignmentsResponse = serde_json::from_slice(&bytes).unwrap();
-            let migrations = told.assignments.iter_mut().filter_map(|held| held.migration.as_mut());
+            let mut reported: AssignmentsResponse = serde_json::from_slice(&bytes).unwrap();
+            let migrations = reported.assignments.iter_mut().filter_map(|held| held.migration.as_mut());
             for source in migrations.filter_map(|migration| migration.source.as_mut()) {
                 source.addr = sources_at.clone().unwrap();
             }
-            axum::Json(told).into_response()
+            axum::Json(reported).into_response()
         }
         Ok(answer) => answer.map(Body::from_stream),
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),

@@ -9,16 +9,16 @@ async fn a_batch_of_ids_is_deleted_through_any_node_with_one_request() {
     let cluster = Cluster::start_for_load().await;
     cluster.write("d1", (0..1_000).map(point).collect()).await;
     let ids = |numbers: std::ops::Range<usize>| numbers.map(|n| point(n).id).collect::<Vec<_>>();
-    let answer = cluster.post("d2", "/v1/delete", &json!({ "ids": ids(0..990) })).await;
-    assert_eq!(answer, (200, json!({"deleted": 990})));
+    let response = cluster.post("d2", "/v1/delete", &json!({ "ids": ids(0..990) })).await;
+    assert_eq!(response, (200, json!({"deleted": 990})));
     for node in NODES {
         assert_eq!(cluster.search(node, point(7).vector, 1_000).await.len(), 10, "{node}");
         assert_eq!(cluster.read(node, &path_of(7)).await, None);
         assert_eq!(cluster.read(node, &path_of(990)).await, Some(point(990)));
     }
     // As with a single delete, an id that does not exist is not an error.
-    let answer = cluster.post("d3", "/v1/delete", &json!({"ids": ["none", point(990).id, "none"]})).await;
-    assert_eq!(answer, (200, json!({"deleted": 3})));
+    let response = cluster.post("d3", "/v1/delete", &json!({"ids": ["none", point(990).id, "none"]})).await;
+    assert_eq!(response, (200, json!({"deleted": 3})));
     assert_eq!(cluster.read("d1", &path_of(990)).await, None);
     let named = json!({"ids": [point(991).id], "shard": 1});
     assert_eq!(
@@ -40,8 +40,8 @@ async fn invalid_batch_is_rejected_and_deletes_nothing() {
         (json!({"ids": [kept, "x".repeat(513)]}), 422, "1 to 512 bytes"),
         (json!({"ids": vec![&kept; 10_001]}), 422, "10000 ids"),
     ] {
-        let (told, problem) = cluster.post("d2", "/v1/delete", &body).await;
-        assert_eq!(told, status, "{problem}");
+        let (reported, problem) = cluster.post("d2", "/v1/delete", &body).await;
+        assert_eq!(reported, status, "{problem}");
         assert!(problem["detail"].as_str().unwrap().contains(named), "{problem}");
     }
     assert_eq!(cluster.read("d3", &path_of(0)).await, Some(point(0)));

@@ -17,9 +17,9 @@ const MAX_VALUE_BYTES: usize = ruvector_cluster_data_node::node::MAX_VALUE_BYTES
 fn send_then_read(addr: &str, path: &str, body: &[u8]) -> String {
     let mut stream = begin(addr, path, body.len());
     stream.write_all(body).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 fn begin(addr: &str, path: &str, length: usize) -> TcpStream {
@@ -64,14 +64,14 @@ async fn oversized_body_gets_413_after_it_is_fully_sent() {
     let cluster = Cluster::start().await;
     let addr = cluster.nodes["d1"].addr.clone();
     for path in ["/v1/vectors", "/v1/search", "/peer/v1/shards/0/writes", "/peer/v1/shards/0/messages"] {
-        let answer = {
+        let response = {
             let addr = addr.clone();
             tokio::task::spawn_blocking(move || send_then_read(&addr, path, &vec![b' '; 65 * MIB]))
                 .await
                 .unwrap()
         };
-        assert!(answer.starts_with("HTTP/1.1 413 "), "{path}: {answer}");
-        assert!(answer.contains(&(64 * MIB).to_string()), "{path}: {answer}");
+        assert!(response.starts_with("HTTP/1.1 413 "), "{path}: {response}");
+        assert!(response.contains(&(64 * MIB).to_string()), "{path}: {response}");
     }
     cluster.write("d1", vec![point(1)]).await;
 }
@@ -87,9 +87,9 @@ async fn large_bodies_over_memory_budget_get_429_and_small_ones_pass() {
     };
     // The two announced lengths count against the budget only once their headers have been read.
     let refused = loop {
-        let answer = write().await.unwrap();
-        if !answer.starts_with("HTTP/1.1 200 ") {
-            break answer.to_ascii_lowercase();
+        let response = write().await.unwrap();
+        if !response.starts_with("HTTP/1.1 200 ") {
+            break response.to_ascii_lowercase();
         }
     };
     assert!(refused.starts_with("http/1.1 429 ") && refused.contains("retry-after: 1"), "{refused}");
@@ -177,20 +177,20 @@ async fn unknown_fields_are_accepted_and_listed() {
     let vector = point(0).vector;
     let misspelt = json!({"points": [{"id": "a", "vector": vector, "metdata": {"price": 5}}, {"id": "b", "vector": vector}],
         "batch": 1});
-    let (status, answer) = cluster.post("d1", "/v1/vectors", &misspelt).await;
-    assert_eq!((status, &answer["written"]), (200, &json!(2)));
-    assert_eq!(answer["ignored"], json!(["batch", "points[0].metdata"]));
+    let (status, response) = cluster.post("d1", "/v1/vectors", &misspelt).await;
+    assert_eq!((status, &response["written"]), (200, &json!(2)));
+    assert_eq!(response["ignored"], json!(["batch", "points[0].metdata"]));
     assert!(cluster.read("d2", "a").await.is_some());
-    let (status, answer) =
+    let (status, response) =
         cluster.post("d1", "/v1/search", &json!({"vector": vector, "k": 2, "filtr": {}})).await;
-    assert_eq!((status, answer["results"].as_array().unwrap().len()), (200, 2));
-    assert_eq!(answer["ignored"], json!(["filtr"]));
+    assert_eq!((status, response["results"].as_array().unwrap().len()), (200, 2));
+    assert_eq!(response["ignored"], json!(["filtr"]));
     let points: Vec<Value> =
         (0..1_000).map(|n| json!({"id": format!("c{n}"), "vector": vector, "x".repeat(1_000): n})).collect();
-    let (_, answer) = cluster.post("d1", "/v1/vectors", &json!({ "points": points })).await;
-    assert_eq!(answer["written"], 1_000);
-    let ignored = answer["ignored"].as_array().unwrap();
-    assert!((1..=16).contains(&ignored.len()) && answer.to_string().len() < 4_096, "{answer}");
+    let (_, response) = cluster.post("d1", "/v1/vectors", &json!({ "points": points })).await;
+    assert_eq!(response["written"], 1_000);
+    let ignored = response["ignored"].as_array().unwrap();
+    assert!((1..=16).contains(&ignored.len()) && response.to_string().len() < 4_096, "{response}");
     let known = json!({"points": [{"id": "a", "vector": vector, "metadata": {"metdata": 1}}]});
     assert_eq!(cluster.post("d1", "/v1/vectors", &known).await, (200, json!({"written": 1})));
 }
@@ -220,25 +220,25 @@ async fn excess_searches_are_shed_without_affecting_other_requests() {
     cluster.write("d1", (0..4_000).map(point).collect()).await;
     let epochs = cluster.epochs();
     let searching = Arc::new(AtomicBool::new(true));
-    let answered = Arc::new(AtomicU64::new(0));
+    let served = Arc::new(AtomicU64::new(0));
     let searchers = (0..SEARCHERS).map(|n| {
         let (http, url) = (cluster.http.clone(), cluster.url(NODES[n % 3], "/v1/search"));
-        let (searching, answered) = (searching.clone(), answered.clone());
+        let (searching, served) = (searching.clone(), served.clone());
         tokio::spawn(async move {
             let request = SearchRequest { vector: point(n).vector, k: 10 };
             while searching.load(Ordering::SeqCst) {
-                let answer = http.post(&url).json(&request).send().await.unwrap();
-                match answer.status().as_u16() {
-                    200 => _ = answered.fetch_add(1, Ordering::SeqCst),
-                    429 => assert_eq!(answer.headers()["retry-after"], "1"),
-                    status => panic!("{status}: {}", answer.text().await.unwrap()),
+                let response = http.post(&url).json(&request).send().await.unwrap();
+                match response.status().as_u16() {
+                    200 => _ = served.fetch_add(1, Ordering::SeqCst),
+                    429 => assert_eq!(response.headers()["retry-after"], "1"),
+                    status => panic!("{status}: {}", response.text().await.unwrap()),
                 }
             }
         })
     });
     let searchers: Vec<_> = searchers.collect();
     let mut written = 0;
-    while written < 50 || answered.load(Ordering::SeqCst) < 50 {
+    while written < 50 || served.load(Ordering::SeqCst) < 50 {
         cluster.write(NODES[written % 3], vec![point(written)]).await;
         assert!(cluster.read(NODES[written % 3], &path_of(written)).await.is_some());
         written += 1;
@@ -339,8 +339,8 @@ async fn idle_connections_leave_files_for_copies_and_lock_nobody_out() {
     coordinator.found();
     let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(30)).build().unwrap();
     let request = WriteRequest { points: vec![point(0)] };
-    let answer = http.post(format!("http://{}/v1/vectors", node.addr)).json(&request).send().await.unwrap();
-    assert_eq!(answer.status(), 200, "{}", node.log());
+    let response = http.post(format!("http://{}/v1/vectors", node.addr)).json(&request).send().await.unwrap();
+    assert_eq!(response.status(), 200, "{}", node.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -359,7 +359,7 @@ async fn long_foreign_or_misdirected_request_gets_a_readable_rejection() {
         let (mut stream, body) = (TcpStream::connect(&node.addr).unwrap(), "x".repeat(16 * MIB));
         let head = format!("POST /v1/vectors HTTP/1.1\r\nhost: d1\r\nconnection: close\r\n{header}");
         write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
-        let answer = std::io::read_to_string(stream).unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(code), "{answer}");
+        let response = std::io::read_to_string(stream).unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(code), "{response}");
     }
 }

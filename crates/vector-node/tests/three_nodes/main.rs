@@ -69,7 +69,7 @@ impl Process {
         let flags = flags.iter().map(String::as_str).chain(more_flags.split_whitespace());
         let line = CommandLine::try_parse_from(["vector-node"].into_iter().chain(flags)).unwrap();
         let shutdown = CancellationToken::new();
-        let (tell, ended) = std::sync::mpsc::channel();
+        let (report_end, ended) = std::sync::mpsc::channel();
         let (stop, has_only_released_options) = (shutdown.clone(), more_flags.is_empty());
         runtime.spawn(async move {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
@@ -77,7 +77,7 @@ impl Process {
                 true => node::run_on(listener, line.options, stop).await,
                 false => node::serve(listener, line, stop).await,
             };
-            tell.send(ended).unwrap_or_default();
+            report_end.send(ended).unwrap_or_default();
         });
         Self { runtime: Some(runtime), shutdown, ended, addr }
     }
@@ -173,13 +173,13 @@ impl Cluster {
 
     async fn write(&self, node: &str, points: Vec<IdPoint>) {
         let request = WriteRequest { points };
-        let answer = self.http.post(self.url(node, "/v1/vectors")).json(&request).send().await.unwrap();
-        assert_eq!(answer.status(), 200, "{}", answer.text().await.unwrap());
+        let response = self.http.post(self.url(node, "/v1/vectors")).json(&request).send().await.unwrap();
+        assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
     }
 
     async fn post(&self, node: &str, path: &str, body: &serde_json::Value) -> (u16, serde_json::Value) {
-        let answer = self.http.post(self.url(node, path)).json(body).send().await.unwrap();
-        (answer.status().as_u16(), answer.json().await.unwrap())
+        let response = self.http.post(self.url(node, path)).json(body).send().await.unwrap();
+        (response.status().as_u16(), response.json().await.unwrap())
     }
 
     /// Like `post`, but requires success.
@@ -191,22 +191,22 @@ impl Cluster {
 
     async fn search(&self, node: &str, vector: Vec<f32>, k: usize) -> Vec<(String, f32)> {
         let request = SearchRequest { vector, k };
-        let answer = self.http.post(self.url(node, "/v1/search")).json(&request).send().await.unwrap();
-        assert_eq!(answer.status(), 200, "{}", answer.text().await.unwrap());
-        let answer: SearchResponse = answer.json().await.unwrap();
-        assert_eq!(answer.shards_searched as usize, SHARDS);
-        answer.results.into_iter().map(|found| (found.id, found.score)).collect()
+        let response = self.http.post(self.url(node, "/v1/search")).json(&request).send().await.unwrap();
+        assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
+        let response: SearchResponse = response.json().await.unwrap();
+        assert_eq!(response.shards_searched as usize, SHARDS);
+        response.results.into_iter().map(|found| (found.id, found.score)).collect()
     }
 
     async fn read(&self, node: &str, id: &str) -> Option<IdPoint> {
-        let answer = self.http.get(self.url(node, &format!("/v1/vectors/{id}"))).send().await.unwrap();
-        match answer.status().as_u16() {
+        let response = self.http.get(self.url(node, &format!("/v1/vectors/{id}"))).send().await.unwrap();
+        match response.status().as_u16() {
             200 => {
-                assert!(answer.headers().contains_key("x-shard-epoch"));
-                Some(answer.json().await.unwrap())
+                assert!(response.headers().contains_key("x-shard-epoch"));
+                Some(response.json().await.unwrap())
             }
             404 => None,
-            status => panic!("{status}: {}", answer.text().await.unwrap()),
+            status => panic!("{status}: {}", response.text().await.unwrap()),
         }
     }
 
@@ -333,14 +333,14 @@ async fn malformed_requests_are_refused_with_a_problem() {
         (r#"{"points":[{"id":"","vector":[1,2,3,4,5,6,7,8]}]}"#, 422),
         (r#"{"points":[{"id":"a","vector":[1,2,3,4,5,6,7,1e39]}]}"#, 422),
     ] {
-        let answer = write(body).await.unwrap();
-        assert_eq!(answer.status(), status, "{body}");
-        assert_eq!(answer.headers()["content-type"], "application/problem+json");
+        let response = write(body).await.unwrap();
+        assert_eq!(response.status(), status, "{body}");
+        assert_eq!(response.headers()["content-type"], "application/problem+json");
     }
     for (path, status) in [("/v1/vectors/%ff", 400), ("/v1/nothing", 404), ("/v1/search", 405)] {
-        let answer = cluster.http.get(cluster.url("d1", path)).send().await.unwrap();
-        assert_eq!(answer.status(), status, "{path}");
-        assert_eq!(answer.headers()["content-type"], "application/problem+json", "{path}");
+        let response = cluster.http.get(cluster.url("d1", path)).send().await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+        assert_eq!(response.headers()["content-type"], "application/problem+json", "{path}");
     }
     let stale = cluster
         .http
@@ -442,25 +442,25 @@ async fn counting_proxy(to: String, most: watch::Receiver<u64>) -> (String, Arc<
     let (addr, count) = (listener.local_addr().unwrap().to_string(), Arc::new(AtomicU64::new(0)));
     let counted = count.clone();
     tokio::spawn(async move {
-        while let Ok((asker, _)) = listener.accept().await {
+        while let Ok((client, _)) = listener.accept().await {
             let (to, count, mut most) = (to.clone(), counted.clone(), most.clone());
             tokio::spawn(async move {
-                let (mut from_asker, mut to_asker) = asker.into_split();
-                let Ok(answerer) = tokio::net::TcpStream::connect(to).await else { return };
-                let (mut from_answerer, mut to_answerer) = answerer.into_split();
-                let asks =
-                    tokio::spawn(async move { tokio::io::copy(&mut from_asker, &mut to_answerer).await });
+                let (mut from_client, mut to_client) = client.into_split();
+                let Ok(server) = tokio::net::TcpStream::connect(to).await else { return };
+                let (mut from_server, mut to_server) = server.into_split();
+                let requests =
+                    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
                 let mut bytes = vec![0; 64 << 10];
-                while let Ok(read @ 1..) = from_answerer.read(&mut bytes).await {
+                while let Ok(read @ 1..) = from_server.read(&mut bytes).await {
                     let passed = count.fetch_add(read as u64, Ordering::SeqCst);
                     if most.wait_for(|most| passed < *most).await.is_err() {
                         break;
                     }
-                    if to_asker.write_all(&bytes[..read]).await.is_err() {
+                    if to_client.write_all(&bytes[..read]).await.is_err() {
                         break;
                     }
                 }
-                asks.abort();
+                requests.abort();
             });
         }
     });

@@ -142,7 +142,7 @@ async fn resume_waits_for_a_node_that_is_back_with_an_empty_or_an_older_disk() {
         world.nodes[2].kill();
         world.nodes[2].wipe();
         std::fs::rename(next, &disk).unwrap();
-        // The leader must not answer from the heartbeats of the previous process.
+        // The leader must not rely on the heartbeats of the previous process.
         world.cluster.kill(0);
         world.cluster.spawn(0);
     }
