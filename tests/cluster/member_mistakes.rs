@@ -22,7 +22,7 @@ async fn members(api: &Api) -> Vec<Value> {
 /// Posts a request, and requires a rejection with this status and code, whose detail contains all these words.
 async fn refused(api: &Api, path: &str, body: &Value, (status, code): (u16, &str), words: &[&str]) {
     // The status is 503 while there is briefly no leader.
-    let response = wait_for("an answer", DEADLINE, async || {
+    let response = wait_for("a final response", DEADLINE, async || {
         let response = api.post(path, body).await?;
         if response.status == 503 { Err(response.body.to_string()) } else { Ok(response) }
     })
@@ -158,7 +158,7 @@ async fn invalid_membership_changes_are_rejected_and_change_nothing() {
     let (dead, other) = (format!("n{}", dead + 1), format!("n{}", other + 1));
     refused(&api, transfer, &json!({"to": dead}), (422, "invalid"), &[dead.as_str(), "does not respond"])
         .await;
-    let removed = wait_for("an answer", DEADLINE, async || {
+    let removed = wait_for("a final response", DEADLINE, async || {
         let response = api.send("DELETE", &format!("/v1/members/{other}"), &[], None).await?;
         if response.status == 503 { Err(response.body.to_string()) } else { Ok(response) }
     })

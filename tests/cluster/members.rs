@@ -171,7 +171,7 @@ async fn a_voter_becomes_a_learner_and_votes_again_also_when_it_leads() {
 async fn keys_of_additions_hold(api: &Api, removed: &Value) {
     let keyed = async |method: &str, path: &str, key: &str, body: Option<&Value>| {
         // The status is 503 while there is briefly no leader. With the key, a retry is the same request.
-        let response = wait_for("an answer", DEADLINE, async || {
+        let response = wait_for("a final response", DEADLINE, async || {
             let response = api.send(method, path, &[("Idempotency-Key", key)], body).await?;
             if [503, 504].contains(&response.status) { Err(response.body.to_string()) } else { Ok(response) }
         })

@@ -32,8 +32,8 @@ impl Way for HttpTransport {
         let response =
             response.map_err(|e| if e.may_be_delivered() { NoReply::Silence } else { NoReply::Refused })?;
         let response = http::Response::from(response).map(|body| {
-            let pieces = http_body_util::BodyDataStream::new(body);
-            pieces.map(|piece| piece.map_err(|_| NoReply::Silence)).boxed()
+            let chunks = http_body_util::BodyDataStream::new(body);
+            chunks.map(|chunk| chunk.map_err(|_| NoReply::Silence)).boxed()
         });
         Ok(response)
     }

@@ -18,9 +18,9 @@ use tokio::time::Instant;
 use crate::api::{self, HttpTransport};
 use crate::disk::SmallDisk;
 use crate::keys::Depths;
-use crate::links::{End, Links};
+use crate::links::{Endpoint, Links};
 use crate::process::NodeProcess;
-use crate::run::Task;
+use crate::run::RunConfig;
 use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::trace::Trace;
@@ -30,9 +30,9 @@ pub(crate) const SHARDS: u32 = 8;
 /// Data node timeouts. They are shorter than the defaults, so that the longest pauses outlast a lease.
 const FLAGS: &[&str] = &["--failure-timeout", "2500ms", "--heartbeat-interval", "300ms"];
 /// How long the cluster may take to recover after all faults are healed, even on a busy machine.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(60);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the simulated operator retries a membership change.
-pub(crate) const OPERATOR: Duration = Duration::from_secs(40);
+pub(crate) const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What a control node logs when it has opened its files.
 const OPENED: &str = " listening node=";
@@ -61,7 +61,7 @@ struct Node {
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) links: Links,
-    pub(crate) task: Task,
+    pub(crate) config: RunConfig,
     pub(crate) api: Api<HttpTransport>,
     pub(crate) recorder: Recorder,
     /// The client addresses of the current members.
@@ -76,18 +76,18 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Allocates names, ports and links, also for `spares` control nodes that may join later. Starts no process.
-    pub(crate) async fn prepare(task: Task, spares: usize, recorder: Recorder) -> Result<Self> {
-        let count = task.control_nodes + spares;
+    pub(crate) async fn prepare(config: RunConfig, spares: usize, recorder: Recorder) -> Result<Self> {
+        let count = config.control_nodes + spares;
         let nodes: Vec<Node> = (0..count)
             .map(|n| {
                 let (name, ports) = (format!("n{}", n + 1), PortPair::reserve());
-                let process = NodeProcess::new(&name, &task.work);
+                let process = NodeProcess::new(&name, &config.work);
                 let info = NodeInfo { name, addr: ports.addr(), run: Arc::default() };
-                let is_member = n < task.control_nodes;
+                let is_member = n < config.control_nodes;
                 Node { info, ports, proxy: PortPair::reserve(), process, is_member }
             })
             .collect();
-        let end = |node: &Node| End {
+        let end = |node: &Node| Endpoint {
             name: node.info.name.clone(),
             peer_port: node.ports.port + 1_000,
             proxy_port: node.proxy.port,
@@ -99,7 +99,7 @@ impl Cluster {
         let cluster = Self {
             nodes,
             links,
-            task,
+            config,
             api,
             recorder,
             addrs,
@@ -138,7 +138,7 @@ impl Cluster {
         let name = &self.nodes[node].info.name;
         match &self.disk {
             Some(disk) if node == ON_SMALL_DISK => disk.dir().join(name),
-            _ => self.task.work.join(name),
+            _ => self.config.work.join(name),
         }
     }
 
@@ -165,7 +165,7 @@ impl Cluster {
 
     /// Returns the command `server` with its flags.
     pub(crate) fn args(&self, node: usize) -> Vec<String> {
-        let seeds: Vec<String> = (0..self.task.control_nodes).map(|n| self.addr(n)).collect();
+        let seeds: Vec<String> = (0..self.config.control_nodes).map(|n| self.addr(n)).collect();
         let mut args: Vec<String> = vec!["server".to_owned()];
         args.extend(flags::control_node(
             &self.name(node),
@@ -176,7 +176,7 @@ impl Cluster {
         args.extend(["--peer-advertise".to_owned(), self.nodes[node].proxy.addr()]);
         args.extend(["--num-shards".to_owned(), SHARDS.to_string()]);
         args.extend(FLAGS.iter().map(|flag| (*flag).to_owned()));
-        args.extend(self.task.flags.iter().cloned());
+        args.extend(self.config.flags.iter().cloned());
         args
     }
 
@@ -186,7 +186,7 @@ impl Cluster {
             return Ok(());
         }
         let args = self.args(node);
-        let program = &self.task.programs[node % self.task.programs.len()];
+        let program = &self.config.programs[node % self.config.programs.len()];
         let pid = self.nodes[node].process.start(program, &args)?;
         self.log(&format!("start {}", self.name(node)));
         self.links.set_pid(node, pid);
@@ -279,7 +279,7 @@ impl Cluster {
 
     /// Waits until every member serves linearizable reads, all agree on the leader and term, and all are voters. On a timeout,
     /// records a violation that says what is missing.
-    pub(crate) async fn wait_until_it_serves(&mut self) -> bool {
+    pub(crate) async fn wait_until_serving(&mut self) -> bool {
         let started = Instant::now();
         loop {
             let missing = match self.serves().await {
@@ -287,8 +287,8 @@ impl Cluster {
                 Err(missing) => missing,
             };
             self.check_processes();
-            if started.elapsed() > RECOVERY {
-                let detail = format!("{RECOVERY:?} after all faults were healed: {missing}");
+            if started.elapsed() > RECOVERY_TIMEOUT {
+                let detail = format!("{RECOVERY_TIMEOUT:?} after all faults were healed: {missing}");
                 self.recorder.violation("the cluster recovers after faults are healed", detail);
                 return false;
             }
@@ -344,7 +344,7 @@ impl Cluster {
         let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/v1/members/{}", self.name(node))) };
         // `not_found` also counts: an earlier attempt may have succeeded without a response.
         let gone = |reply: &Reply| reply.status == 200 || reply.code() == "not_found";
-        self.retry_until(&ask, OPERATOR, gone).await.map(drop)
+        self.retry_until(&ask, MEMBERSHIP_TIMEOUT, gone).await.map(drop)
     }
 
     pub(crate) fn process(&mut self, node: usize) -> &mut NodeProcess {

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 const SIZE: &str = "size=176m";
 /// The file that fills the remaining space.
 const BALLAST: &str = "ballast";
-static PIECE: [u8; 64 << 10] = [0; 64 << 10];
+static CHUNK: [u8; 64 << 10] = [0; 64 << 10];
 
 /// A mounted tmpfs; unmounted when it is dropped.
 pub(crate) struct SmallDisk {
@@ -39,7 +39,7 @@ impl SmallDisk {
     pub(crate) fn fill(&self, left: u64) -> bool {
         let path = self.dir.join(BALLAST);
         let Ok(mut file) = File::create(&path) else { return false };
-        while file.write_all(&PIECE).is_ok() {}
+        while file.write_all(&CHUNK).is_ok() {}
         let size = file.metadata().map(|data| data.len()).unwrap_or(0);
         file.set_len(size.saturating_sub(left)).is_ok()
     }

@@ -156,7 +156,7 @@ pub(crate) struct Faults {
     pub(crate) cuts: Option<usize>,
     /// The shards that may be migrated, including those that a requested split will create.
     shards: Vec<ShardId>,
-    numbered: u64,
+    last_key: u64,
 }
 
 impl Faults {
@@ -171,7 +171,7 @@ impl Faults {
             served_with_broken_links: 0,
             cuts: None,
             shards: (0..SHARDS).map(ShardId).collect(),
-            numbered: 0,
+            last_key: 0,
         }
     }
 
@@ -191,7 +191,7 @@ impl Faults {
             Kind::Cut => self.cut(cluster).await,
             Kind::OneWay => self.one_way(cluster),
             Kind::Isolate => self.isolate(cluster),
-            Kind::Partial => self.part(cluster).await,
+            Kind::Partial => self.partition_leader(cluster).await,
             Kind::DiskFull => self.fill_disk(cluster).await?,
             Kind::Transfer => self.transfer(cluster).await,
             Kind::Move => self.move_shards(cluster, &mut Vec::new()).await,
@@ -327,7 +327,7 @@ impl Faults {
 
     /// Partially partitions the leader, so that it reaches only one other node. With five voters it then has no quorum, and must
     /// not keep that node from voting for another candidate.
-    async fn part(&self, cluster: &Cluster) -> bool {
+    async fn partition_leader(&self, cluster: &Cluster) -> bool {
         let Some(leader) = cluster.leader().await else { return false };
         let others: Vec<usize> = cluster.members().into_iter().filter(|node| *node != leader).collect();
         let Some(reached) = self.rng.pick(&others).copied() else { return false };
@@ -376,12 +376,12 @@ impl Faults {
     async fn move_shards(&mut self, cluster: &Cluster, requested: &mut Vec<ShardId>) -> bool {
         let mut moved = false;
         for _ in 0..self.rng.between(1, 4) {
-            self.numbered += 1;
+            self.last_key += 1;
             let Some(&shard) = self.rng.pick(&self.shards) else { break };
             requested.push(shard);
             let to = format!("d{}", self.rng.between(1, 4));
             let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
-            let ask = Ask { key: Some(format!("move-{}", self.numbered)), ..ask };
+            let ask = Ask { key: Some(format!("move-{}", self.last_key)), ..ask };
             let Some(node) = self.any(cluster) else { break };
             moved |= cluster.api.ask(&cluster.addr(node), &ask).await.is_ok_and(|reply| reply.status == 202);
         }

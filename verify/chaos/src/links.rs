@@ -64,11 +64,11 @@ struct Flow {
 }
 
 /// Maximum number of chunks in flight in one direction of a connection.
-const PIECES: usize = 256;
-const PIECE_BYTES: usize = 64 << 10;
+const MAX_CHUNKS: usize = 256;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A node as the proxy sees it.
-pub(crate) struct End {
+pub(crate) struct Endpoint {
     pub(crate) name: String,
     /// The port of its real peer listener.
     pub(crate) peer_port: u16,
@@ -86,7 +86,7 @@ pub(crate) struct Links {
 }
 
 struct Shared {
-    ends: Vec<End>,
+    endpoints: Vec<Endpoint>,
     trace: Trace,
     /// By sender, then receiver.
     links: Vec<Vec<watch::Sender<Link>>>,
@@ -94,34 +94,34 @@ struct Shared {
 }
 
 impl Links {
-    /// Starts a proxy for each of `ends`. All links start open.
-    pub(crate) async fn listen(ends: Vec<End>, trace: Trace) -> Result<Self> {
-        let row = || ends.iter().map(|_| watch::Sender::new(Link::Open)).collect();
-        let links = ends.iter().map(|_| row()).collect();
+    /// Starts a proxy for each of `endpoints`. All links start open.
+    pub(crate) async fn listen(endpoints: Vec<Endpoint>, trace: Trace) -> Result<Self> {
+        let row = || endpoints.iter().map(|_| watch::Sender::new(Link::Open)).collect();
+        let links = endpoints.iter().map(|_| row()).collect();
         let (mut listeners, mut gossip) = (Vec::new(), Vec::new());
-        for end in &ends {
+        for end in &endpoints {
             let addr = loopback(end.proxy_port);
             listeners.push(TcpListener::bind(addr).await.context("the proxy cannot listen")?);
             gossip.push(UdpSocket::bind(addr).await.context("the proxy cannot listen")?);
         }
-        let shared = Arc::new(Shared { ends, trace, links, gossip });
+        let shared = Arc::new(Shared { endpoints, trace, links, gossip });
         let mut tasks = JoinSet::new();
         for (to, listener) in listeners.into_iter().enumerate() {
             tasks.spawn(accept(listener, to, shared.clone()));
-            tasks.spawn(pass_gossip(to, shared.clone()));
+            tasks.spawn(forward_gossip(to, shared.clone()));
         }
         Ok(Self { shared, _tasks: tasks })
     }
 
     /// Records the process id of `node`.
     pub(crate) fn set_pid(&self, node: usize, pid: u32) {
-        self.shared.ends[node].pid.store(pid, Ordering::Relaxed);
+        self.shared.endpoints[node].pid.store(pid, Ordering::Relaxed);
     }
 
     /// Sets the state of one link.
     pub(crate) fn set(&self, from: usize, to: usize, link: Link) {
-        let Shared { ends, trace, .. } = &*self.shared;
-        trace.log(&format!("link {} -> {}: {link:?}", ends[from].name, ends[to].name));
+        let Shared { endpoints, trace, .. } = &*self.shared;
+        trace.log(&format!("link {} -> {}: {link:?}", endpoints[from].name, endpoints[to].name));
         self.shared.links[from][to].send_replace(link);
     }
 
@@ -150,17 +150,17 @@ async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Sha
     // A node measures packet loss with many connections that send nothing. Looking each up in /proc would slow down
     // all links, which makes the nodes measure more. On real connections, the client sends first.
     let Ok(1..) = stream.peek(&mut [0]).await else { return };
-    let pids: Vec<u32> = shared.ends.iter().map(|end| end.pid.load(Ordering::Relaxed)).collect();
-    let proxy_port = shared.ends[to].proxy_port;
+    let pids: Vec<u32> = shared.endpoints.iter().map(|end| end.pid.load(Ordering::Relaxed)).collect();
+    let proxy_port = shared.endpoints[to].proxy_port;
     // Reading /proc blocks.
     let found = tokio::task::spawn_blocking(move || owner::owner(peer.port(), proxy_port, &pids)).await;
     // Close the connection if its process has exited or is not one of the nodes.
     let Ok(Some(from)) = found else { return };
-    let (there, mut back) = (shared.links[from][to].subscribe(), shared.links[to][from].subscribe());
-    if *there.borrow() == Link::Cut || *back.borrow_and_update() == Link::Cut {
+    let (outbound, mut inbound) = (shared.links[from][to].subscribe(), shared.links[to][from].subscribe());
+    if *outbound.borrow() == Link::Cut || *inbound.borrow_and_update() == Link::Cut {
         return;
     }
-    let Ok(target) = TcpStream::connect(loopback(shared.ends[to].peer_port)).await else { return };
+    let Ok(target) = TcpStream::connect(loopback(shared.endpoints[to].peer_port)).await else { return };
     if stream.set_nodelay(true).is_err() || target.set_nodelay(true).is_err() {
         return;
     }
@@ -168,26 +168,26 @@ async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Sha
     let rng = Chance::new(peer.port().into());
     // When one direction ends, end the other too. A half-closed connection would not look like a cut.
     tokio::select! {
-        () = pump(near_in, far_out, Flow { link: there, is_outbound: true, rng: rng.fork() }) => {}
-        () = pump(far_in, near_out, Flow { link: back, is_outbound: false, rng }) => {}
+        () = pump(near_in, far_out, Flow { link: outbound, is_outbound: true, rng: rng.fork() }) => {}
+        () = pump(far_in, near_out, Flow { link: inbound, is_outbound: false, rng }) => {}
     }
 }
 
 /// Forwards one direction of a connection until it ends or is cut.
 async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, flow: Flow) {
-    let (pieces, arriving) = mpsc::channel(PIECES);
-    tokio::join!(read(from, pieces), write(to, arriving, flow));
+    let (chunks, arriving) = mpsc::channel(MAX_CHUNKS);
+    tokio::join!(read(from, chunks), write(to, arriving, flow));
 }
 
-async fn read(mut from: OwnedReadHalf, pieces: mpsc::Sender<(Instant, Vec<u8>)>) {
-    let mut piece = vec![0; PIECE_BYTES];
+async fn read(mut from: OwnedReadHalf, chunks: mpsc::Sender<(Instant, Vec<u8>)>) {
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let read = tokio::select! {
-            read = from.read(&mut piece) => read,
-            () = pieces.closed() => return,
+            read = from.read(&mut chunk) => read,
+            () = chunks.closed() => return,
         };
         let Ok(n @ 1..) = read else { return };
-        if pieces.send((Instant::now(), piece[..n].to_vec())).await.is_err() {
+        if chunks.send((Instant::now(), chunk[..n].to_vec())).await.is_err() {
             return;
         }
     }
@@ -199,8 +199,8 @@ async fn write(mut to: OwnedWriteHalf, mut arriving: mpsc::Receiver<(Instant, Ve
             next = arriving.recv() => next,
             () = is_cut(&mut flow.link) => return,
         };
-        let Some((at, piece)) = next else { return };
-        if !may_pass(at, piece.len(), &mut flow).await || to.write_all(&piece).await.is_err() {
+        let Some((at, chunk)) = next else { return };
+        if !wait_until_forwardable(at, chunk.len(), &mut flow).await || to.write_all(&chunk).await.is_err() {
             return;
         }
     }
@@ -213,7 +213,7 @@ async fn is_cut(link: &mut watch::Receiver<Link>) {
 }
 
 /// Waits until data that arrived at `at` may be forwarded. Returns false if it never will.
-async fn may_pass(at: Instant, bytes: usize, flow: &mut Flow) -> bool {
+async fn wait_until_forwardable(at: Instant, bytes: usize, flow: &mut Flow) -> bool {
     let Flow { link, is_outbound, rng } = flow;
     loop {
         let now = *link.borrow_and_update();
@@ -241,15 +241,17 @@ async fn may_pass(at: Instant, bytes: usize, flow: &mut Flow) -> bool {
     }
 }
 
-async fn pass_gossip(to: usize, shared: Arc<Shared>) {
-    let mut datagram = vec![0; PIECE_BYTES];
+async fn forward_gossip(to: usize, shared: Arc<Shared>) {
+    let mut datagram = vec![0; CHUNK_BYTES];
     loop {
         let Ok((n, sender)) = shared.gossip[to].recv_from(&mut datagram).await else {
             // The error comes from an earlier datagram to a dead node. There is nothing to forward.
             continue;
         };
-        let Some(from) = shared.ends.iter().position(|end| end.peer_port == sender.port()) else { continue };
-        let target = loopback(shared.ends[to].peer_port);
+        let Some(from) = shared.endpoints.iter().position(|end| end.peer_port == sender.port()) else {
+            continue;
+        };
+        let target = loopback(shared.endpoints[to].peer_port);
         let link = *shared.links[from][to].borrow();
         match link {
             // Datagrams may be lost anyway, so ignore send errors.

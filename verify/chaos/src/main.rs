@@ -55,7 +55,7 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::faults::Kind;
-use crate::run::Task;
+use crate::run::RunConfig;
 use crate::settings::WithoutQuorum;
 
 /// Runs real control nodes under faults, and checks the history that their clients observe. On a violation, exits with 1 and keeps
@@ -128,7 +128,7 @@ struct Options {
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().collect();
     if args.get(1).is_some_and(|arg| arg == process::AS_CHILD) {
-        return process::become_child(&args[2..]);
+        return process::exec_as_child(&args[2..]);
     }
     let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -193,7 +193,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         secure::init(work.path())?;
     }
     let control_nodes = usize::from(options.nodes);
-    let task = Task {
+    let config = RunConfig {
         seed: options.seed.unwrap_or_else(|| SystemClock.wall_ms()),
         duration: Duration::from_secs(seconds),
         kinds,
@@ -207,11 +207,11 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     };
     let first = options.first_case as usize;
     let summary = match (options.reopen, options.sweep) {
-        (Some(cycles), _) => reopen::run(&task, cycles).await?,
-        (None, Some(cases)) => sweep::run(&task, first..first + cases as usize, &options.files).await?,
-        (None, None) => run::run(&task).await?,
+        (Some(cycles), _) => reopen::run(&config, cycles).await?,
+        (None, Some(cases)) => sweep::run(&config, first..first + cases as usize, &options.files).await?,
+        (None, None) => run::run(&config).await?,
     };
-    println!("{:<36}{}\n{summary}", "seed", task.seed);
+    println!("{:<36}{}\n{summary}", "seed", config.seed);
     let passed = summary.violations.is_empty();
     if options.keep || !passed {
         work.disable_cleanup(true);

@@ -19,10 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The monitor's statistics. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct MonitorStats(Arc<Mutex<Counted>>);
+pub(crate) struct MonitorStats(Arc<Mutex<Observations>>);
 
 #[derive(Default)]
-struct Counted {
+struct Observations {
     terms: BTreeSet<u64>,
     /// By revision: the first node seen at it, and whether another node was seen at it too.
     states: BTreeMap<u64, (u64, bool)>,
@@ -36,17 +36,17 @@ impl MonitorStats {
 
     /// Counts the revisions at which the states of two control nodes were compared.
     pub(crate) fn compared(&self) -> usize {
-        let counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        counted.states.values().filter(|(_, twice)| *twice).count()
+        let observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        observed.states.values().filter(|(_, twice)| *twice).count()
     }
 
     fn record(&self, raft_id: u64, view: &ClusterView) {
-        let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if view.leader.is_some() {
-            counted.terms.insert(view.term);
+            observed.terms.insert(view.term);
         }
         if view.state_hash.is_some() {
-            let (first, twice) = counted.states.entry(view.revision.0).or_insert((raft_id, false));
+            let (first, twice) = observed.states.entry(view.revision.0).or_insert((raft_id, false));
             *twice |= *first != raft_id;
         }
     }

@@ -138,7 +138,7 @@ impl Points {
     }
 
     /// Reads every key at every data node. All nodes must be running.
-    pub(crate) async fn read_everything_back(&self) {
+    pub(crate) async fn read_back(&self) {
         let started = Instant::now();
         for addr in self.addrs.iter() {
             for key in 0..KEYS {

@@ -23,7 +23,7 @@ pub(crate) const AS_CHILD: &str = "as-child";
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the parent-death signal and execs the program. `args` are the parent's pid, the program, and its arguments.
-pub(crate) fn become_child(args: &[String]) -> ExitCode {
+pub(crate) fn exec_as_child(args: &[String]) -> ExitCode {
     let [parent, program, rest @ ..] = args else { return ExitCode::from(2) };
     let bound = set_parent_process_death_signal(Some(Signal::KILL));
     let is_alive = getppid().is_some_and(|pid| pid.as_raw_nonzero().to_string() == *parent);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::rounds::Rounds;
-use crate::run::Task;
+use crate::run::RunConfig;
 use crate::summary::Summary;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::trace::Trace;
@@ -18,24 +18,24 @@ use ruvector_cluster_witness::{Chance, TakesDown};
 /// The node that is restarted.
 const NODE: usize = 0;
 /// Within this time, a restarted node must have every write that was acknowledged before.
-const OPENING: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs `cycles` restarts. In a single-node cluster, this directory has the only copy of the acknowledged writes.
 ///
 /// # Errors
 /// If the cluster does not come up, or a process can't be started.
-pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
-    let recorder = Recorder::new(Trace::to(&task.work.join("trace.log"))?);
-    let rng = Chance::new(task.seed);
-    let mut cluster = Cluster::prepare(task.clone(), 0, recorder.clone()).await?;
-    println!("seed {}, files in {}", task.seed, task.work.display());
+pub(crate) async fn run(config: &RunConfig, cycles: u64) -> Result<Summary> {
+    let recorder = Recorder::new(Trace::to(&config.work.join("trace.log"))?);
+    let rng = Chance::new(config.seed);
+    let mut cluster = Cluster::prepare(config.clone(), 0, recorder.clone()).await?;
+    println!("seed {}, files in {}", config.seed, config.work.display());
     cluster.heal()?;
-    cluster.wait_until_it_serves().await;
-    let mut rounds = Rounds::start(&cluster, task.clients, rng.fork()).await?;
+    cluster.wait_until_serving().await;
+    let mut rounds = Rounds::start(&cluster, config.clients, rng.fork()).await?;
     rounds.begin_round()?;
     recorder.fault_started();
-    let (mut faults, begun) = (Faults::new(rng.fork()), Instant::now());
+    let (mut faults, started) = (Faults::new(rng.fork()), Instant::now());
     for cycle in 0..cycles {
         let acknowledged = recorder.acknowledged();
         cluster.kill(NODE);
@@ -45,17 +45,17 @@ pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
             faults.sleep_into_startup().await;
             faults.killed_opening += u64::from(!cluster.has_opened(NODE));
         } else {
-            wait_until_it_has(&cluster, acknowledged).await;
+            wait_for_revision(&cluster, acknowledged).await;
             rng.wait_ms(0, 100).await;
         }
         if recorder.has_violation() {
             break;
         }
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     cluster.heal()?;
     let mut found = recorder.snapshot().violations;
-    if cluster.wait_until_it_serves().await {
+    if cluster.wait_until_serving().await {
         found = rounds.end_round(&mut cluster).await?;
     }
     let mut summary = Summary::of(recorder.snapshot(), &faults, &rounds.stats, found, Vec::new(), took);
@@ -63,7 +63,7 @@ pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
     Ok(summary)
 }
 
-async fn wait_until_it_has(cluster: &Cluster, acknowledged: u64) {
+async fn wait_for_revision(cluster: &Cluster, acknowledged: u64) {
     let started = Instant::now();
     loop {
         let seen = match cluster.view(NODE).await {
@@ -71,8 +71,8 @@ async fn wait_until_it_has(cluster: &Cluster, acknowledged: u64) {
             Ok(view) => format!("at revision {}, but {acknowledged} was acknowledged", view.revision),
             Err(error) => error,
         };
-        if started.elapsed() > OPENING {
-            let detail = format!("{OPENING:?} after its start: {seen}");
+        if started.elapsed() > RESTART_TIMEOUT {
+            let detail = format!("{RESTART_TIMEOUT:?} after its start: {seen}");
             cluster.recorder.violation("a restarted node has every acknowledged write", detail);
             return;
         }

@@ -91,7 +91,7 @@ impl Rounds {
         let mut watches = Vec::new();
         for stream in 1..=WATCHERS {
             let mut watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
-            if cluster.task.has_mixed_control_nodes() {
+            if cluster.config.has_mixed_control_nodes() {
                 watcher.reword = crate::text::stored::reword_stored;
             }
             watches.push(watcher.record.clone());
@@ -101,7 +101,7 @@ impl Rounds {
         tasks.spawn(monitor::run(cluster.infos(), api::api()?, recorder, stats.clone()));
         let vectors = cluster.vectors.as_ref().map(VectorNodes::addrs);
         let mut cold = None;
-        if let Some(addrs) = vectors.clone().filter(|_| cluster.task.splits_shards()) {
+        if let Some(addrs) = vectors.clone().filter(|_| cluster.config.splits_shards()) {
             let points = ColdPoints::write(addrs, cluster.recorder.clone()).await?;
             tasks.spawn(points.clone().run(rng.fork()));
             cold = Some(points);
@@ -160,14 +160,14 @@ impl Rounds {
     pub(crate) async fn end_round(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {
         std::mem::take(&mut self.workload).stop().await?;
         cluster.recorder.clients_paused();
-        self.read_everything_back(cluster).await?;
+        self.read_back(cluster).await?;
         // Reading back writes too, and the checks below can take long.
         cluster.recorder.clients_paused();
         if let Some(cold) = &self.cold {
             cold.read_back().await;
         }
         if let Some(points) = &self.points {
-            points.read_everything_back().await;
+            points.read_back().await;
             let ask = Ask::get("/v1/health");
             let health = cluster.retry_until(&ask, TIMEOUT, |reply| reply.body["status"] == "healthy").await;
             if let Err(why) = health {
@@ -199,7 +199,7 @@ impl Rounds {
         Ok(tokio::task::spawn_blocking(move || checkers::check_all(&history)).await?)
     }
 
-    async fn read_everything_back(&mut self, cluster: &mut Cluster) -> Result<()> {
+    async fn read_back(&mut self, cluster: &mut Cluster) -> Result<()> {
         for node in cluster.members() {
             let started = Instant::now();
             // Use a new client for each attempt, since a client whose request timed out may not know its effect.

@@ -24,7 +24,7 @@ const MAX_ROUND: Duration = Duration::from_secs(300);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// The typical duration of an outage of all control nodes, including the checks before and after it.
-const OUTAGE_TAKES: Duration = Duration::from_secs(13);
+const OUTAGE_DURATION: Duration = Duration::from_secs(13);
 
 /// Faults that an older build can't tolerate. They are skipped in a mixed-version cluster, with the reason.
 const NOT_IN_MIXED: [(Kind, &str); 2] = [
@@ -48,7 +48,7 @@ const NOT_IN_LARGE: [(Kind, &str); 2] = [
 
 /// The configuration of a run.
 #[derive(Clone)]
-pub(crate) struct Task {
+pub(crate) struct RunConfig {
     pub(crate) seed: u64,
     pub(crate) duration: Duration,
     pub(crate) kinds: Vec<Kind>,
@@ -67,7 +67,7 @@ pub(crate) struct Task {
     pub(crate) flags: Vec<String>,
 }
 
-impl Task {
+impl RunConfig {
     /// Whether some control nodes run another build.
     pub(crate) fn has_mixed_control_nodes(&self) -> bool {
         self.programs.len() > 1
@@ -79,18 +79,18 @@ impl Task {
     }
 }
 
-/// Runs the task.
+/// Runs the periods until the configured time is up.
 ///
 /// # Errors
 /// If the cluster does not come up, or a process can't be started.
-pub(crate) async fn run(task: &Task) -> Result<Summary> {
-    let recorder = Recorder::new(Trace::to(&task.work.join("trace.log"))?);
-    let rng = Chance::new(task.seed);
-    let mut cluster = Cluster::prepare(task.clone(), 1, recorder.clone()).await?;
-    let mut kinds = task.kinds.clone();
+pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
+    let recorder = Recorder::new(Trace::to(&config.work.join("trace.log"))?);
+    let rng = Chance::new(config.seed);
+    let mut cluster = Cluster::prepare(config.clone(), 1, recorder.clone()).await?;
+    let mut kinds = config.kinds.clone();
     let mut skipped = Vec::new();
     if kinds.contains(&Kind::DiskFull) {
-        match SmallDisk::mount(&task.work.join("small-disk")) {
+        match SmallDisk::mount(&config.work.join("small-disk")) {
             Ok(disk) => cluster.disk = Some(disk),
             Err(why) => {
                 ruvector_cluster_local::skip::for_lack_of("the right to mount a file system, for disk-full");
@@ -99,7 +99,7 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
             }
         }
     }
-    let (is_mixed, is_large) = (task.has_mixed_control_nodes(), task.control_nodes >= MAX_VOTERS);
+    let (is_mixed, is_large) = (config.has_mixed_control_nodes(), config.control_nodes >= MAX_VOTERS);
     let unsupported =
         NOT_IN_MIXED.iter().filter(|_| is_mixed).chain(NOT_IN_LARGE.iter().filter(|_| is_large));
     for (unsupported, why) in unsupported {
@@ -108,16 +108,16 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
             skipped.push(format!("{}: {why}", unsupported.name()));
         }
     }
-    if task.vector_programs.is_empty() {
+    if config.vector_programs.is_empty() {
         kinds.retain(|kind| !kind.needs_vector_nodes());
     } else {
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
         let mut nodes =
-            VectorNodes::prepare(DATA_NODES, &task.vector_programs, &coordinators, &task.work, &recorder);
+            VectorNodes::prepare(DATA_NODES, &config.vector_programs, &coordinators, &config.work, &recorder);
         if kinds.iter().any(|kind| kind.is_lasting()) {
             nodes.add_proxies().await?;
         }
-        if let [_, other] = task.vector_programs.as_slice() {
+        if let [_, other] = config.vector_programs.as_slice() {
             println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
             let splits = kinds.extract_if(.., |kind| kind.is_split());
             skipped.extend(
@@ -127,22 +127,22 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
         cluster.vectors = Some(nodes);
     }
     anyhow::ensure!(!kinds.is_empty(), "all requested faults were skipped: {}", skipped.join("; "));
-    println!("seed {}, files in {}", task.seed, task.work.display());
+    println!("seed {}, files in {}", config.seed, config.work.display());
     cluster.heal()?;
-    cluster.wait_until_it_serves().await;
-    if let Some(value) = task.without_quorum {
+    cluster.wait_until_serving().await;
+    if let Some(value) = config.without_quorum {
         settings::write(&cluster, value).await;
     }
-    let rounds = Rounds::start(&cluster, task.clients, rng.fork()).await?;
+    let rounds = Rounds::start(&cluster, config.clients, rng.fork()).await?;
     let faults = Faults::new(rng.fork());
-    let begun = Instant::now();
-    let mut run = Run { cluster, rounds, faults, rng, kinds, begun, printed_at: begun };
+    let started = Instant::now();
+    let mut run = Run { cluster, rounds, faults, rng, kinds, started, printed_at: started };
     let mut found = Vec::new();
-    while found.is_empty() && begun.elapsed() < task.duration {
-        run.run_round(begun + task.duration).await?;
+    while found.is_empty() && started.elapsed() < config.duration {
+        run.run_round(started + config.duration).await?;
         found = run.end_round().await?;
     }
-    Ok(Summary::of(recorder.snapshot(), &run.faults, &run.rounds.stats, found, skipped, begun.elapsed()))
+    Ok(Summary::of(recorder.snapshot(), &run.faults, &run.rounds.stats, found, skipped, started.elapsed()))
 }
 
 struct Run {
@@ -151,7 +151,7 @@ struct Run {
     faults: Faults,
     rng: Chance,
     kinds: Vec<Kind>,
-    begun: Instant,
+    started: Instant,
     printed_at: Instant,
 }
 
@@ -179,7 +179,7 @@ impl Run {
     async fn period(&mut self) -> Result<()> {
         self.rng.wait_ms(100, 800).await;
         self.cluster.recorder.fault_started();
-        let remaining = self.cluster.task.duration.saturating_sub(self.begun.elapsed());
+        let remaining = self.cluster.config.duration.saturating_sub(self.started.elapsed());
         let first = self.first(remaining);
         if let Some(kind) = first.filter(|kind| kind.is_outage()) {
             let points = self.rounds.points().context("an outage requires --vector-nodes")?;
@@ -198,7 +198,7 @@ impl Run {
             self.cluster.check_processes();
         }
         self.cluster.heal()?;
-        if self.cluster.wait_until_it_serves().await {
+        if self.cluster.wait_until_serving().await {
             self.cluster.recorder.recovered();
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Run {
 
     /// Picks a period's first fault. Avoids an outage that would prolong the run, unless only outages were requested.
     fn first(&self, remaining: Duration) -> Option<Kind> {
-        let fits = |kind: &Kind| !kind.is_outage() || remaining >= OUTAGE_TAKES;
+        let fits = |kind: &Kind| !kind.is_outage() || remaining >= OUTAGE_DURATION;
         let fitting: Vec<Kind> = self.kinds.iter().copied().filter(fits).collect();
         self.rng.pick(&fitting).or_else(|| self.rng.pick(&self.kinds)).copied()
     }
@@ -226,7 +226,7 @@ impl Run {
         self.printed_at = Instant::now();
         let (operations, elections) = (self.cluster.recorder.operations(), self.rounds.stats.elections());
         let faults: u64 = self.faults.counts.values().sum();
-        let seconds = self.begun.elapsed().as_secs();
+        let seconds = self.started.elapsed().as_secs();
         println!("{seconds:>5} s  {operations} operations, {faults} faults, {elections} elections");
     }
 }

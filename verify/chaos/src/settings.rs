@@ -54,7 +54,7 @@ pub(crate) async fn read(cluster: &Cluster) -> Result<Option<WithoutQuorum>, Str
         values.push(match reply.body["without_quorum"].as_str() {
             Some(name) => WithoutQuorum::from_str(name, false)?,
             // A build without the route never lets a data node serve without a lease.
-            None if reply.status == 404 && cluster.task.has_mixed_control_nodes() => WithoutQuorum::Stop,
+            None if reply.status == 404 && cluster.config.has_mixed_control_nodes() => WithoutQuorum::Stop,
             None => return Err(format!("GET {PATH}: {} {}", reply.status, reply.body)),
         });
     }

@@ -8,7 +8,7 @@ use ruvector_cluster_check::Violation;
 
 use crate::faults::{Faults, Kind, OutageCounts};
 use crate::monitor::MonitorStats;
-use crate::sweep::Tally;
+use crate::sweep::CaseCounts;
 use ruvector_cluster_witness::recorder::History;
 
 /// The results of a run.
@@ -19,7 +19,7 @@ pub(crate) struct Summary {
     pub(crate) cycles: Option<u64>,
     faults: BTreeMap<Kind, u64>,
     /// The cases of a sweep, by kind of file.
-    pub(crate) damaged: BTreeMap<&'static str, Tally>,
+    pub(crate) damaged: BTreeMap<&'static str, CaseCounts>,
     served_with_broken_links: usize,
     reopened: u64,
     killed_opening: u64,
@@ -70,9 +70,9 @@ impl fmt::Display for Summary {
         for ((kind, outcome), count) in &self.history.counts {
             row(&format!("  {kind}, {outcome}"), count.to_string())?;
         }
-        let cases = self.damaged.values().map(|tally| &tally.cases);
+        let cases = self.damaged.values().map(|counts| &counts.cases);
         row("faults", self.faults.values().chain(cases).sum::<u64>().to_string())?;
-        for (kind, Tally { cases, refused }) in &self.damaged {
+        for (kind, CaseCounts { cases, refused }) in &self.damaged {
             let refusals =
                 if *refused > 0 { format!(", {refused} of them needed the remedy") } else { String::new() };
             row(&format!("  damaged {kind}"), format!("{cases}{refusals}"))?;

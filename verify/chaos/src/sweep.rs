@@ -23,10 +23,10 @@ use ruvector_cluster_witness::vectors::VectorClient;
 use ruvector_cluster_witness::{Chance, TakesDown};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY};
+use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::faults::{Faults, healthy_map};
 use crate::rounds::{DATA_NODES, Rounds};
-use crate::run::Task;
+use crate::run::RunConfig;
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 use case::{Case, State};
@@ -47,7 +47,7 @@ const ATTEMPTS: usize = 5;
 
 /// The counts for one kind of file.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Tally {
+pub(crate) struct CaseCounts {
     pub(crate) cases: u64,
     /// The cases in which the node refused to start, and the remedy worked.
     pub(crate) refused: u64,
@@ -57,7 +57,7 @@ struct Sweep {
     cluster: Cluster,
     client: VectorClient,
     model: Model,
-    tallies: BTreeMap<&'static str, Tally>,
+    counts: BTreeMap<&'static str, CaseCounts>,
 }
 
 /// Returns the names of the kinds of files.
@@ -65,35 +65,36 @@ pub(crate) fn kind_names() -> Vec<&'static str> {
     KINDS.iter().map(|kind| kind.name).collect()
 }
 
-/// Runs the cases with these numbers, until the task's time is up. `only` names kinds of files; if it is empty, all are damaged.
+/// Runs the cases with these numbers, until the configured time is up. `only` names kinds of files; if it is empty, all are damaged.
 ///
 /// # Errors
 /// If the cluster does not come up.
-pub(crate) async fn run(task: &Task, numbers: Range<usize>, only: &[String]) -> Result<Summary> {
+pub(crate) async fn run(config: &RunConfig, numbers: Range<usize>, only: &[String]) -> Result<Summary> {
     let is_chosen = |kind: &&FileKind| only.is_empty() || only.iter().any(|name| name == kind.name);
     let kinds: Vec<&FileKind> = KINDS.iter().filter(is_chosen).filter(|kind| kind.is_in_use()).collect();
     ensure!(
         kinds.len() >= only.len(),
         "--files: the security files require --secure, and `snapshot` excludes it"
     );
-    let (recorder, rng) = (Recorder::new(Trace::to(&task.work.join("trace.log"))?), Chance::new(task.seed));
-    println!("seed {}, files in {}", task.seed, task.work.display());
-    let mut sweep = Sweep::prepare(task, &recorder).await?;
+    let (recorder, rng) =
+        (Recorder::new(Trace::to(&config.work.join("trace.log"))?), Chance::new(config.seed));
+    println!("seed {}, files in {}", config.seed, config.work.display());
+    let mut sweep = Sweep::prepare(config, &recorder).await?;
     // One client of the control nodes is enough to keep their logs growing.
     let mut rounds = Rounds::start(&sweep.cluster, 1, rng.fork()).await?;
     recorder.fault_started();
-    let (begun, mut found) = (Instant::now(), Vec::new());
-    let mut numbers = numbers.take_while(|_| begun.elapsed() < task.duration).peekable();
+    let (started, mut found) = (Instant::now(), Vec::new());
+    let mut numbers = numbers.take_while(|_| started.elapsed() < config.duration).peekable();
     while found.is_empty() && numbers.peek().is_some() {
         rounds.begin_round()?;
         for number in numbers.by_ref().take(CASES_PER_ROUND) {
-            let case = Case::new(task.seed, number, &kinds);
+            let case = Case::new(config.seed, number, &kinds);
             if let Err(error) = sweep.run_case(number, &case).await {
                 recorder.violation(RULE, format!("case {number}, {case}: {error:#}"));
             }
             sweep.cluster.check_processes();
             if recorder.has_violation() {
-                println!("to repeat this case, use --seed {} --first-case {number} --sweep 1", task.seed);
+                println!("to repeat this case, use --seed {} --first-case {number} --sweep 1", config.seed);
                 found = recorder.snapshot().violations;
                 break;
             }
@@ -105,37 +106,37 @@ pub(crate) async fn run(task: &Task, numbers: Range<usize>, only: &[String]) -> 
     let mut history = recorder.snapshot();
     history.counts.insert(("read of known points", "compared"), sweep.model.compared);
     let mut summary =
-        Summary::of(history, &Faults::new(rng), &rounds.stats, found, Vec::new(), begun.elapsed());
-    summary.damaged = sweep.tallies;
+        Summary::of(history, &Faults::new(rng), &rounds.stats, found, Vec::new(), started.elapsed());
+    summary.damaged = sweep.counts;
     Ok(summary)
 }
 
 impl Sweep {
-    async fn prepare(task: &Task, recorder: &Recorder) -> Result<Self> {
-        let mut cluster = Cluster::prepare(task.clone(), 0, recorder.clone()).await?;
+    async fn prepare(config: &RunConfig, recorder: &Recorder) -> Result<Self> {
+        let mut cluster = Cluster::prepare(config.clone(), 0, recorder.clone()).await?;
         cluster.heal()?;
-        ensure!(cluster.wait_until_it_serves().await, "the control nodes did not start");
+        ensure!(cluster.wait_until_serving().await, "the control nodes did not start");
         if SNAPSHOT.is_in_use() {
             operator::restore_from_backup(&mut cluster).await?;
         }
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
         let mut nodes =
-            VectorNodes::prepare(DATA_NODES, &task.vector_programs, &coordinators, &task.work, recorder);
+            VectorNodes::prepare(DATA_NODES, &config.vector_programs, &coordinators, &config.work, recorder);
         nodes.add_flags(&INDEX_FLAGS);
         nodes.heal()?;
         let client = VectorClient::new(crate::secure::credentials())?;
         let model = Model::load(client.clone(), &nodes.addrs()[0]).await?;
         cluster.vectors = Some(nodes);
-        Ok(Self { cluster, client, model, tallies: BTreeMap::new() })
+        Ok(Self { cluster, client, model, counts: BTreeMap::new() })
     }
 
     async fn run_case(&mut self, number: usize, case: &Case) -> Result<()> {
         let (victim, damaged) = self.damage(case).await?;
-        let file = damaged.path.strip_prefix(&self.cluster.task.work)?.display();
+        let file = damaged.path.strip_prefix(&self.cluster.config.work)?.display();
         let line =
             format!("case {number}, {case}: {:?} at byte {} of {file}", damaged.damage, damaged.offset);
         println!("{:>10}  {line}", self.cluster.recorder.trace().log(&line));
-        self.tallies.entry(case.kind.name).or_default().cases += 1;
+        self.counts.entry(case.kind.name).or_default().cases += 1;
         if case.state == State::Running {
             self.use_running(case, &victim).await?;
             self.stop(&victim, if case.rng.per_mille(500) { State::Killed } else { State::Stopped }).await?;
@@ -143,7 +144,7 @@ impl Sweep {
         if let Some(refusal) = self.start(&victim).await? {
             let remedy = case.kind.remedy.with_context(|| format!("the node refused to start: {refusal}"))?;
             self.follow(&victim, remedy, &damaged.path, &refusal).await?;
-            self.tallies.entry(case.kind.name).or_default().refused += 1;
+            self.counts.entry(case.kind.name).or_default().refused += 1;
         }
         match victim.plane {
             Plane::Control => self.check_control_nodes().await?,
@@ -207,7 +208,7 @@ impl Sweep {
                 (index, name, nodes.addrs().swap_remove(index))
             }
         };
-        Ok(Victim { plane, index, addr, dir: cluster.task.work.join(&name), name })
+        Ok(Victim { plane, index, addr, dir: cluster.config.work.join(&name), name })
     }
 
     /// Makes a running node use its damaged file.
@@ -234,7 +235,7 @@ impl Sweep {
     }
 
     async fn check_control_nodes(&mut self) -> Result<()> {
-        ensure!(self.cluster.wait_until_it_serves().await, "the control nodes did not recover");
+        ensure!(self.cluster.wait_until_serving().await, "the control nodes did not recover");
         eventually(async || {
             self.cluster.compare_states().await.map_err(|states| anyhow!("the states differ: {states}"))
         })
@@ -273,9 +274,9 @@ impl Sweep {
                     .map_err(|failure| anyhow!("{addr}: {}", failure.reason))?;
             }
             let full = healthy_map(&self.cluster).await.map_err(|why| anyhow!(why))?;
-            let is_whole =
+            let is_complete =
                 full.map.shards.iter().all(|shard| shard.primary.is_some() && shard.in_sync.len() == 3);
-            ensure!(is_whole, "a shard lacks a copy: {:?}", full.map.shards);
+            ensure!(is_complete, "a shard lacks a copy: {:?}", full.map.shards);
             Ok(full)
         })
         .await
@@ -284,5 +285,7 @@ impl Sweep {
 
 /// Repeats `attempt` until it succeeds. Returns its last error on a timeout.
 async fn eventually<T>(attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    until_ok(RECOVERY, POLL_INTERVAL, attempt).await.with_context(|| format!("after {RECOVERY:?}"))
+    until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, attempt)
+        .await
+        .with_context(|| format!("after {RECOVERY_TIMEOUT:?}"))
 }

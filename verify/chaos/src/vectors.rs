@@ -9,7 +9,7 @@ use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_witness::Chance;
 
-use crate::links::{End, Links};
+use crate::links::{Endpoint, Links};
 use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
 use ruvector_cluster_witness::recorder::Recorder;
@@ -64,7 +64,7 @@ impl VectorNodes {
             // A data node doesn't use the second port of its pair.
             let (peer_port, proxy_port) = (node.ports.port, node.ports.port + 1_000);
             node.args.push(format!("--advertise=127.0.0.1:{proxy_port}"));
-            End { name: node.name.clone(), peer_port, proxy_port, pid: AtomicU32::new(0) }
+            Endpoint { name: node.name.clone(), peer_port, proxy_port, pid: AtomicU32::new(0) }
         };
         self.links =
             Some(Links::listen(self.nodes.iter_mut().map(end).collect(), self.recorder.trace()).await?);

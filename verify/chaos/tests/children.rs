@@ -28,8 +28,8 @@ fn a_child_is_killed_with_its_parent() {
         }
         panic!("{what}: {}", command());
     };
-    wait("it becomes the program", &|| command().starts_with("/bin/sleep"));
+    wait("the child did not exec the program", &|| command().starts_with("/bin/sleep"));
     shell.kill().unwrap();
     shell.wait().unwrap();
-    wait("it ends", &|| command().is_empty() || is_zombie());
+    wait("the child did not exit", &|| command().is_empty() || is_zombie());
 }

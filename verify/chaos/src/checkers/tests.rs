@@ -36,7 +36,7 @@ fn state(at: u64, raft_id: u64, hash: u64) -> NodeRecord {
 }
 
 /// Returns a valid history: two writes, one of which got no response but was read, and the matching observations.
-fn sound() -> History {
+fn valid_history() -> History {
     let mut history = History::default();
     history.metadata = vec![write(1, "a", Some(10)), write(3, "b", None), read(5, "b", 12, 12)];
     history.watches = vec![watched(&[10, 12]), watched(&[10, 12])];
@@ -51,13 +51,13 @@ fn assert_found(history: &History, rule: &str) {
 }
 
 #[test]
-fn a_sound_history_is_accepted() {
-    assert_eq!(check_all(&sound()), []);
+fn valid_history_is_accepted() {
+    assert_eq!(check_all(&valid_history()), []);
 }
 
 #[test]
 fn a_lost_write_is_found_with_and_without_revisions() {
-    let mut history = sound();
+    let mut history = valid_history();
     history.metadata.push(write(9, "c", Some(14)));
     history.metadata.push(read(11, "b", 12, 15));
     assert_found(&history, linearizable::VALUE);
@@ -66,21 +66,21 @@ fn a_lost_write_is_found_with_and_without_revisions() {
 
 #[test]
 fn a_write_that_took_effect_twice_is_found() {
-    let mut history = sound();
+    let mut history = valid_history();
     history.metadata.push(write(9, "a", Some(14)));
     assert_found(&history, linearizable::REPEAT_DIFFERS);
 }
 
 #[test]
 fn an_acknowledged_write_that_no_watch_delivered_is_found() {
-    let mut history = sound();
+    let mut history = valid_history();
     history.watches = vec![watched(&[12]), watched(&[12])];
     assert_found(&history, watch::GAP);
 }
 
 #[test]
 fn states_that_differ_at_one_revision_are_found() {
-    let mut history = sound();
+    let mut history = valid_history();
     history.nodes.push(state(9, 3, 6));
     assert_found(&history, consensus::STATE_DIFFERS);
 }

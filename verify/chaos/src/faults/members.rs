@@ -5,7 +5,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::Faults;
-use crate::cluster::{Cluster, OPERATOR};
+use crate::cluster::{Cluster, MEMBERSHIP_TIMEOUT};
 use crate::links::Link;
 use ruvector_cluster_witness::{Ask, TakesDown};
 
@@ -24,14 +24,14 @@ impl Faults {
         });
         let ask = Ask::write(Method::POST, "/v1/members", Some(body));
         let requested = if self.rng.per_mille(500) {
-            let added = cluster.retry_until(&ask, OPERATOR, |reply| reply.status == 200);
-            tokio::join!(added, self.disturb(cluster)).0.map(drop)
+            let added = cluster.retry_until(&ask, MEMBERSHIP_TIMEOUT, |reply| reply.status == 200);
+            tokio::join!(added, self.inject_brief_fault(cluster)).0.map(drop)
         } else {
-            self.disturb(cluster).await;
+            self.inject_brief_fault(cluster).await;
             Ok(())
         };
         cluster.set_member(new, true);
-        Ok(self.has_ended(cluster, requested))
+        Ok(self.check_completed(cluster, requested))
     }
 
     /// Removes the control node that joined last, and deletes its files.
@@ -42,7 +42,7 @@ impl Faults {
         cluster.set_member(last, false);
         cluster.kill(last);
         cluster.wipe(last)?;
-        Ok(self.has_ended(cluster, removed))
+        Ok(self.check_completed(cluster, removed))
     }
 
     /// Kills a member, removes it, and restarts it under the same name with an empty data directory.
@@ -54,23 +54,23 @@ impl Faults {
             cluster.wipe(node)?;
         }
         cluster.start(node)?;
-        Ok(self.has_ended(cluster, removed))
+        Ok(self.check_completed(cluster, removed))
     }
 
     async fn remove(&self, cluster: &Cluster, node: usize) -> Result<(), String> {
-        tokio::join!(cluster.remove_member(node), self.disturb(cluster)).0
+        tokio::join!(cluster.remove_member(node), self.inject_brief_fault(cluster)).0
     }
 
-    fn has_ended(&self, cluster: &Cluster, change: Result<(), String>) -> bool {
+    fn check_completed(&self, cluster: &Cluster, change: Result<(), String>) -> bool {
         if let Err(last) = &change {
-            let detail = format!("after {OPERATOR:?}: {last}");
+            let detail = format!("after {MEMBERSHIP_TIMEOUT:?}: {last}");
             cluster.recorder.violation("a membership change completes", detail);
         }
         change.is_ok()
     }
 
     /// Injects a brief, small fault and heals it.
-    async fn disturb(&self, cluster: &Cluster) {
+    async fn inject_brief_fault(&self, cluster: &Cluster) {
         self.rng.wait_ms(0, 300).await;
         match self.rng.between(0, 3) {
             0 => {}

@@ -76,7 +76,7 @@ impl Faults {
         kind: Kind,
         remaining: Duration,
     ) -> Result<()> {
-        if cluster.task.without_quorum.is_none() && !cluster.task.has_mixed_control_nodes() {
+        if cluster.config.without_quorum.is_none() && !cluster.config.has_mixed_control_nodes() {
             let value = if self.rng.per_mille(250) { WithoutQuorum::Stop } else { WithoutQuorum::Serve };
             settings::write(cluster, value).await;
         }
@@ -107,7 +107,7 @@ impl Faults {
         let last_before = cluster.recorder.acknowledged().max(outage.baseline.revision.0) + UNACKNOWLEDGED;
         let returned = Instant::now();
         cluster.heal()?;
-        if !cluster.wait_until_it_serves().await {
+        if !cluster.wait_until_serving().await {
             return outage.probes.finish().await.map(drop);
         }
         if kind == Kind::Outage {
@@ -221,7 +221,7 @@ impl Outage {
             Ok(events) => events,
             Err(why) => return cluster.recorder.violation("the event log is readable after an outage", why),
         };
-        let forbids_failover = kind == Kind::Outage && !cluster.task.has_mixed_control_nodes();
+        let forbids_failover = kind == Kind::Outage && !cluster.config.has_mixed_control_nodes();
         for event in events {
             if event.kind == "failover" && forbids_failover {
                 let rule = "an outage of the control nodes causes no failover";

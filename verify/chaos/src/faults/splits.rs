@@ -69,10 +69,10 @@ impl Faults {
         shard: ShardId,
         body: Option<Value>,
     ) -> Option<Value> {
-        self.numbered += 1;
+        self.last_key += 1;
         let path = format!("/v1/shards/{shard}/split");
         let ask =
-            Ask { key: Some(format!("split-{}", self.numbered)), ..Ask::write(method.clone(), &path, body) };
+            Ask { key: Some(format!("split-{}", self.last_key)), ..Ask::write(method.clone(), &path, body) };
         let reply = cluster.api.ask(&cluster.addr(self.any(cluster)?), &ask).await;
         cluster.log(&format!("{method} {path}: {:?}", reply.as_ref().map(|reply| reply.status)));
         reply.ok().filter(|reply| reply.status == 202).map(|reply| reply.body)
@@ -80,7 +80,7 @@ impl Faults {
 
     /// Waits until no split is in progress, and counts the completed ones. Records a violation on a timeout.
     pub(crate) async fn wait_for_splits(&mut self, cluster: &Cluster) {
-        if !cluster.task.splits_shards() {
+        if !cluster.config.splits_shards() {
             return;
         }
         let count = |reply: &Reply, field: &str| {

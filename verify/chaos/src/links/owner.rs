@@ -15,8 +15,8 @@ fn inode(table: &str, from: u16, to: u16) -> Option<&str> {
     let (from, to) = (format!("0100007F:{from:04X}"), format!("0100007F:{to:04X}"));
     table.lines().find_map(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
-        let is_it = fields.next() == Some(&from) && fields.next() == Some(&to);
-        is_it.then(|| fields.nth(6)).flatten()
+        let is_match = fields.next() == Some(&from) && fields.next() == Some(&to);
+        is_match.then(|| fields.nth(6)).flatten()
     })
 }
 

@@ -1,12 +1,16 @@
 use super::*;
 
-/// Sets up two ends in this process, on free ports. The second one echoes.
+/// Sets up two endpoints in this process, on free ports. The second one echoes.
 async fn echoing() -> (Links, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // The ports stay reserved until the process ends.
     let free = || Box::leak(Box::new(ruvector_cluster_local::ports::PortPair::reserve())).port;
-    let end =
-        |peer_port, pid| End { name: String::new(), peer_port, proxy_port: free(), pid: AtomicU32::new(pid) };
+    let end = |peer_port, pid| Endpoint {
+        name: String::new(),
+        peer_port,
+        proxy_port: free(),
+        pid: AtomicU32::new(pid),
+    };
     let echo = end(target.local_addr().unwrap().port(), 0);
     let proxy_port = echo.proxy_port;
     let links = Links::listen(vec![end(1, std::process::id()), echo], Trace::default()).await.unwrap();
@@ -20,7 +24,7 @@ async fn echoing() -> (Links, TcpStream) {
 }
 
 /// Sends a byte. Returns `Some(true)` for an echo, `Some(false)` if the connection ended, and `None` on a timeout.
-async fn ask(stream: &mut TcpStream, timeout: Duration) -> Option<bool> {
+async fn ping(stream: &mut TcpStream, timeout: Duration) -> Option<bool> {
     let mut response = [0];
     if stream.write_all(b"x").await.is_err() {
         return Some(false);
@@ -35,13 +39,13 @@ const LATE: Duration = Duration::from_secs(20);
 #[tokio::test]
 async fn delayed_link_delays_data() {
     let (links, mut stream) = echoing().await;
-    assert_eq!(ask(&mut stream, LATE).await, Some(true));
+    assert_eq!(ping(&mut stream, LATE).await, Some(true));
     let delay = Duration::from_millis(300);
     links.set(0, 1, Link::Delay(delay));
     links.set(1, 0, Link::Delay(delay));
-    let asked = Instant::now();
-    assert_eq!(ask(&mut stream, LATE).await, Some(true));
-    assert!(asked.elapsed() >= delay * 2, "{:?}", asked.elapsed());
+    let sent = Instant::now();
+    assert_eq!(ping(&mut stream, LATE).await, Some(true));
+    assert!(sent.elapsed() >= delay * 2, "{:?}", sent.elapsed());
 }
 
 #[tokio::test]
@@ -49,7 +53,7 @@ async fn dropping_link_delivers_after_healing() {
     for (from, to) in [(0, 1), (1, 0)] {
         let (links, mut stream) = echoing().await;
         links.set(from, to, Link::Drop);
-        assert_eq!(ask(&mut stream, SOON).await, None);
+        assert_eq!(ping(&mut stream, SOON).await, None);
         links.heal();
         let mut response = [0];
         let read = tokio::time::timeout(LATE, stream.read(&mut response)).await.unwrap();
@@ -61,9 +65,9 @@ async fn dropping_link_delivers_after_healing() {
 async fn cut_link_closes_connections() {
     for (from, to) in [(0, 1), (1, 0)] {
         let (links, mut stream) = echoing().await;
-        assert_eq!(ask(&mut stream, LATE).await, Some(true));
+        assert_eq!(ping(&mut stream, LATE).await, Some(true));
         links.set(from, to, Link::Cut);
-        assert_eq!(ask(&mut stream, LATE).await, Some(false));
+        assert_eq!(ping(&mut stream, LATE).await, Some(false));
     }
 }
 
@@ -72,23 +76,23 @@ async fn faults_do_not_affect_other_links() {
     let (links, mut stream) = echoing().await;
     links.set(0, 0, Link::Cut);
     links.set(1, 1, Link::Drop);
-    assert_eq!(ask(&mut stream, LATE).await, Some(true));
+    assert_eq!(ping(&mut stream, LATE).await, Some(true));
 }
 
 #[tokio::test]
 async fn one_way_link_passes_only_responses() {
     let (links, mut stream) = echoing().await;
     links.set(1, 0, Link::NoRequests);
-    assert_eq!(ask(&mut stream, LATE).await, Some(true));
+    assert_eq!(ping(&mut stream, LATE).await, Some(true));
     links.set(0, 1, Link::NoRequests);
-    assert_eq!(ask(&mut stream, SOON).await, None);
+    assert_eq!(ping(&mut stream, SOON).await, None);
 }
 
 #[tokio::test]
 async fn large_packet_stalls_its_connection() {
     let (links, mut stream) = echoing().await;
     links.set(0, 1, Link::DropLarge);
-    assert_eq!(ask(&mut stream, LATE).await, Some(true));
+    assert_eq!(ping(&mut stream, LATE).await, Some(true));
     stream.write_all(&[0; PACKET_BYTES + 1]).await.unwrap();
-    assert_eq!(ask(&mut stream, SOON).await, None);
+    assert_eq!(ping(&mut stream, SOON).await, None);
 }

@@ -32,7 +32,7 @@ pub(super) enum Remedy {
 
 impl Remedy {
     /// Returns what the node's error must contain.
-    pub(super) fn words(self) -> &'static str {
+    pub(super) fn expected_text(self) -> &'static str {
         match self {
             Self::Rejoin => "empty the directory, and let it join again",
             Self::EmptyDirectory => "empty",
@@ -122,10 +122,10 @@ impl FileKind {
             let name = path.strip_prefix(dir)?.to_string_lossy();
             let is_in_scope =
                 !name.starts_with("shards/") || name.starts_with(&format!("shards/{shard:06}/"));
-            let has_it = |kind: &&Self| {
+            let is_match = |kind: &&Self| {
                 kind.plane == self.plane && kind.patterns.iter().any(|pattern| matches(pattern, &name))
             };
-            match KINDS.iter().find(has_it) {
+            match KINDS.iter().find(is_match) {
                 Some(kind) if kind == self && is_in_scope => found.push(path),
                 None if !IGNORED.iter().any(|mark| name.contains(mark)) => {
                     bail!("{} is of an unknown kind; add it to {}", path.display(), file!())

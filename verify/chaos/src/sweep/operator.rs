@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::case::State;
 use super::files::{Plane, Remedy};
 use super::{Sweep, eventually};
-use crate::cluster::{Cluster, RECOVERY};
+use crate::cluster::{Cluster, RECOVERY_TIMEOUT};
 use crate::process::NodeProcess;
 
 /// The node whose file is damaged.
@@ -83,7 +83,7 @@ impl Sweep {
         refusal: &str,
     ) -> Result<()> {
         let is_helpful =
-            |line: &str| line.contains(&*file.to_string_lossy()) && line.contains(remedy.words());
+            |line: &str| line.contains(&*file.to_string_lossy()) && line.contains(remedy.expected_text());
         ensure!(refusal.lines().any(is_helpful), "the refusal lacks the file or the remedy: {refusal}");
         match remedy {
             Remedy::Rejoin => return self.rejoin(victim.index).await,
@@ -103,10 +103,12 @@ impl Sweep {
         let start = Ask::write(Method::POST, "/v1/verifications", Some(json!({ "shard": shard })));
         // A change of the leader or of the in-sync set interrupts a scrub.
         eventually(async || {
-            let started = self.cluster.retry_until(&start, RECOVERY, |reply| reply.status == 202).await;
+            let started =
+                self.cluster.retry_until(&start, RECOVERY_TIMEOUT, |reply| reply.status == 202).await;
             let id = started.map_err(|why| anyhow!(why))?.body["id"].take();
             let poll = Ask::get(format!("/v1/verifications/{id}"));
-            let ended = self.cluster.retry_until(&poll, RECOVERY, |reply| reply.body["status"] != "running");
+            let ended =
+                self.cluster.retry_until(&poll, RECOVERY_TIMEOUT, |reply| reply.body["status"] != "running");
             let Reply { status, body, .. } = ended.await.map_err(|why| anyhow!(why))?;
             self.cluster.log(&format!("scrub: {body}"));
             ensure!(status == 200 && body["status"] != "incomplete", "the scrub did not complete: {body}");
@@ -121,7 +123,7 @@ impl Sweep {
         self.cluster.remove_member(node).await.map_err(|why| anyhow!(why))?;
         self.cluster.wipe(node)?;
         self.cluster.start(node)?;
-        ensure!(self.cluster.wait_until_it_serves().await, "{} did not rejoin", self.cluster.name(node));
+        ensure!(self.cluster.wait_until_serving().await, "{} did not rejoin", self.cluster.name(node));
         Ok(())
     }
 }
@@ -129,7 +131,7 @@ impl Sweep {
 /// Replaces a new cluster by the restore of its backup. Every control node then depends on a snapshot, which would otherwise take
 /// 50,000 log entries.
 pub(super) async fn restore_from_backup(cluster: &mut Cluster) -> Result<()> {
-    let backup = cluster.task.work.join("backup");
+    let backup = cluster.config.work.join("backup");
     eventually(async || {
         let reply = cluster.api.ask(&cluster.addr(0), &Ask::get("/v1/snapshot")).await;
         let reply = reply.ok().filter(|reply| reply.status == 200).context("cannot take a backup")?;
@@ -143,10 +145,10 @@ pub(super) async fn restore_from_backup(cluster: &mut Cluster) -> Result<()> {
     let restore = ["snapshot".to_owned(), "restore".to_owned(), backup.display().to_string()];
     command(cluster, restore.iter().chain(&cluster.args(0)[1..])).await?;
     cluster.heal()?;
-    ensure!(cluster.wait_until_it_serves().await, "the restored cluster does not serve");
+    ensure!(cluster.wait_until_serving().await, "the restored cluster does not serve");
     let resume = Ask::write(Method::POST, "/v1/cluster/resume", Some(json!({})));
     cluster
-        .retry_until(&resume, RECOVERY, |reply| reply.status < 300)
+        .retry_until(&resume, RECOVERY_TIMEOUT, |reply| reply.status < 300)
         .await
         .map(drop)
         .map_err(|why| anyhow!(why))
@@ -159,7 +161,7 @@ async fn admin(cluster: &Cluster, args: &[&str]) -> Result<()> {
 }
 
 async fn command(cluster: &Cluster, args: impl Iterator<Item = impl AsRef<OsStr>>) -> Result<()> {
-    let mut command = Command::new(&cluster.task.programs[0]);
+    let mut command = Command::new(&cluster.config.programs[0]);
     let line = format!("{:?}", command.args(args));
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
