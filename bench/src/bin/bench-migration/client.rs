@@ -1,24 +1,21 @@
 //! Sends requests to the data nodes without retries, records their latency, and checks the results.
 
-use std::time::Duration;
-
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use ruvector_cluster_protocol::ids::Epoch;
-use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
+use ruvector_cluster_security::Credentials;
 use ruvector_cluster_witness::ledger::Written;
-use ruvector_cluster_witness::vectors::{Failure, Found, Kind, Response, SearchResults, VectorClient};
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind, RequestLog, Sample};
+use ruvector_cluster_witness::vectors::{Failure, Found, Response, SearchResults, VectorClient};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::keys::{KeyIndex, Keys};
-use crate::record::{Records, Sample};
 
 /// Number of neighbours that a search requests.
 pub(crate) const NEIGHBOURS: usize = 10;
 /// The response header that names the node that served a read.
 const SERVED_BY: &str = "x-served-by";
-/// Longer than the 10 s for which a data node may hold a request.
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Which copies may serve a read.
 #[derive(Clone, Copy, Debug)]
@@ -42,24 +39,19 @@ pub(crate) enum Shards {
 #[derive(Clone)]
 pub(crate) struct DataClient {
     client: VectorClient,
-    /// For [`Self::read_unrecorded`] and [`Self::query`].
-    http: reqwest::Client,
-    tls: Option<Https>,
     keys: std::sync::Arc<Keys>,
-    records: Records,
+    log: RequestLog,
     shards: Shards,
 }
 
 impl DataClient {
-    /// Creates a client that records its requests in `records`. It uses TLS and a token if it has `credentials`.
+    /// Creates a client that records its requests in `log`. It uses TLS and a token if it has `credentials`.
     pub(crate) fn new(
         keys: std::sync::Arc<Keys>,
-        records: Records,
+        log: RequestLog,
         credentials: Option<&Credentials>,
     ) -> Result<Self> {
-        let http = reqwest::Client::builder().no_proxy().retry(reqwest::retry::never()).build()?;
-        let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
-        Ok(Self { client: VectorClient::new(credentials)?, http, tls, keys, records, shards: Shards::Fixed })
+        Ok(Self { client: VectorClient::new(credentials)?, keys, log, shards: Shards::Fixed })
     }
 
     pub(crate) fn with_shards(self, shards: Shards) -> Self {
@@ -73,24 +65,15 @@ impl DataClient {
         path: &str,
         body: Option<&Value>,
     ) -> Result<T> {
-        let url = format!("http://{addr}{path}");
-        let request = body.map_or_else(|| self.http.get(&url), |body| self.http.post(&url).json(body));
-        let response = send(self.tls.as_ref(), request.timeout(READ_TIMEOUT)).await?;
-        let (status, body) = (response.status(), response.bytes().await?);
-        ensure!(
-            status.is_success(),
-            "{addr} responded to {path} with {status} {}",
-            String::from_utf8_lossy(&body)
-        );
-        Ok(serde_json::from_slice(&body)?)
+        self.client.query(addr, path, body).await
     }
 
     pub(crate) fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    pub(crate) fn records(&self) -> &Records {
-        &self.records
+    pub(crate) fn log(&self) -> &RequestLog {
+        &self.log
     }
 
     /// Writes a batch of points for the initial load. The request is not recorded.
@@ -106,17 +89,25 @@ impl DataClient {
 
     /// Writes `version` of a key through the node at `addr`. Returns the outcome and the epoch.
     pub(crate) async fn write(&self, addr: &str, key: KeyIndex, version: u32) -> (Written, Option<Epoch>) {
-        let called = self.records.now();
+        let sent = Instant::now();
         let points = [self.keys.point(key, version)];
-        let shard = Some(self.keys.shard(key));
+        let shard = self.keys.shard(key);
         let (written, epoch) = match self.client.write(addr, &points).await {
             Ok(epoch) => {
-                let returned = self.records.now();
-                self.records.answered(Sample { kind: Kind::Write, shard, called, returned, epoch });
+                self.log.record_success(Sample {
+                    shard: Some(shard),
+                    epoch,
+                    ..Sample::new(Kind::Write, sent)
+                });
                 (Written::Yes, epoch)
             }
             Err(Failure { reason, outcome }) => {
-                self.records.failed(Kind::Write, shard, called, &format!("{addr}: {reason}"));
+                self.log.record_failure(FailedAttempt::new(
+                    Kind::Write,
+                    addr,
+                    sent,
+                    &format!("shard {shard}: {reason}"),
+                ));
                 (outcome, None)
             }
         };
@@ -126,16 +117,24 @@ impl DataClient {
 
     /// Reads a key through the node at `addr`. Returns the version found, if any, and the epoch, or `None` if the request failed.
     pub(crate) async fn fetch(&self, addr: &str, key: KeyIndex) -> Option<(Option<u32>, Option<Epoch>)> {
-        let called = self.records.now();
-        let (name, shard) = (self.keys.name(key), Some(self.keys.shard(key)));
+        let sent = Instant::now();
+        let (name, shard) = (self.keys.name(key), self.keys.shard(key));
         match self.client.read(addr, name).await {
             Err(Failure { reason, .. }) => {
-                self.records.failed(Kind::Read, shard, called, &format!("{addr}: {reason}"));
+                self.log.record_failure(FailedAttempt::new(
+                    Kind::Read,
+                    addr,
+                    sent,
+                    &format!("shard {shard}: {reason}"),
+                ));
                 None
             }
             Ok(Response { body, epoch, .. }) => {
-                let returned = self.records.now();
-                self.records.answered(Sample { kind: Kind::Read, shard, called, returned, epoch });
+                self.log.record_success(Sample {
+                    shard: Some(shard),
+                    epoch,
+                    ..Sample::new(Kind::Read, sent)
+                });
                 // A 404 counts as a response, but a wrong one, because every key was written.
                 let found = serde_json::from_value::<Found>(body).ok();
                 Some((found.and_then(|found| self.keys.version_of(key, &found.vector)), epoch))
@@ -155,18 +154,9 @@ impl DataClient {
             Consistency::Linearizable => "",
             Consistency::Stale => "?consistency=stale",
         };
-        let url = format!("http://{addr}/v1/vectors/{}{query}", self.keys.name(key));
-        let response = send(self.tls.as_ref(), self.http.get(url).timeout(READ_TIMEOUT)).await?;
-        let status = response.status();
-        let served_by =
-            response.headers().get(SERVED_BY).and_then(|name| name.to_str().ok()).map(str::to_owned);
-        let body = response.bytes().await?;
-        ensure!(
-            status.is_success(),
-            "{addr} responded to a read with {status} {}",
-            String::from_utf8_lossy(&body)
-        );
-        Ok(served_by)
+        let path = format!("/v1/vectors/{}{query}", self.keys.name(key));
+        let (headers, _) = self.client.query_raw(addr, &path, None).await?;
+        Ok(headers.get(SERVED_BY).and_then(|name| name.to_str().ok()).map(str::to_owned))
     }
 
     /// Reads a key that has a single writer, and checks the result.
@@ -176,7 +166,7 @@ impl DataClient {
         let versions = self.keys.ledger.versions(&key);
         if !version.is_some_and(|version| versions.allow(before, version)) {
             let (name, shard, sent) = (self.keys.name(key), self.keys.shard(key), versions.attempted);
-            self.records.stale(format!(
+            self.log.record_wrong(Kind::Read, &format!(
                 "{name} of shard {shard} read at {addr}: version {version:?} under {epoch:?}; {before} was acknowledged before, \
                  {sent} was sent last"
             ));
@@ -185,7 +175,7 @@ impl DataClient {
 
     /// Searches for a key that never changes, and checks the result.
     pub(crate) async fn search(&self, addr: &str, key: KeyIndex) {
-        let called = self.records.now();
+        let sent = Instant::now();
         let name = self.keys.name(key);
         let mut search = json!({"vector": self.keys.vector(key, 1), "k": NEIGHBOURS});
         let is_exact = self.shards == Shards::Fixed || key.is_multiple_of(2);
@@ -193,18 +183,13 @@ impl DataClient {
             search["exact"] = is_exact.into();
         }
         match self.query(addr, "/v1/search", Some(&search)).await {
-            Err(error) => self.records.failed(Kind::Search, None, called, &format!("{error:#}")),
+            Err(error) => {
+                self.log.record_failure(FailedAttempt::new(Kind::Search, addr, sent, &format!("{error:#}")))
+            }
             Ok(body) => {
-                let returned = self.records.now();
-                self.records.answered(Sample {
-                    kind: Kind::Search,
-                    shard: None,
-                    called,
-                    returned,
-                    epoch: None,
-                });
+                self.log.record_success(Sample::new(Kind::Search, sent));
                 if let Some(wrong) = self.wrong_search(is_exact.then_some(name), body) {
-                    self.records.wrong_search(format!("the search for {name} at {addr}: {wrong}"));
+                    self.log.record_wrong(Kind::Search, &format!("the search for {name} at {addr}: {wrong}"));
                 }
             }
         }

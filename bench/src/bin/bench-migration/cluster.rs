@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::StreamExt;
 use reqwest::Method;
 use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
-use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
+use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::watch::EventReader;
 use ruvector_cluster_protocol::wire::{
-    Event, FullShardMap, Health, HealthStatus, MapShard, MigrateRequest, Migration, RebalancePolicy,
-    ShardMap, WatchEvent,
+    Event, FullShardMap, Health, MapShard, MigrateRequest, Migration, RebalancePolicy, ShardMap, WatchEvent,
 };
 use ruvector_cluster_security::Credentials;
+use ruvector_cluster_witness::control::{self, Update, is_healthy};
+use ruvector_cluster_witness::poll::until_ok;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Timeout for each wait.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -63,12 +63,7 @@ impl Cluster {
         for n in 1..=CONTROL_NODES {
             processes.start_control(n)?;
         }
-        let options = ControlOptions::new(processes.coordinators());
-        let control = match credentials {
-            Some(credentials) => ControlClient::secure(options, credentials)?,
-            None => ControlClient::new(options)?,
-        };
-        let cluster = Self { control };
+        let cluster = Self { control: control::connect(processes.coordinators(), credentials)? };
         cluster.wait_for_quorum().await?;
         Ok(cluster)
     }
@@ -76,19 +71,13 @@ impl Cluster {
     /// Disables balancing, so that only the benchmark moves shards.
     pub(crate) async fn disable_balancing(&self) -> Result<()> {
         let policy = RebalancePolicy { enabled: false, ..self.get("/v1/rebalance/policy").await? };
-        let call = Call::write(Method::PUT, "/v1/rebalance/policy", &policy)?;
-        self.control.send::<Value>(&call).await?;
-        Ok(())
+        control::write::<Value>(&self.control, Method::PUT, "/v1/rebalance/policy", &policy).await.map(drop)
     }
 
     /// Waits until the control nodes serve a linearizable read, which needs a quorum.
     pub(crate) async fn wait_for_quorum(&self) -> Result<()> {
-        let begun = Instant::now();
-        while let Err(error) = self.map().await {
-            ensure!(begun.elapsed() < STEP_TIMEOUT, "the control cluster has no quorum: {error:#}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+        let map = until_ok(STEP_TIMEOUT, POLL_INTERVAL, async || self.map().await).await;
+        map.map(drop).context("the control cluster has no quorum")
     }
 
     /// Counts the `failover` events after revision `since`. Each event is about one shard.
@@ -124,7 +113,7 @@ impl Cluster {
 
     /// Reads `path` as JSON.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        Ok(self.control.send(&Call::get(path)).await.with_context(|| path.to_owned())?.body)
+        control::get(&self.control, path).await
     }
 
     /// Reads the map linearizably.
@@ -140,9 +129,8 @@ impl Cluster {
 
     /// Sends `settings` to `PATCH /v1/settings`.
     pub(crate) async fn change_settings(&self, settings: &Value) -> Result<()> {
-        let call = Call::write(Method::PATCH, "/v1/settings", settings)?;
-        self.control.send::<Value>(&call).await.with_context(|| format!("setting {settings}"))?;
-        Ok(())
+        let changed = control::write::<Value>(&self.control, Method::PATCH, "/v1/settings", settings).await;
+        changed.map(drop).with_context(|| format!("setting {settings}"))
     }
 
     /// Waits until `nodes` nodes are healthy, all copies are in sync, and no shard is migrating.
@@ -151,12 +139,7 @@ impl Cluster {
         loop {
             processes.check()?;
             let health = self.get::<Health>("/v1/health").await;
-            let is_healthy = health.as_ref().is_ok_and(|health| {
-                health.status == HealthStatus::Healthy
-                    && health.shards.active == health.shards.total
-                    && health.healthy_nodes == u64::from(nodes)
-            });
-            if is_healthy {
+            if health.as_ref().is_ok_and(|health| is_healthy(health, nodes.into())) {
                 return Ok(());
             }
             ensure!(
@@ -198,38 +181,24 @@ impl Cluster {
         }
         bail!("{migration:?} did not end within {STEP_TIMEOUT:?}: {}", json!(self.map().await?))
     }
-}
 
-/// Passes each change after revision `from` to `on_event`, and reopens the stream if it breaks. Revision 0 starts at the present.
-pub(crate) async fn follow_watch(
-    control: ControlClient,
-    mut from: Revision,
-    mut on_event: impl FnMut(WatchEvent),
-) {
-    for turn in 0_usize.. {
-        let call = Call::get("/v1/watch").at(turn);
-        let call = if from > Revision(0) { call.query("from", from) } else { call };
-        if let Ok(mut response) = control.open_stream(&call).await {
-            let mut reader = EventReader::default();
-            while let Some(Ok(chunk)) = response.body.next().await {
-                for event in reader.push(&chunk).unwrap_or_default() {
-                    if event.name == "change"
-                        && let Ok(event) = serde_json::from_str::<WatchEvent>(&event.data)
-                    {
-                        from = event.revision;
-                        on_event(event);
-                    }
+    /// Passes each change after revision `from` to `on_change`, until the returned task is dropped. Revision 0 starts at the
+    /// present.
+    pub(crate) fn follow_changes(
+        &self,
+        from: Revision,
+        mut on_change: impl FnMut(WatchEvent) + Send + 'static,
+    ) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(control::follow_watch(
+            self.control.clone(),
+            from,
+            move |update| {
+                if let Update::Change(event) = update {
+                    on_change(event);
                 }
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+            },
+        )))
     }
-}
-
-/// Returns the shards whose primary is `node`.
-pub(crate) fn led_by(map: &ShardMap, node: &NodeId) -> Vec<ShardId> {
-    let shards = (0..).map(ShardId).zip(&map.shards);
-    shards.filter(|(_, shard)| shard.primary.as_ref() == Some(node)).map(|(id, _)| id).collect()
 }
 
 /// Counts the shards whose epoch differs between two maps.

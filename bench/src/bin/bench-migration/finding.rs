@@ -1,8 +1,8 @@
 //! One row of the result table: a measured value, and the requirement that it must meet.
 
-use crate::record::{Micros, Records};
 use crate::testbed::Tls;
 use ruvector_cluster_local::progress::format_count;
+use ruvector_cluster_witness::requests::{Kind, RequestLog};
 
 /// The first two lines of the Markdown table.
 const TABLE_HEAD: &str = "| Measurement | TLS | Measured | Required | Holds |\n|---|---|---|---|---|";
@@ -49,15 +49,11 @@ impl Finding {
     }
 
     /// Requires that no recorded request failed or returned a wrong result. Prints the first few that did.
-    pub(crate) fn no_bad_requests(event: &str, records: &Records) -> Self {
-        let failures = records.failures(0, Micros::MAX);
-        let total = records.samples(0, Micros::MAX).len() + failures.len();
-        let (stale, wrong_searches) = records.wrong_results();
-        let bad: Vec<String> = stale
-            .into_iter()
-            .chain(wrong_searches)
-            .chain(failures.into_iter().map(|failure| failure.what))
-            .collect();
+    pub(crate) fn no_bad_requests(event: &str, log: &RequestLog) -> Self {
+        let failures = log.failures();
+        let total = log.total() + failures.len();
+        let mut bad = log.wrong_results(&[Kind::Read, Kind::Search]);
+        bad.extend(failures.into_iter().map(|failure| failure.description));
         bad.iter().take(MAX_PRINTED).for_each(|what| println!("    {what}"));
         let measured = format!("{} of {}", format_count(bad.len()), format_count(total));
         Self::new(format!("{event}: failed or wrong requests"), measured)

@@ -1,16 +1,15 @@
 //! The steady, open-loop load: reads, writes and searches arrive at fixed rates, each at a random node. A closed-loop trial first
 //! measures the machine's capacity for the same mix.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use rand::Rng;
-use ruvector_cluster_witness::vectors::Kind;
-use tokio::sync::Semaphore;
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind};
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::Instant;
 
 use crate::client::DataClient;
 
@@ -113,12 +112,7 @@ async fn request(client: &DataClient, target: &str, kind: Kind) {
                 Some((key, version)) => {
                     client.write(target, key, version).await;
                 }
-                None => client.records().failed(
-                    Kind::Write,
-                    None,
-                    client.records().now(),
-                    "no key is available for a write",
-                ),
+                None => record_unsent(client, kind, "no key is available for a write"),
             }
         }
     }
@@ -161,50 +155,32 @@ pub(crate) async fn capacity(client: &DataClient, targets: &Targets, duration: D
     Rate(completed * 1_000 / (duration.as_millis() as u64).max(1))
 }
 
-/// A load that runs until it is stopped or dropped.
-pub(crate) struct Load {
-    stop: Arc<AtomicBool>,
-    arrivals: AbortOnDropHandle<()>,
-}
-
-impl Load {
-    pub(crate) fn start(client: DataClient, targets: Targets, mix: Mix, rate: Rate) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let arrivals = tokio::spawn(arrive(client, targets, mix, rate, stop.clone()));
-        Self { stop, arrivals: AbortOnDropHandle::new(arrivals) }
-    }
-
-    /// Stops sending requests, and waits for those in flight.
-    pub(crate) async fn stop(self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.arrivals.await.ok();
-    }
-}
-
-async fn arrive(client: DataClient, targets: Targets, mix: Mix, rate: Rate, stop: Arc<AtomicBool>) {
-    let mut ticks = tokio::time::interval(Duration::from_micros(1_000_000 / rate.0.max(1)));
-    // After a delay, send the missed requests in a burst.
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-    let mut in_flight = JoinSet::new();
-    for turn in 0.. {
-        ticks.tick().await;
-        while in_flight.try_join_next().is_some() {}
-        if stop.load(Ordering::Relaxed) {
-            break;
+/// Starts the open-loop load. A slow response does not delay the next request.
+pub(crate) fn start(client: DataClient, targets: Targets, mix: Mix, rate: Rate) -> Workload {
+    let mut workload = Workload::default();
+    workload.spawn(Pace::PerSecond(rate.0), async move |mut turns| {
+        let mut in_flight = JoinSet::new();
+        while let Some(turn) = turns.next().await {
+            while let Some(ended) = in_flight.try_join_next() {
+                ended?;
+            }
+            let kind = mix.kind_of(turn as u64);
+            if in_flight.len() >= MAX_IN_FLIGHT {
+                record_unsent(&client, kind, "too many requests in flight");
+                continue;
+            }
+            let (client, targets) = (client.clone(), targets.clone());
+            in_flight.spawn(async move { request(&client, &targets.any(), kind).await });
         }
-        let kind = mix.kind_of(turn);
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
-            client.records().failed(kind, None, client.records().now(), "too many requests in flight");
-            continue;
-        };
-        let (client, targets) = (client.clone(), targets.clone());
-        in_flight.spawn(async move {
-            request(&client, &targets.any(), kind).await;
-            drop(permit);
-        });
-    }
-    in_flight.join_all().await;
+        in_flight.join_all().await;
+        Ok(())
+    });
+    workload
+}
+
+/// Records a request that could not be sent as a failure.
+fn record_unsent(client: &DataClient, kind: Kind, reason: &str) {
+    client.log().record_failure(FailedAttempt::new(kind, "no node", Instant::now(), reason));
 }
 
 #[cfg(test)]

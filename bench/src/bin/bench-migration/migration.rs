@@ -16,9 +16,11 @@ use anyhow::Result;
 use ruvector_cluster_bench::machine;
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_local::progress::{ProgressLog, format_count};
+use ruvector_cluster_witness::requests::Kind;
+use tokio::time::Instant;
 
 use crate::Common;
-use crate::record::{Micros, under_old_epochs};
+use crate::record::under_old_epochs;
 use crate::testbed::{Layout, Moves, Testbed, Tls};
 use faults::{FaultImpact, Faults};
 use history::History;
@@ -47,33 +49,34 @@ pub(crate) async fn start_testbed<'a>(
 pub(crate) async fn run(common: &Common, processes: &mut Processes) -> Result<Report> {
     let progress = ProgressLog::start();
     let mut testbed = start_testbed(common, processes, progress, Tls::Off).await?;
-    let records = testbed.client.records().clone();
+    let log = testbed.client.log().clone();
     let folder = common.dirs.work_dir.canonicalize()?;
     let machine = machine::describe(&folder);
     let measure = move || Ok::<_, anyhow::Error>((machine::disk(&folder)?, machine::loopback()?));
     let (disk, loopback) = tokio::task::spawn_blocking(measure).await??;
     let (running, load) = testbed.start_steady_load(common.load).await;
-    records.set_activity("no migration in flight");
-    let from = records.now();
+    log.set_activity("no migration in flight");
+    let from = Instant::now();
     tokio::time::sleep(BASELINE).await;
-    let before = records.samples(from, records.now());
+    let before = log.samples(from..);
     let Moves { moved, during, took: moving_took } = testbed.move_primaries(common.migrations).await?;
-    let until = records.now();
+    let until = Instant::now();
     let history = History::begin(&testbed.client);
     let (killed, paused) = inject_faults(&mut testbed, &history).await?;
-    running.stop().await;
-    let last = records.now();
+    running.stop().await?;
+    let last = Instant::now();
     progress.print("stopped the load; reading every vector back");
-    records.set_activity("reading every vector back");
+    log.set_activity("reading every vector back");
     let addrs: Vec<String> = testbed.nodes.iter().map(|(_, addr)| addr.clone()).collect();
     let verified = verify(&testbed.client, &testbed.targets, &history, &addrs).await?;
     progress.print(format!("measuring watch latency with {} watchers", format_count(watchers::WATCHERS)));
     let (control, node) = (testbed.cluster.control(), &testbed.nodes[0].0);
     let watched = watchers::measure(control, testbed.processes.coordinators(), node).await?;
-    let all = records.samples(0, Micros::MAX);
-    let mut failures = records.failures(0, until);
-    failures.extend(records.failures(last, Micros::MAX));
-    let (stale, wrong_searches) = records.wrong_results();
+    let all = log.samples(..);
+    // Requests may fail only between `until` and `last`, while the faults were injected.
+    let mut failures = log.failures();
+    failures.retain(|failure| failure.sent < until || failure.ended >= last);
+    let [stale, wrong_searches] = [Kind::Read, Kind::Search].map(|kind| log.wrong_results(&[kind]));
     Ok(Report {
         machine,
         load,
@@ -81,7 +84,7 @@ pub(crate) async fn run(common: &Common, processes: &mut Processes) -> Result<Re
         moving_took,
         before,
         during,
-        answered: all.len(),
+        succeeded: all.len(),
         failures,
         stale,
         wrong_searches,
@@ -102,7 +105,6 @@ async fn inject_faults(testbed: &mut Testbed<'_>, history: &History) -> Result<(
         cluster: &testbed.cluster,
         client: &testbed.client,
         targets: &testbed.targets,
-        records: testbed.client.records(),
         history,
         nodes: &testbed.nodes,
     };

@@ -1,22 +1,21 @@
 //! Migrates primaries one at a time, each while a closed-loop writer writes to the moving shard.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_local::processes::Processes;
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Migration, MigrationKind, Phase, Shard};
 use ruvector_cluster_witness::ledger::Written;
-use tokio_util::task::AbortOnDropHandle;
+use ruvector_cluster_witness::requests::{Kind, RequestLog, Sample};
+use ruvector_cluster_witness::workload::{Pace, Workload};
+use tokio::time::Instant;
 
 use crate::client::DataClient;
 use crate::cluster::{Cluster, holds};
 use crate::keys::KeyIndex;
 use crate::phases::{Entered, PhaseWatch};
-use crate::record::{Micros, Records};
 
 /// One in this many migrations promotes an existing copy. The others transfer the shard.
 const PROMOTE_IN: usize = 5;
@@ -31,7 +30,7 @@ pub(crate) struct Moved {
     /// Whether it transferred the shard, as opposed to promoting a copy.
     pub(crate) is_move: bool,
     /// When it was requested, and when its end was observed.
-    pub(crate) span: (Micros, Micros),
+    pub(crate) span: std::ops::Range<Instant>,
     /// From the last write that was acknowledged under the old epoch to the first under the new one, in milliseconds.
     pub(crate) pause_ms: f64,
     /// The writer's median latency, in milliseconds.
@@ -49,42 +48,34 @@ impl Moved {
     }
 }
 
-/// A write that was acknowledged.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Acknowledged {
-    called: Micros,
-    returned: Micros,
-    epoch: Option<Epoch>,
-}
-
 /// A closed-loop writer of one key in a shard that moves or splits.
 pub(crate) struct Writer {
-    stop: Arc<AtomicBool>,
-    task: AbortOnDropHandle<Vec<Acknowledged>>,
+    workload: Workload,
+    /// Only this writer's acknowledged writes. The client's log has them too, and the failures.
+    acknowledged: RequestLog,
 }
 
 impl Writer {
     pub(crate) fn start(client: DataClient, addr: String, key: KeyIndex) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
-        let task = tokio::spawn(async move {
-            let mut acknowledged = Vec::new();
-            while !stopped.load(Ordering::Relaxed) {
+        let mut writer = Self { workload: Workload::default(), acknowledged: RequestLog::default() };
+        let acknowledged = writer.acknowledged.clone();
+        writer.workload.spawn(Pace::Unpaced, async move |mut turns| {
+            while turns.next().await.is_some() {
                 let Some(version) = client.keys().ledger.attempt_exclusive(&key) else { break };
-                let called = client.records().now();
+                let sent = Instant::now();
                 if let (Written::Yes, epoch) = client.write(&addr, key, version).await {
-                    let returned = client.records().now();
-                    acknowledged.push(Acknowledged { called, returned, epoch });
+                    acknowledged.record_success(Sample { epoch, ..Sample::new(Kind::Write, sent) });
                 }
             }
-            acknowledged
+            Ok(())
         });
-        Self { stop, task: AbortOnDropHandle::new(task) }
+        writer
     }
 
-    pub(crate) async fn stop(self) -> Result<Vec<Acknowledged>> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.task.await.context("the shard's writer panicked")
+    /// Returns the acknowledged writes, in order.
+    pub(crate) async fn stop(self) -> Result<Vec<Sample>> {
+        self.workload.stop().await?;
+        Ok(self.acknowledged.samples(..))
     }
 }
 
@@ -93,7 +84,6 @@ pub(crate) struct Mover<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) client: &'a DataClient,
     pub(crate) phases: &'a PhaseWatch,
-    pub(crate) records: &'a Records,
     /// Addresses by name.
     pub(crate) nodes: &'a [(NodeId, String)],
 }
@@ -119,15 +109,15 @@ impl Mover<'_> {
             .nth(turn % 3)
             .context("no node is left to send writes through")?;
         let kind = if is_move { "moves" } else { "is promoted" };
-        self.records.set_activity(format!("shard {shard} {kind} from {from} to {to}"));
+        self.client.log().set_activity(format!("shard {shard} {kind} from {from} to {to}"));
         let bytes = self.cluster.get::<Shard>(&format!("/v1/shards/{shard}")).await?.size_bytes.unwrap_or(0);
         let writer = Writer::start(self.client.clone(), addr.clone(), self.client.keys().moving(shard));
         tokio::time::sleep(AFTER).await;
-        let began = self.records.now();
+        let began = Instant::now();
         let started = self.cluster.migrate(shard, to).await?;
         let ended = self.cluster.ended(&started).await?;
         let entered = self.phases.of(started.id).await;
-        let end = self.records.now();
+        let end = Instant::now();
         tokio::time::sleep(AFTER).await;
         let acknowledged = writer.stop().await?;
         tracing::debug!(%shard, %from, %to, %via, ?entered, "a migration ended");
@@ -137,8 +127,8 @@ impl Mover<'_> {
         Ok(Moved {
             migration: ended,
             is_move,
-            span: (began, end),
-            pause_ms: pause as f64 / 1e3,
+            span: began..end,
+            pause_ms: pause.as_secs_f64() * 1e3,
             usual_ms: median_ms(&acknowledged),
             bytes,
             transfer_ms: transfer_ms(&entered),
@@ -151,38 +141,43 @@ fn find_phase(entered: &[Entered], phase: Phase) -> Option<&Entered> {
 }
 
 /// The time between the last acknowledgement under one epoch and the first under the next.
-pub(crate) fn pause(acknowledged: &[Acknowledged]) -> Option<Micros> {
-    let rises = |(one, next): &(Acknowledged, Acknowledged)| {
-        one.epoch.zip(next.epoch).is_some_and(|(one, next)| one < next)
-    };
+pub(crate) fn pause(acknowledged: &[Sample]) -> Option<Duration> {
+    let rises =
+        |(one, next): &(Sample, Sample)| one.epoch.zip(next.epoch).is_some_and(|(one, next)| one < next);
     let (before, after) = acknowledged.windows(2).map(|pair| (pair[0], pair[1])).find(rises)?;
-    Some(after.returned - before.returned)
+    Some(after.ended - before.ended)
 }
 
-pub(crate) fn latencies_ms(acknowledged: &[Acknowledged]) -> Vec<f64> {
-    acknowledged.iter().map(|write| (write.returned - write.called) as f64 / 1e3).collect()
+pub(crate) fn latencies_ms(acknowledged: &[Sample]) -> Vec<f64> {
+    acknowledged.iter().map(|write| write.latency().as_secs_f64() * 1e3).collect()
 }
 
 /// The median latency of the writes, in milliseconds.
-pub(crate) fn median_ms(acknowledged: &[Acknowledged]) -> f64 {
+pub(crate) fn median_ms(acknowledged: &[Sample]) -> f64 {
     Spread::of(latencies_ms(acknowledged)).p50
 }
 
 fn transfer_ms(entered: &[Entered]) -> Option<u64> {
     let began = find_phase(entered, Phase::Copying)?.observed_at;
     let ended = find_phase(entered, Phase::Admitting)?.observed_at;
-    Some(((ended - began) / 1_000).max(1))
+    Some(((ended - began).as_millis() as u64).max(1))
 }
 
 #[cfg(test)]
 mod tests {
+    use ruvector_cluster_protocol::ids::Epoch;
+
     use super::*;
 
     #[test]
     fn pause_spans_the_epoch_change() {
-        let write = |(called, returned, epoch)| Acknowledged { called, returned, epoch: Some(Epoch(epoch)) };
+        let start = Instant::now();
+        let write = |(sent_ms, ended_ms, epoch)| {
+            let [sent, ended] = [sent_ms, ended_ms].map(|ms| start + Duration::from_millis(ms));
+            Sample { kind: Kind::Write, shard: None, epoch: Some(Epoch(epoch)), sent, ended }
+        };
         let all = [(0, 10, 1), (10, 90, 1), (90, 95, 1), (95, 120, 2), (120, 200, 2)].map(write);
-        assert_eq!(pause(&all), Some(25));
+        assert_eq!(pause(&all), Some(Duration::from_millis(25)));
         assert_eq!(pause(&all[..3]), None);
     }
 }

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::{MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{Phase, WatchChange, WatchEvent};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::follow_watch;
-use crate::record::{Micros, Records};
+use crate::cluster::Cluster;
 
 /// The interval between checks for a migration's end.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -21,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Entered {
     pub(crate) phase: Phase,
     /// When the watch reported it.
-    pub(crate) observed_at: Micros,
+    pub(crate) observed_at: Instant,
 }
 
 type Seen = BTreeMap<MigrationId, Vec<Entered>>;
@@ -34,12 +33,12 @@ pub(crate) struct PhaseWatch {
 
 impl PhaseWatch {
     /// Starts following the watch.
-    pub(crate) fn start(control: ControlClient, records: Records) -> Self {
+    pub(crate) fn start(cluster: &Cluster) -> Self {
         let seen: Arc<Mutex<Seen>> = Arc::default();
         let shared = seen.clone();
-        let on_event = move |event| note(&mut lock(&shared), event, records.now());
-        let task = tokio::spawn(follow_watch(control, Revision(0), on_event));
-        Self { seen, _task: AbortOnDropHandle::new(task) }
+        let on_event = move |event| record(&mut lock(&shared), event, Instant::now());
+        let task = cluster.follow_changes(Revision(0), on_event);
+        Self { seen, _task: task }
     }
 
     fn lock(&self) -> MutexGuard<'_, Seen> {
@@ -65,7 +64,7 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn note(seen: &mut Seen, event: WatchEvent, observed_at: Micros) {
+fn record(seen: &mut Seen, event: WatchEvent, observed_at: Instant) {
     for change in event.changes {
         if let WatchChange::Migration(row) = change {
             let entered = seen.entry(row.id).or_default();

@@ -20,12 +20,12 @@ use ruvector_cluster_bench::machine;
 use ruvector_cluster_bench::program::{Dirs, at_least};
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_local::progress::{ProgressLog, format_count};
+use ruvector_cluster_witness::requests::RequestLog;
 
 use crate::client::{DataClient, Shards};
 use crate::cluster::Cluster;
 use crate::finding::{Finding, Verdict, print_table};
 use crate::keys::{Keys, Shape};
-use crate::record::Records;
 use crate::testbed::{Testbed, Tls, VECTOR_NODES};
 
 /// The number of data nodes after two have joined.
@@ -74,7 +74,7 @@ struct Run<'a> {
     processes: &'a mut Processes,
     progress: ProgressLog,
     /// The requests to all clusters of the scenario.
-    records: Records,
+    log: RequestLog,
 }
 
 impl Run<'_> {
@@ -90,7 +90,7 @@ impl Run<'_> {
             nodes::start(self.processes, &self.options.dirs.bin_dir, n, flags)?;
         }
         cluster.wait_until_settled(self.processes, VECTOR_NODES).await?;
-        let client = DataClient::new(Arc::new(keys.with_shape(SHAPE)), self.records.clone(), None)?;
+        let client = DataClient::new(Arc::new(keys.with_shape(SHAPE)), self.log.clone(), None)?;
         Testbed::new(self.processes, self.progress, cluster, client)
     }
 
@@ -125,7 +125,7 @@ impl Run<'_> {
             eprint!("{}", self.processes.log_tails());
             vec![Finding::new(&name, format!("error: {error:#}")).require("no error", Verdict::Missed)]
         });
-        findings.push(Finding::no_bad_requests(&name, &self.records));
+        findings.push(Finding::no_bad_requests(&name, &self.log));
         findings
     }
 }
@@ -136,7 +136,7 @@ pub(crate) async fn run(options: &Options, processes: &mut Processes) -> Result<
     let is_chosen = |scenario: &&Scenario| options.only.is_empty() || options.only.contains(scenario);
     let (progress, mut rows) = (ProgressLog::start(), Vec::new());
     for &scenario in Scenario::value_variants().iter().filter(is_chosen) {
-        let mut run = Run { options, processes, progress, records: Records::start() };
+        let mut run = Run { options, processes, progress, log: RequestLog::default() };
         for finding in run.measure(scenario).await {
             progress.print(finding.row(Tls::Off));
             rows.push((Tls::Off, finding));

@@ -9,16 +9,18 @@ use futures::{StreamExt, TryStreamExt};
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_local::progress::{ProgressLog, format_count};
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_security::{Access, Credentials, SecurityDir, now_ms};
+use ruvector_cluster_security::Credentials;
+use ruvector_cluster_witness::control::init_security;
+use ruvector_cluster_witness::requests::{RequestLog, Sample};
+use ruvector_cluster_witness::workload::Workload;
 use tokio::time::Instant;
 
 use crate::client::DataClient;
 use crate::cluster::Cluster;
 use crate::keys::Keys;
-use crate::load::{self, Load, Mix, Targets};
+use crate::load::{self, Mix, Targets};
 use crate::moves::{Moved, Mover};
 use crate::phases::PhaseWatch;
-use crate::record::{Records, Sample};
 
 /// The number of data nodes. With the default of 3 copies, each shard has one node without a copy.
 pub(crate) const VECTOR_NODES: u16 = 4;
@@ -82,7 +84,7 @@ impl<'a> Testbed<'a> {
         let cluster = Cluster::start(processes, VECTOR_NODES, credentials.as_ref()).await?;
         let map = cluster.map().await?;
         let keys = Arc::new(Keys::new(map.num_shards, layout.vectors));
-        let client = DataClient::new(keys, Records::start(), credentials.as_ref())?;
+        let client = DataClient::new(keys, RequestLog::default(), credentials.as_ref())?;
         let testbed = Self::new(processes, progress, cluster, client)?;
         testbed.load_vectors().await.context("loading the vectors")?;
         testbed.cluster.wait_until_settled(testbed.processes, VECTOR_NODES).await?;
@@ -121,29 +123,24 @@ impl<'a> Testbed<'a> {
     }
 
     /// Measures the maximum throughput of the steady mix, and starts a load at `percent` of it. Also returns its description.
-    pub(crate) async fn start_steady_load(&self, percent: u64) -> (Load, String) {
-        self.client.records().set_activity("measuring the maximum throughput");
+    pub(crate) async fn start_steady_load(&self, percent: u64) -> (Workload, String) {
+        self.client.log().set_activity("measuring the maximum throughput");
         let rate = load::capacity(&self.client, &self.targets, TRIAL).await.share(percent);
         let description = format!("{}; {percent} percent of the maximum throughput", rate.describe());
         self.progress.print(format!("starting the load: {description}"));
-        (Load::start(self.client.clone(), self.targets.clone(), Mix::STEADY, rate), description)
+        (load::start(self.client.clone(), self.targets.clone(), Mix::STEADY, rate), description)
     }
 
     /// Migrates `migrations` primaries, one at a time.
     pub(crate) async fn move_primaries(&mut self, migrations: usize) -> Result<Moves> {
         let began = Instant::now();
-        let phases = PhaseWatch::start(self.cluster.control().clone(), self.client.records().clone());
-        let mover = Mover {
-            cluster: &self.cluster,
-            client: &self.client,
-            phases: &phases,
-            records: self.client.records(),
-            nodes: &self.nodes,
-        };
+        let phases = PhaseWatch::start(&self.cluster);
+        let mover =
+            Mover { cluster: &self.cluster, client: &self.client, phases: &phases, nodes: &self.nodes };
         let (mut moved, mut during) = (Vec::new(), Vec::new());
         for turn in 0..migrations {
             let one = mover.one(turn, self.processes).await?;
-            let meanwhile = self.client.records().samples(one.span.0, one.span.1);
+            let meanwhile = self.client.log().samples(one.span.clone());
             during.extend(meanwhile.into_iter().filter(|sample| sample.shard != Some(one.migration.shard)));
             moved.push(one);
             if (turn + 1).is_multiple_of(PROGRESS_EVERY) {
@@ -170,7 +167,7 @@ fn set_security(processes: &mut Processes, tls: Tls) -> Result<Option<Credential
     if folder.exists() {
         std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }
-    SecurityDir::init(folder, &processes.coordinators(), now_ms())?;
+    let credentials = init_security(folder, &processes.coordinators())?;
     processes.set_security(Some(folder.to_owned()));
-    Ok(Some(Credentials::of_client(&Access::read_file(&folder.join("admin.json"))?)?))
+    Ok(Some(credentials))
 }

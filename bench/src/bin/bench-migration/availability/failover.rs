@@ -10,14 +10,14 @@ use rand::Rng;
 use rand::seq::IteratorRandom;
 use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_witness::control::shards_led_by;
 use ruvector_cluster_witness::ledger::Written;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Run;
-use crate::cluster::led_by;
 use crate::finding::Finding;
-use crate::load::{Load, Mix, Rate};
+use crate::load::{self, Mix, Rate};
 use crate::testbed::Testbed;
 
 /// The rate of the background writes, over all shards.
@@ -65,7 +65,7 @@ async fn measure_round(testbed: Testbed<'_>, round: usize, signal: Signal) -> Re
     let (victim, addr) = &testbed.nodes[round % testbed.nodes.len()];
     // A request that is sent to the failed node measures only the client's timeout.
     testbed.targets.remove(addr);
-    let _load = Load::start(testbed.client.clone(), testbed.targets.clone(), Mix::ONLY_WRITES, LIGHT_LOAD);
+    let _load = load::start(testbed.client.clone(), testbed.targets.clone(), Mix::ONLY_WRITES, LIGHT_LOAD);
     // The random delay spreads the signals over the heartbeat interval of 1 s.
     let delay_ms = rand::rng().random_range(1_000..2_000);
     tokio::time::sleep(Duration::from_millis(delay_ms)).await;
@@ -74,7 +74,7 @@ async fn measure_round(testbed: Testbed<'_>, round: usize, signal: Signal) -> Re
         (shard.primary.as_ref() != Some(victim) && shard.in_sync.contains(victim)).then_some(id)
     });
     let replicated = replicated.choose_multiple(&mut rand::rng(), PROBED_SHARDS);
-    let led = led_by(&map, victim).into_iter().choose_multiple(&mut rand::rng(), PROBED_SHARDS);
+    let led = shards_led_by(&map, victim).into_iter().choose_multiple(&mut rand::rng(), PROBED_SHARDS);
     ensure!(!led.is_empty() && !replicated.is_empty(), "{victim} is not both a primary and a replica");
 
     let signalled = Instant::now();

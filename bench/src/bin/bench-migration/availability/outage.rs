@@ -7,12 +7,13 @@ use std::time::Duration;
 use anyhow::Result;
 use ruvector_cluster_local::processes::CONTROL_NODES;
 use ruvector_cluster_local::progress::format_duration;
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::{Kind, RequestLog, Sample};
+use tokio::time::Instant;
 
 use super::{Run, TWO_LEASES};
 use crate::cluster::epoch_changes;
 use crate::finding::Finding;
-use crate::record::{Micros, Records, Sample, latency_spread};
+use crate::record::latency_spread;
 use crate::testbed::VECTOR_NODES;
 
 /// The load runs as long before the outage as during it, up to this limit.
@@ -23,33 +24,33 @@ const MAX_SLOWDOWN: f64 = 1.5;
 pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
     let (duration, percent) = (run.options.duration, run.common.load);
     let testbed = run.start_testbed().await?;
-    let records = testbed.client.records();
+    let log = testbed.client.log();
     let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}")).collect();
     let (load, _) = testbed.start_steady_load(percent).await;
-    records.set_activity("before the outage");
-    let started = records.now();
+    log.set_activity("before the outage");
+    let started = Instant::now();
     tokio::time::sleep(duration.min(MAX_BASELINE)).await;
     let map = testbed.cluster.map().await?;
 
-    records.set_activity("all control nodes are dead");
-    let killed = records.now();
+    log.set_activity("all control nodes are dead");
+    let killed = Instant::now();
     names.iter().try_for_each(|name| testbed.processes.kill(name))?;
     testbed.progress.print(format!("killed all control nodes for {}", format_duration(duration)));
     tokio::time::sleep(duration).await;
 
-    records.set_activity("the control nodes return");
-    let restarted = records.now();
+    log.set_activity("the control nodes return");
+    let restarted = Instant::now();
     names.iter().try_for_each(|name| testbed.processes.restart(name))?;
     testbed.cluster.wait_for_quorum().await?;
     testbed.progress.print("the control nodes have a quorum again");
     tokio::time::sleep(TWO_LEASES).await;
-    let ended = records.now();
-    load.stop().await;
+    let ended = Instant::now();
+    load.stop().await?;
     testbed.cluster.wait_until_healthy(testbed.processes, VECTOR_NODES).await?;
 
     let event = format!("control nodes dead for {}", format_duration(duration));
     let periods = [(started, killed), (killed, restarted), (restarted, ended)];
-    let [before, during, after] = periods.map(|(from, to)| records.samples(from, to));
+    let [before, during, after] = periods.map(|(from, to)| log.samples(from..to));
     let by_kind =
         [(Kind::Read, "reads"), (Kind::Write, "writes"), (Kind::Search, "searches")].map(|(kind, name)| {
             let p99 = |samples: &Vec<Sample>| {
@@ -59,14 +60,11 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
         });
     let changed = epoch_changes(&map, &testbed.cluster.map().await?);
     Ok(vec![
-        Finding::no_bad_requests(&event, records),
+        Finding::no_bad_requests(&event, log),
         slowdown(format!("{event}: p99 during the outage"), &before, &during),
         slowdown(format!("{event}: p99 at the return"), &before, &after),
         Finding::new(format!("{event}: p99 before / during / at the return"), by_kind.join(", ")),
-        Finding::new(
-            format!("{event}: p99 of each minute of the outage"),
-            by_minute(records, killed, restarted),
-        ),
+        Finding::new(format!("{event}: p99 of each minute of the outage"), by_minute(log, killed, restarted)),
         Finding::zero(
             format!("{event}: failovers afterwards"),
             testbed.cluster.failovers_since(map.revision).await?,
@@ -76,10 +74,11 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
 }
 
 /// Lists the p99 latency of each whole minute in a period. That tells a lasting slowdown from a stall of the machine.
-fn by_minute(records: &Records, from: Micros, to: Micros) -> String {
-    const MINUTE: Micros = 60_000_000;
-    let starts = (0..((to - from) / MINUTE).max(1)).map(|minute| from + minute * MINUTE);
-    let p99 = |start: Micros| latency_spread(records.samples(start, to.min(start + MINUTE)).iter()).p99;
+fn by_minute(log: &RequestLog, from: Instant, to: Instant) -> String {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let minutes = ((to - from).as_secs() / 60).max(1) as u32;
+    let starts = (0..minutes).map(|minute| from + MINUTE * minute);
+    let p99 = |start: Instant| latency_spread(log.samples(start..to.min(start + MINUTE)).iter()).p99;
     starts.map(|start| format!("{:.1}", p99(start))).collect::<Vec<_>>().join(", ") + " ms"
 }
 
@@ -98,7 +97,8 @@ mod tests {
 
     #[test]
     fn period_without_successful_requests_misses_the_requirement() {
-        let took = |returned| [Sample { kind: Kind::Read, shard: None, called: 0, returned, epoch: None }];
+        let sent = Instant::now();
+        let took = |us| [Sample { ended: sent + Duration::from_micros(us), ..Sample::new(Kind::Read, sent) }];
         let verdict = |before: &[Sample], now: &[Sample]| slowdown(String::new(), before, now).verdict();
         assert_eq!(verdict(&took(1_000), &took(1_500)), Some(Verdict::Holds));
         assert_eq!(verdict(&took(1_000), &took(1_501)), Some(Verdict::Missed));

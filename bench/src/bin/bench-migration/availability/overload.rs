@@ -10,15 +10,15 @@ use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_local::progress::{format_count, format_duration};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{ShardMap, WatchChange, WatchEvent};
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::{Kind, RequestLog};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Run, TWO_LEASES};
 use crate::client::DataClient;
-use crate::cluster::{Cluster, follow_watch};
+use crate::cluster::Cluster;
 use crate::finding::Finding;
 use crate::load::{Mix, closed_loop};
-use crate::record::{Micros, Records, latency_spread};
+use crate::record::latency_spread;
 
 /// The number of clients, each with one request in flight.
 const CLIENTS: usize = 2_048;
@@ -39,13 +39,15 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
         .await;
     tokio::time::sleep(TWO_LEASES).await;
     testbed.processes.check()?;
-    let records = testbed.client.records();
-    let (stale, wrong_searches) = records.wrong_results();
+    let log = testbed.client.log();
     Ok(vec![
         Finding::zero(format!("{event}: failovers"), testbed.cluster.failovers_since(map.revision).await?),
         Finding::new(format!("{event}: copies dropped from in-sync sets"), drops.load(Ordering::Relaxed)),
-        Finding::zero(format!("{event}: wrong results"), stale.len() + wrong_searches.len()),
-        evidence(format!("{event}: requests"), records),
+        Finding::zero(
+            format!("{event}: wrong results"),
+            log.wrong_results(&[Kind::Read, Kind::Search]).len(),
+        ),
+        evidence(format!("{event}: requests"), log),
     ])
 }
 
@@ -63,10 +65,11 @@ async fn request(client: DataClient, target: String, kind: Kind) {
 }
 
 /// Requires that the cluster was overloaded, because the absence of failovers proves nothing otherwise.
-fn evidence(what: String, records: &Records) -> Finding {
-    let Spread { count, p50, p99, .. } = latency_spread(records.samples(0, Micros::MAX).iter());
-    let failures = records.failures(0, Micros::MAX);
-    let rejected = failures.iter().filter(|failure| failure.what.contains("429 Too Many Requests")).count();
+fn evidence(what: String, log: &RequestLog) -> Finding {
+    let Spread { count, p50, p99, .. } = latency_spread(log.samples(..).iter());
+    let failures = log.failures();
+    let rejected =
+        failures.iter().filter(|failure| failure.description.contains("429 Too Many Requests")).count();
     let [served, with_429, otherwise] = [count, rejected, failures.len() - rejected].map(format_count);
     let measured = format!(
         "{served} served (p50 {p50:.0} ms, p99 {p99:.0} ms), {with_429} got 429, {otherwise} failed otherwise"
@@ -94,8 +97,5 @@ fn count_in_sync_drops(cluster: &Cluster, map: &ShardMap) -> (Arc<AtomicUsize>, 
             }
         }
     };
-    (
-        drops,
-        AbortOnDropHandle::new(tokio::spawn(follow_watch(cluster.control().clone(), map.revision, on_event))),
-    )
+    (drops, cluster.follow_changes(map.revision, on_event))
 }

@@ -4,22 +4,24 @@
 //! sending requests directly to it. They queue in its socket, and after it resumes it must not serve them as the deposed primary.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_local::progress::ProgressLog;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_witness::control::shards_led_by;
 use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::history::History;
 use crate::client::DataClient;
-use crate::cluster::{Cluster, led_by};
+use crate::cluster::Cluster;
 use crate::load::Targets;
-use crate::record::Records;
+use crate::record::count_failures;
 
 /// Number of clients whose operations form the history.
 const CLIENTS: u32 = 6;
@@ -41,7 +43,6 @@ pub(crate) struct Faults<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) client: &'a DataClient,
     pub(crate) targets: &'a Targets,
-    pub(crate) records: &'a Records,
     pub(crate) history: &'a History,
     pub(crate) nodes: &'a [(NodeId, String)],
 }
@@ -59,35 +60,34 @@ impl Faults<'_> {
     /// Kills the node with the most primaries, and restarts it.
     pub(crate) async fn kill(&self, processes: &mut Processes) -> Result<FaultImpact> {
         let (victim, addr, led) = self.victim().await?;
-        let (stop, mut clients) = self.begin(&format!("{victim} is killed with SIGKILL"));
+        let clients = self.begin(&format!("{victim} is killed with SIGKILL"));
         tokio::time::sleep(QUIET_PERIOD).await;
-        let from = self.records.now();
+        let from = Instant::now();
         processes.kill(victim.as_str())?;
         self.targets.remove(&addr);
         self.progress.print(format!("killed {victim}, the primary of {} shards, with SIGKILL", led.len()));
         self.wait_for_writes(&led).await?;
         tokio::time::sleep(QUIET_PERIOD).await;
-        let to = self.records.now();
+        let to = Instant::now();
         processes.restart(victim.as_str())?;
         self.cluster.wait_until_healthy(processes, self.node_count()).await?;
         self.targets.add(&addr);
-        end(stop, &mut clients).await;
+        clients.stop().await?;
         self.progress.print("all copies are in sync again");
-        Ok(FaultImpact { failed: self.records.failures(from, to).len(), probes: 0 })
+        Ok(FaultImpact { failed: count_failures(self.client.log(), from, to), probes: 0 })
     }
 
     /// Pauses the node with the most primaries until they have failed over, then resumes it.
     pub(crate) async fn pause(&self, processes: &mut Processes) -> Result<FaultImpact> {
         let (victim, addr, led) = self.victim().await?;
-        let (stop, mut clients) = self.begin(&format!("{victim} is paused with SIGSTOP"));
+        let clients = self.begin(&format!("{victim} is paused with SIGSTOP"));
         tokio::time::sleep(QUIET_PERIOD).await;
-        let from = self.records.now();
+        let from = Instant::now();
         let paused = Instant::now();
         processes.pause(victim.as_str())?;
         self.targets.remove(&addr);
         self.progress.print(format!("paused {victim}, the primary of {} shards, with SIGSTOP", led.len()));
-        let probing = Arc::new(AtomicBool::new(false));
-        let probes = self.start_probes(&addr, &led, &probing);
+        let (probing, probes) = self.start_probes(&addr, &led);
         let resumed = self.wait_for_writes(&led).await;
         tokio::time::sleep(QUIET_PERIOD).await;
         // Resume the node before checking for errors, so that it is never left paused.
@@ -95,30 +95,28 @@ impl Faults<'_> {
         resumed?;
         self.progress.print_after(paused, format!("resumed {victim}"));
         tokio::time::sleep(QUIET_PERIOD).await;
-        probing.store(true, Ordering::Relaxed);
-        let probes = probes.await.context("the probe task panicked")?;
-        let to = self.records.now();
+        probing.stop().await?;
+        let probes = probes.load(Ordering::Relaxed);
+        let to = Instant::now();
         self.cluster.wait_until_healthy(processes, self.node_count()).await?;
         self.targets.add(&addr);
-        end(stop, &mut clients).await;
+        clients.stop().await?;
         self.progress.print("all copies are in sync again");
-        Ok(FaultImpact { failed: self.records.failures(from, to).len(), probes })
+        Ok(FaultImpact { failed: count_failures(self.client.log(), from, to), probes })
     }
 
     fn node_count(&self) -> u16 {
         u16::try_from(self.nodes.len()).unwrap_or(u16::MAX)
     }
 
-    fn begin(&self, what: &str) -> (Arc<AtomicBool>, JoinSet<()>) {
-        self.records.set_activity(what);
-        let stop = Arc::new(AtomicBool::new(false));
-        let clients = self.history.start_clients(CLIENTS, self.client, self.targets, &stop);
-        (stop, clients)
+    fn begin(&self, what: &str) -> Workload {
+        self.client.log().set_activity(what);
+        self.history.start_clients(CLIENTS, self.client, self.targets)
     }
 
     async fn victim(&self) -> Result<(NodeId, String, Vec<ShardId>)> {
         let map = self.cluster.map().await?;
-        let leads = |node: &NodeId| led_by(&map, node);
+        let leads = |node: &NodeId| shards_led_by(&map, node);
         let (node, addr) = self.nodes.iter().max_by_key(|(node, _)| leads(node).len()).context("no nodes")?;
         let led = leads(node);
         ensure!(!led.is_empty(), "{node} is not the primary of any shard");
@@ -143,30 +141,23 @@ impl Faults<'_> {
         Ok(())
     }
 
-    /// Sends reads and writes for the shards directly to the node, until `stop`. Returns their number once all have completed or
-    /// timed out.
-    fn start_probes(
-        &self,
-        addr: &str,
-        led: &[ShardId],
-        stop: &Arc<AtomicBool>,
-    ) -> tokio::task::JoinHandle<usize> {
+    /// Sends reads and writes for the shards directly to the node, and counts them. Stopping the workload waits until all have
+    /// completed or timed out.
+    fn start_probes(&self, addr: &str, led: &[ShardId]) -> (Workload, Arc<AtomicUsize>) {
         let (client, history) = (self.client.clone(), self.history.clone());
-        let (addr, led, stop) = (addr.to_owned(), led.to_vec(), stop.clone());
-        tokio::spawn(async move {
+        let (addr, led) = (addr.to_owned(), led.to_vec());
+        let (mut workload, count) = (Workload::default(), Arc::new(AtomicUsize::new(0)));
+        let sent = count.clone();
+        workload.spawn(Pace::Unpaced, async move |mut turns| {
             let mut probes = JoinSet::new();
-            let mut sent = 0;
-            for round in 0.. {
-                if stop.load(Ordering::Relaxed) {
-                    break;
-                }
+            while let Some(round) = turns.next().await {
                 for shard in &led {
                     // The first key belongs to the writer that waits for writes to resume.
                     let keys = client.keys().history_keys(*shard).skip(1);
                     let key = keys.clone().nth(round % keys.len()).unwrap_or_default();
                     let (client, history, addr) = (client.clone(), history.clone(), addr.clone());
                     let process = history.process();
-                    sent += 1;
+                    sent.fetch_add(1, Ordering::Relaxed);
                     probes.spawn(async move {
                         if round % PROBE_WRITES_IN == 0 {
                             history.write(&client, process, &addr, key).await;
@@ -178,12 +169,8 @@ impl Faults<'_> {
                 tokio::time::sleep(PROBE).await;
             }
             probes.join_all().await;
-            sent
-        })
+            Ok(())
+        });
+        (workload, count)
     }
-}
-
-async fn end(stop: Arc<AtomicBool>, clients: &mut JoinSet<()>) {
-    stop.store(true, Ordering::Relaxed);
-    while clients.join_next().await.is_some() {}
 }

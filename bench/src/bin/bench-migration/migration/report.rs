@@ -6,13 +6,13 @@ use std::time::Duration;
 use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_bench::machine::Throughput;
 use ruvector_cluster_local::progress::{format_count, format_duration};
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind, Sample};
 
 use super::faults::FaultImpact;
 use super::verify::Verified;
 use super::watchers::{WATCHERS, Watched};
 use crate::moves::Moved;
-use crate::record::{Failure, Sample, latency_spread};
+use crate::record::latency_spread;
 
 /// Number of cases printed per kind of violation.
 const MAX_PRINTED: usize = 8;
@@ -28,9 +28,9 @@ pub(crate) struct Report {
     /// Requests to the other shards during each migration.
     pub(crate) during: Vec<Sample>,
     /// The number of successful requests in the whole run.
-    pub(crate) answered: usize,
+    pub(crate) succeeded: usize,
     /// Requests that failed outside of the two injected faults.
-    pub(crate) failures: Vec<Failure>,
+    pub(crate) failures: Vec<FailedAttempt>,
     pub(crate) stale: Vec<String>,
     pub(crate) wrong_searches: Vec<String>,
     pub(crate) under_old_epochs: Vec<String>,
@@ -72,7 +72,7 @@ impl Report {
             "migrations {} done, {aborted} aborted, in {}; {} successful requests in total\n",
             self.moved.len() - aborted,
             format_duration(self.moving_took),
-            format_count(self.answered)
+            format_count(self.succeeded)
         );
         self.print_times();
         self.print_transfers();
@@ -133,7 +133,7 @@ impl Report {
 
     /// Prints the requirements. Returns whether one is violated.
     fn print_checks(&self) -> bool {
-        let failures: Vec<String> = self.failures.iter().map(|failure| failure.what.clone()).collect();
+        let failures: Vec<String> = self.failures.iter().map(|failure| failure.description.clone()).collect();
         let surplus = self.verified.held.abs_diff(self.verified.expected as u64);
         let surplus: Vec<String> = (surplus > 0)
             .then(|| format!("{} held by primaries, {} written", self.verified.held, self.verified.expected))

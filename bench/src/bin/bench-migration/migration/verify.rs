@@ -49,7 +49,7 @@ pub(crate) async fn verify(
     let lost = reads.buffer_unordered(CONCURRENCY).filter_map(async |lost| lost).collect().await;
     let mut held = 0;
     for addr in addrs {
-        let stats: Stats = reqwest::get(format!("http://{addr}/v1/stats")).await?.json().await?;
+        let stats: Stats = client.query(addr, "/v1/stats", None).await?;
         let led = stats.shards.iter().filter(|shard| shard.role == Some(Role::Primary));
         held += led.map(|shard| shard.vectors).sum::<u64>();
     }

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use ruvector_cluster_local::progress::{format_count, format_duration};
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind, Sample};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -17,7 +17,6 @@ use super::{COPIES, MAX_VECTOR_NODES, Run};
 use crate::cluster::holds;
 use crate::finding::Finding;
 use crate::keys::{DIMENSIONS, KeyIndex, Keys};
-use crate::record::Sample;
 use crate::testbed::{BATCH, BATCHES, Testbed, VECTOR_NODES};
 
 const FIRST_SHARDS: usize = 4;
@@ -48,7 +47,7 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
             testbed.processes.start_vector(n, &format!("r{n}"))?;
             testbed.nodes.push((NodeId::new(&format!("d{n}"))?, testbed.processes.vector_addr(n)));
         }
-        testbed.client.records().set_activity(format!("loading with {n} nodes"));
+        testbed.client.log().set_activity(format!("loading with {n} nodes"));
         let batches = futures::stream::iter(third.chunks(BATCH)).map(|batch| load(&testbed, batch));
         batches.buffer_unordered(BATCHES).try_collect::<()>().await?;
         shards = testbed.cluster.shards().await?.len();
@@ -77,20 +76,14 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
 }
 
 async fn load(testbed: &Testbed<'_>, batch: &[KeyIndex]) -> Result<()> {
-    let records = testbed.client.records();
+    let log = testbed.client.log();
     for _ in 0..ATTEMPTS {
-        let called = records.now();
-        let Err(why) = testbed.client.load(&testbed.targets.any(), batch).await else {
-            records.answered(Sample {
-                kind: Kind::Write,
-                shard: None,
-                called,
-                returned: records.now(),
-                epoch: None,
-            });
+        let (target, sent) = (testbed.targets.any(), Instant::now());
+        let Err(why) = testbed.client.load(&target, batch).await else {
+            log.record_success(Sample::new(Kind::Write, sent));
             return Ok(());
         };
-        records.failed(Kind::Write, None, called, &why);
+        log.record_failure(FailedAttempt::new(Kind::Write, &target, sent, &why));
         tokio::time::sleep(RETRY).await;
     }
     bail!("a batch failed {ATTEMPTS} times")

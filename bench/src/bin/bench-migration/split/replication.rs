@@ -22,12 +22,12 @@ pub(super) async fn measure(run: &mut Run<'_>) -> Result<Vec<Finding>> {
     let mut findings = vec![Finding::new("replication: load", description)];
     for (from, to) in [(2, 3), (3, 2)] {
         let (what, began) = (format!("the change from {from} to {to} copies"), Instant::now());
-        testbed.client.records().set_activity(&what);
+        testbed.client.log().set_activity(&what);
         testbed.cluster.change_settings(&json!({"replication_factor": to})).await?;
         wait_for(&mut testbed, &what, async |testbed| check_copies(testbed, to).await).await?;
         findings.push(Finding::new(format!("replication: {what}"), format_duration(began.elapsed())));
     }
-    load.stop().await;
+    load.stop().await?;
     let mut scrolls = Scrolls::default();
     scrolls.read_back(&testbed.client, &testbed.targets).await?;
     findings.push(scrolls.finding("replication"));

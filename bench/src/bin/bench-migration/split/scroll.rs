@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use ruvector_cluster_local::progress::format_count;
-use ruvector_cluster_witness::vectors::Kind;
+use ruvector_cluster_witness::requests::{FailedAttempt, Kind, Sample};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::DataClient;
 use crate::finding::Finding;
 use crate::keys::{KeyIndex, Keys};
 use crate::load::Targets;
-use crate::record::Sample;
 
 /// Points per page.
 const PAGE: usize = 1_000;
@@ -61,7 +61,7 @@ impl Scrolls {
 
     /// Scrolls once, and compares every vector with its acknowledged version. No write may be in flight.
     pub(super) async fn read_back(&mut self, client: &DataClient, targets: &Targets) -> Result<()> {
-        client.records().set_activity("reading every vector back");
+        client.log().set_activity("reading every vector back");
         self.scroll(client, targets, &["vector"], None).await
     }
 
@@ -123,21 +123,17 @@ async fn read_page(
     with: &[&str],
     cursor: Option<String>,
 ) -> Result<Page> {
-    let (body, records) = (json!({"limit": PAGE, "with": with, "cursor": cursor}), client.records());
+    let (body, log) = (json!({"limit": PAGE, "with": with, "cursor": cursor}), client.log());
     for _ in 0..ATTEMPTS {
-        let called = records.now();
-        match client.query(&targets.any(), "/v1/scroll", Some(&body)).await {
+        let (target, sent) = (targets.any(), Instant::now());
+        match client.query(&target, "/v1/scroll", Some(&body)).await {
             Ok(page) => {
-                records.answered(Sample {
-                    kind: Kind::Read,
-                    shard: None,
-                    called,
-                    returned: records.now(),
-                    epoch: None,
-                });
+                log.record_success(Sample::new(Kind::Read, sent));
                 return Ok(page);
             }
-            Err(error) => records.failed(Kind::Read, None, called, &format!("{error:#}")),
+            Err(error) => {
+                log.record_failure(FailedAttempt::new(Kind::Read, &target, sent, &format!("{error:#}")))
+            }
         }
     }
     bail!("a page of a scroll failed {ATTEMPTS} times")

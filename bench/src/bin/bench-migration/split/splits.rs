@@ -18,7 +18,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::recall::Recall;
 use super::scroll::Scrolls;
 use super::{COPIES, Run, cut, nodes};
-use crate::cluster::follow_watch;
 use crate::finding::Finding;
 use crate::moves::{AFTER, Writer, latencies_ms, median_ms, pause};
 use crate::testbed::Testbed;
@@ -71,11 +70,7 @@ impl Totals {
         let count = move |event: WatchEvent| {
             transfers.fetch_add(event.changes.into_iter().filter(causes_transfer).count(), Ordering::Relaxed);
         };
-        let _watch = AbortOnDropHandle::new(tokio::spawn(follow_watch(
-            testbed.cluster.control().clone(),
-            from,
-            count,
-        )));
+        let _watch = testbed.cluster.follow_changes(from, count);
         // The scroll starts first, so that the maximum throughput accounts for it.
         let (scrolls, stop) = (std::mem::take(&mut self.scrolls), CancellationToken::new());
         let scrolling = scrolls.repeat(testbed.client.clone(), testbed.targets.clone(), stop.clone());
@@ -85,7 +80,7 @@ impl Totals {
         for shard in (0..testbed.client.keys().shards()).map(ShardId) {
             self.split_one(testbed, shard).await?;
         }
-        load.stop().await;
+        load.stop().await?;
         stop.cancel();
         self.scrolls = scrolling.await??;
         Ok(())
@@ -99,7 +94,7 @@ impl Totals {
             .filter(|(node, _)| map.shards[shard.0 as usize].primary.as_ref() != Some(node));
         let (_, addr) = others.cycle().nth(turn).context("no node is left to send writes through")?;
         let key = cut::keys_of_halves(testbed.client.keys(), shard)?[turn % 2];
-        testbed.client.records().set_activity(format!("shard {shard} splits"));
+        testbed.client.log().set_activity(format!("shard {shard} splits"));
         let writer = Writer::start(testbed.client.clone(), addr.clone(), key);
         sleep(AFTER).await;
         let began = Instant::now();
@@ -108,7 +103,7 @@ impl Totals {
         sleep(AFTER).await;
         let acknowledged = writer.stop().await?;
         // The writer stops at a write with an unknown outcome.
-        let pause_ms = pause(&acknowledged).map_or(f64::INFINITY, |pause| pause as f64 / 1e3);
+        let pause_ms = pause(&acknowledged).map_or(f64::INFINITY, |pause| pause.as_secs_f64() * 1e3);
         let (usual_ms, half) = (median_ms(&acknowledged), ["remaining", "split-off"][turn % 2]);
         testbed.progress.print(format!(
             "split {} took {took_s:.1} s; writes to the {half} half paused for {pause_ms:.1} ms (median latency {usual_ms:.1} ms)",
