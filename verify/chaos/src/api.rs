@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures::StreamExt;
 use ruvector_cluster_security::{Https, NodeKind, send};
-use ruvector_cluster_witness::{Api, Body, NoReply, Way};
+use ruvector_cluster_witness::{ApiClient, Body, NoResponse, Transport};
 
 /// The connect timeout. On loopback a connection succeeds immediately unless the process is paused.
 const CONNECT: Duration = Duration::from_millis(1_000);
@@ -24,16 +24,17 @@ impl HttpTransport {
     }
 }
 
-impl Way for HttpTransport {
-    async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, NoReply> {
-        let request = reqwest::Request::try_from(request).map_err(|_| NoReply::Refused)?;
+impl Transport for HttpTransport {
+    async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, NoResponse> {
+        let request = reqwest::Request::try_from(request).map_err(|_| NoResponse::NotDelivered)?;
         let response =
             send(self.1.as_ref(), reqwest::RequestBuilder::from_parts(self.0.clone(), request)).await;
-        let response =
-            response.map_err(|e| if e.may_be_delivered() { NoReply::Silence } else { NoReply::Refused })?;
+        let response = response.map_err(|e| {
+            if e.may_be_delivered() { NoResponse::MaybeDelivered } else { NoResponse::NotDelivered }
+        })?;
         let response = http::Response::from(response).map(|body| {
             let chunks = http_body_util::BodyDataStream::new(body);
-            chunks.map(|chunk| chunk.map_err(|_| NoReply::Silence)).boxed()
+            chunks.map(|chunk| chunk.map_err(|_| NoResponse::MaybeDelivered)).boxed()
         });
         Ok(response)
     }
@@ -41,6 +42,6 @@ impl Way for HttpTransport {
 
 /// # Errors
 /// As [`HttpTransport::new`].
-pub(crate) fn api() -> Result<Api<HttpTransport>> {
-    Ok(Api::new(HttpTransport::new()?))
+pub(crate) fn api() -> Result<ApiClient<HttpTransport>> {
+    Ok(ApiClient::new(HttpTransport::new()?))
 }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_protocol::wire::ClusterView;
-use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
+use ruvector_cluster_witness::{ApiClient, ApiRequest, ApiResponse, HistoryRecorder};
 use tokio::time::Instant;
 
 use crate::api::{self, HttpTransport};
@@ -62,7 +62,7 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) links: Links,
     pub(crate) config: RunConfig,
-    pub(crate) api: Api<HttpTransport>,
+    pub(crate) api: ApiClient<HttpTransport>,
     pub(crate) recorder: Recorder,
     /// The client addresses of the current members.
     pub(crate) addrs: Arc<Mutex<Vec<String>>>,
@@ -245,21 +245,21 @@ impl Cluster {
 
     /// Returns a control node's view of the cluster, by a stale read.
     pub(crate) async fn view(&self, node: usize) -> Result<ClusterView, String> {
-        let ask = Ask::get("/v1/cluster?consistency=stale");
-        let reply = self.api.ask(&self.addr(node), &ask).await.map_err(|e| format!("{e:?}"))?;
-        let text = reply.body.to_string();
-        serde_json::from_value(reply.body).map_err(|_| text)
+        let request = ApiRequest::get("/v1/cluster?consistency=stale");
+        let response = self.api.send(&self.addr(node), &request).await.map_err(|e| format!("{e:?}"))?;
+        let text = response.body.to_string();
+        serde_json::from_value(response.body).map_err(|_| text)
     }
 
     /// Sends the request to each member in turn until a response satisfies `wanted`, or `timeout` expires.
     pub(crate) async fn retry_until(
         &self,
-        ask: &Ask,
+        request: &ApiRequest,
         timeout: Duration,
-        wanted: impl Fn(&Reply) -> bool,
-    ) -> Result<Reply, String> {
+        wanted: impl Fn(&ApiResponse) -> bool,
+    ) -> Result<ApiResponse, String> {
         let addrs = self.addrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        retry_until(&self.api, &addrs, ask, timeout, wanted).await
+        retry_until(&self.api, &addrs, request, timeout, wanted).await
     }
 
     /// Heals all faults: restores the links, frees the disk, and resumes or restarts all members.
@@ -303,11 +303,11 @@ impl Cluster {
         let mut agreed = None;
         for node in self.members() {
             let name = self.name(node);
-            let reply = self.api.ask(&self.addr(node), &Ask::get("/v1/cluster")).await;
-            let reply = reply.map_err(|e| format!("{name}: {e:?}"))?;
-            let text = reply.body.to_string();
+            let response = self.api.send(&self.addr(node), &ApiRequest::get("/v1/cluster")).await;
+            let response = response.map_err(|e| format!("{name}: {e:?}"))?;
+            let text = response.body.to_string();
             let view: ClusterView =
-                serde_json::from_value(reply.body).map_err(|_| format!("{name}: {text}"))?;
+                serde_json::from_value(response.body).map_err(|_| format!("{name}: {text}"))?;
             let roles =
                 view.members.iter().map(|member| (member.id.to_string(), format!("{:?}", member.role)));
             let mut roles: Vec<_> = roles.collect();
@@ -329,10 +329,10 @@ impl Cluster {
 
     /// Checks that all members have the same revision and state hash.
     pub(crate) async fn compare_states(&self) -> Result<(), String> {
-        let ask = Ask::get("/v1/cluster?consistency=stale&state_hash=true");
+        let request = ApiRequest::get("/v1/cluster?consistency=stale&state_hash=true");
         let state = async |node| {
-            let reply = self.api.ask(&self.addr(node), &ask).await.map_err(|e| format!("{e:?}"))?;
-            Ok::<_, String>((reply.body["revision"].clone(), reply.body["state_hash"].clone()))
+            let response = self.api.send(&self.addr(node), &request).await.map_err(|e| format!("{e:?}"))?;
+            Ok::<_, String>((response.body["revision"].clone(), response.body["state_hash"].clone()))
         };
         // Concurrent requests can meet at one revision even while clients write.
         let states = try_join_all(self.members().into_iter().map(state)).await?;
@@ -341,10 +341,13 @@ impl Cluster {
 
     /// Removes a control node from the Raft membership.
     pub(crate) async fn remove_member(&self, node: usize) -> Result<(), String> {
-        let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/v1/members/{}", self.name(node))) };
+        let request = ApiRequest {
+            method: Method::DELETE,
+            ..ApiRequest::get(format!("/v1/members/{}", self.name(node)))
+        };
         // `not_found` also counts: an earlier attempt may have succeeded without a response.
-        let gone = |reply: &Reply| reply.status == 200 || reply.code() == "not_found";
-        self.retry_until(&ask, MEMBERSHIP_TIMEOUT, gone).await.map(drop)
+        let gone = |response: &ApiResponse| response.status == 200 || response.code() == "not_found";
+        self.retry_until(&request, MEMBERSHIP_TIMEOUT, gone).await.map(drop)
     }
 
     pub(crate) fn process(&mut self, node: usize) -> &mut NodeProcess {
@@ -368,23 +371,23 @@ impl Cluster {
 
 /// Like [`Cluster::retry_until`], for an explicit list of addresses.
 pub(crate) async fn retry_until(
-    api: &Api<HttpTransport>,
+    api: &ApiClient<HttpTransport>,
     addrs: &[String],
-    ask: &Ask,
+    request: &ApiRequest,
     timeout: Duration,
-    wanted: impl Fn(&Reply) -> bool,
-) -> Result<Reply, String> {
+    wanted: impl Fn(&ApiResponse) -> bool,
+) -> Result<ApiResponse, String> {
     let started = Instant::now();
     let mut last = String::from("no request was sent");
     while started.elapsed() < timeout {
         for addr in addrs {
-            match api.ask(addr, ask).await {
-                Ok(reply) if wanted(&reply) => return Ok(reply),
-                Ok(reply) => last = format!("{} {}", reply.status, reply.body),
+            match api.send(addr, request).await {
+                Ok(response) if wanted(&response) => return Ok(response),
+                Ok(response) => last = format!("{} {}", response.status, response.body),
                 Err(error) => last = format!("{error:?}"),
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(format!("{} {}: {last}", ask.method, ask.path))
+    Err(format!("{} {}: {last}", request.method, request.path))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use ruvector_cluster_witness::poll::until_ok;
 use ruvector_cluster_witness::vectors::VectorClient;
-use ruvector_cluster_witness::{Chance, TakesDown};
+use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -44,7 +44,7 @@ impl ColdPoints {
     }
 
     /// Searches at each node in turn, forever.
-    pub(crate) async fn run(self, rng: Chance) {
+    pub(crate) async fn run(self, rng: SharedRng) {
         for addr in self.addrs.iter().cycle() {
             // A search may fail during a fault.
             self.search(addr).await.ok();

@@ -15,7 +15,7 @@ use ruvector_cluster_data_node::handler::{HandlerHost, HandlerOptions, ShardHand
 use ruvector_cluster_protocol::clock::SystemClock;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, RegisterRequest, Role};
-use ruvector_cluster_witness::{TakesDown, control};
+use ruvector_cluster_witness::{HistoryRecorder, control};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

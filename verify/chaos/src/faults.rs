@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, ON_SMALL_DISK, SHARDS, retry_until};
 use crate::links::Link;
-use ruvector_cluster_witness::{Ask, Chance, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, HistoryRecorder, SharedRng};
 
 pub(crate) use outage::{OutageCounts, healthy_map};
 
@@ -143,7 +143,7 @@ impl Kind {
 
 /// Injects faults and counts those that took effect.
 pub(crate) struct Faults {
-    rng: Chance,
+    rng: SharedRng,
     pub(crate) counts: BTreeMap<Kind, u64>,
     /// Number of processes that were killed and restarted on the same files.
     pub(crate) reopened: u64,
@@ -160,7 +160,7 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    pub(crate) fn new(rng: Chance) -> Self {
+    pub(crate) fn new(rng: SharedRng) -> Self {
         let outages = OutageCounts::default();
         Self {
             rng,
@@ -337,9 +337,10 @@ impl Faults {
         }
         if others.iter().all(|node| cluster.is_up(*node)) {
             let addrs: Vec<String> = others.iter().map(|node| cluster.addr(*node)).collect();
-            let ask = Ask::get("/v1/cluster");
+            let request = ApiRequest::get("/v1/cluster");
             let served =
-                retry_until(&cluster.api, &addrs, &ask, SERVES_WITHIN, |reply| reply.status == 200).await;
+                retry_until(&cluster.api, &addrs, &request, SERVES_WITHIN, |response| response.status == 200)
+                    .await;
             if let Err(why) = served {
                 cluster.recorder.violation("a connected majority serves requests", why);
             }
@@ -367,9 +368,9 @@ impl Faults {
             Some(node) => json!({ "to": cluster.name(node) }),
             None => json!({}),
         };
-        let ask = Ask::write(Method::POST, "/v1/leader/transfer", Some(body));
+        let request = ApiRequest::write(Method::POST, "/v1/leader/transfer", Some(body));
         let Some(leader) = cluster.leader().await else { return false };
-        cluster.api.ask(&cluster.addr(leader), &ask).await.is_ok_and(|reply| reply.status == 200)
+        cluster.api.send(&cluster.addr(leader), &request).await.is_ok_and(|response| response.status == 200)
     }
 
     /// Requests a few migrations, and adds their shards to `requested`. Returns whether any request was accepted.
@@ -380,10 +381,15 @@ impl Faults {
             let Some(&shard) = self.rng.pick(&self.shards) else { break };
             requested.push(shard);
             let to = format!("d{}", self.rng.between(1, 4));
-            let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
-            let ask = Ask { key: Some(format!("move-{}", self.last_key)), ..ask };
+            let request =
+                ApiRequest::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
+            let request = ApiRequest { key: Some(format!("move-{}", self.last_key)), ..request };
             let Some(node) = self.any(cluster) else { break };
-            moved |= cluster.api.ask(&cluster.addr(node), &ask).await.is_ok_and(|reply| reply.status == 202);
+            moved |= cluster
+                .api
+                .send(&cluster.addr(node), &request)
+                .await
+                .is_ok_and(|response| response.status == 202);
         }
         moved
     }

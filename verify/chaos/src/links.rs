@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -60,7 +60,7 @@ struct Flow {
     link: watch::Receiver<Link>,
     /// Whether its sender opened the connection.
     is_outbound: bool,
-    rng: Chance,
+    rng: SharedRng,
 }
 
 /// Maximum number of chunks in flight in one direction of a connection.
@@ -165,7 +165,7 @@ async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Sha
         return;
     }
     let ((near_in, near_out), (far_in, far_out)) = (stream.into_split(), target.into_split());
-    let rng = Chance::new(peer.port().into());
+    let rng = SharedRng::new(peer.port().into());
     // When one direction ends, end the other too. A half-closed connection would not look like a cut.
     tokio::select! {
         () = pump(near_in, far_out, Flow { link: outbound, is_outbound: true, rng: rng.fork() }) => {}

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::ClusterView;
 use crate::api::HttpTransport;
 use crate::cluster::NodeInfo;
 use ruvector_cluster_witness::recorder::Recorder;
-use ruvector_cluster_witness::{Api, Ask, TakesDown, hash_of};
+use ruvector_cluster_witness::{ApiClient, ApiRequest, HistoryRecorder, hash_of};
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,7 +55,7 @@ impl MonitorStats {
 /// Polls forever.
 pub(crate) async fn run(
     infos: Vec<NodeInfo>,
-    api: Api<HttpTransport>,
+    api: ApiClient<HttpTransport>,
     recorder: Recorder,
     stats: MonitorStats,
 ) {
@@ -77,11 +77,14 @@ pub(crate) async fn run(
 }
 
 /// Returns a control node's view and its run number. Returns `None` if the request fails or the node restarts meanwhile.
-async fn poll<'a>(info: &'a NodeInfo, api: &Api<HttpTransport>) -> Option<(&'a NodeInfo, u32, ClusterView)> {
+async fn poll<'a>(
+    info: &'a NodeInfo,
+    api: &ApiClient<HttpTransport>,
+) -> Option<(&'a NodeInfo, u32, ClusterView)> {
     let run = info.run.load(Ordering::Relaxed);
-    let ask = Ask::get("/v1/cluster?consistency=stale&state_hash=true");
-    let reply = api.ask(&info.addr, &ask).await.ok()?;
-    let view = serde_json::from_value::<ClusterView>(reply.body).ok()?;
+    let request = ApiRequest::get("/v1/cluster?consistency=stale&state_hash=true");
+    let response = api.send(&info.addr, &request).await.ok()?;
+    let view = serde_json::from_value::<ClusterView>(response.body).ok()?;
     (info.run.load(Ordering::Relaxed) == run).then_some((info, run, view))
 }
 

@@ -15,11 +15,11 @@ use anyhow::Result;
 use ruvector_cluster_check::data::OLD_EPOCH;
 use ruvector_cluster_check::history::{DataAct, Event};
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
-use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::requests::Kind;
 use ruvector_cluster_witness::vectors::{VectorClient, read_result, write_act};
 use ruvector_cluster_witness::workload::{Pace, Workload};
-use ruvector_cluster_witness::{Chance, TakesDown};
+use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -67,7 +67,7 @@ impl Points {
     }
 
     /// Adds the clients to `workload`.
-    pub(crate) fn start(&self, rng: &Chance, workload: &mut Workload) {
+    pub(crate) fn start(&self, rng: &SharedRng, workload: &mut Workload) {
         for process in 1..=CLIENTS {
             let (client, rng) = (self.clone(), rng.fork());
             workload.spawn(Pace::RandomPause(rng.clone(), 0, PAUSE_MS), async move |mut turns| {
@@ -117,7 +117,7 @@ impl Points {
         let point = json!({ "id": self.keys[key].0, "vector": vector_of(value) });
         let call = self.recorder.event();
         let written = self.client.write(addr, &[point]).await;
-        let outcome = written.as_ref().map_or_else(|failure| failure.outcome, |_| Written::Yes);
+        let outcome = written.as_ref().map_or_else(|failure| failure.outcome, |_| WriteResult::Acknowledged);
         self.record(process, call, key, write_act(value, outcome, None));
         written.map_err(|failure| failure.reason)
     }

@@ -9,7 +9,7 @@ use std::fmt;
 use anyhow::Result;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 use ruvector_cluster_witness::requests::{FailedAttempt, Kind, RequestLog, Sample};
 use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn start(nodes: &VectorNodes, map: &CompactMap, points: &Points, rng: &Chance) -> Self {
+    pub(crate) fn start(nodes: &VectorNodes, map: &CompactMap, points: &Points, rng: &SharedRng) -> Self {
         let shards =
             (0..SHARDS).filter_map(|shard| rng.pick(&map.parts_of(ShardId(shard), 0)).copied()).collect();
         let mut this = Self { shards, probes: Vec::new(), workload: Workload::default() };
@@ -83,7 +83,7 @@ impl Probes {
         this
     }
 
-    fn spawn(&mut self, probe: Probe, addr: String, keys: Vec<usize>, points: Points, rng: Chance) {
+    fn spawn(&mut self, probe: Probe, addr: String, keys: Vec<usize>, points: Points, rng: SharedRng) {
         let process = FIRST_PROCESS + self.probes.len() as u32;
         self.probes.push(probe.clone());
         let Probe { kind, log, .. } = probe;

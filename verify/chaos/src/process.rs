@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use ruvector_cluster_local::process::{Process, binary, log_tail};
-use ruvector_cluster_witness::TakesDown;
+use ruvector_cluster_witness::HistoryRecorder;
 
 use ruvector_cluster_witness::recorder::Recorder;
 

@@ -13,7 +13,7 @@ use crate::run::RunConfig;
 use crate::summary::Summary;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::trace::Trace;
-use ruvector_cluster_witness::{Chance, TakesDown};
+use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 
 /// The node that is restarted.
 const NODE: usize = 0;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// If the cluster does not come up, or a process can't be started.
 pub(crate) async fn run(config: &RunConfig, cycles: u64) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&config.work.join("trace.log"))?);
-    let rng = Chance::new(config.seed);
+    let rng = SharedRng::new(config.seed);
     let mut cluster = Cluster::prepare(config.clone(), 0, recorder.clone()).await?;
     println!("seed {}, files in {}", config.seed, config.work.display());
     cluster.heal()?;

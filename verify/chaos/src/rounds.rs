@@ -21,7 +21,9 @@ use crate::{checkers, data};
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::registers::POLICY_PATH;
-use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, TakesDown, Watcher};
+use ruvector_cluster_witness::{
+    ApiRequest, Client, HistoryRecorder, OperationMix, Registers, SharedRng, Watcher,
+};
 
 const WATCHERS: u32 = 3;
 pub(crate) const DATA_NODES: u32 = 4;
@@ -31,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The clients' operation mix. A condition on a revision that was just read often holds, but one on an older revision rarely
 /// does.
-const OPERATION_MIX: Habits = Habits {
+const OPERATION_MIX: OperationMix = OperationMix {
     pause_ms: 40,
     retry_ms: 200,
     percent: [48, 5, 0, 32],
@@ -42,7 +44,7 @@ const OPERATION_MIX: Habits = Habits {
 /// The clients of the current round, and the observers that outlast it.
 pub(crate) struct Rounds {
     registers: Registers<Recorder>,
-    rng: Chance,
+    rng: SharedRng,
     /// Number of concurrent clients.
     clients: u32,
     last_client: u32,
@@ -63,7 +65,7 @@ pub(crate) struct Rounds {
 
 impl Rounds {
     /// Registers data nodes with a running cluster, and starts the watchers and the monitor. Clients start later.
-    pub(crate) async fn start(cluster: &Cluster, clients: u32, rng: Chance) -> Result<Self> {
+    pub(crate) async fn start(cluster: &Cluster, clients: u32, rng: SharedRng) -> Result<Self> {
         let nodes: Vec<String> = (1..=DATA_NODES).map(|n| format!("d{n}")).collect();
         let addrs = cluster.addrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut tasks = JoinSet::new();
@@ -71,16 +73,16 @@ impl Rounds {
             data::start(&nodes, &addrs, SHARDS, &cluster.recorder, &mut tasks)?;
         }
         for node in &nodes {
-            let ask = Ask::get(format!("/v1/nodes/{node}"));
-            let registered = cluster.retry_until(&ask, TIMEOUT, |reply| reply.status == 200).await;
+            let request = ApiRequest::get(format!("/v1/nodes/{node}"));
+            let registered = cluster.retry_until(&request, TIMEOUT, |response| response.status == 200).await;
             registered.map_err(|e| anyhow!(e)).context("a data node did not register")?;
         }
-        let ask = Ask::get(POLICY_PATH);
-        let policy = cluster.retry_until(&ask, TIMEOUT, |reply| reply.status == 200).await;
+        let request = ApiRequest::get(POLICY_PATH);
+        let policy = cluster.retry_until(&request, TIMEOUT, |response| response.status == 200).await;
         let policy = policy.map_err(|e| anyhow!(e))?.body;
         let (recorder, addrs) = (cluster.recorder.clone(), cluster.addrs.clone());
         let registers = Registers {
-            habits: OPERATION_MIX,
+            mix: OPERATION_MIX,
             addrs: addrs.clone(),
             late: Arc::default(),
             nodes,
@@ -168,8 +170,9 @@ impl Rounds {
         }
         if let Some(points) = &self.points {
             points.read_back().await;
-            let ask = Ask::get("/v1/health");
-            let health = cluster.retry_until(&ask, TIMEOUT, |reply| reply.body["status"] == "healthy").await;
+            let request = ApiRequest::get("/v1/health");
+            let health =
+                cluster.retry_until(&request, TIMEOUT, |response| response.body["status"] == "healthy").await;
             if let Err(why) = health {
                 cluster.recorder.violation("all copies are in sync after recovery", why);
             }

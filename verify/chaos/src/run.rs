@@ -14,7 +14,7 @@ use crate::rounds::{DATA_NODES, Rounds};
 use crate::settings::{self, WithoutQuorum};
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::trace::Trace;
 
@@ -85,7 +85,7 @@ impl RunConfig {
 /// If the cluster does not come up, or a process can't be started.
 pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&config.work.join("trace.log"))?);
-    let rng = Chance::new(config.seed);
+    let rng = SharedRng::new(config.seed);
     let mut cluster = Cluster::prepare(config.clone(), 1, recorder.clone()).await?;
     let mut kinds = config.kinds.clone();
     let mut skipped = Vec::new();
@@ -149,7 +149,7 @@ struct Run {
     cluster: Cluster,
     rounds: Rounds,
     faults: Faults,
-    rng: Chance,
+    rng: SharedRng,
     kinds: Vec<Kind>,
     started: Instant,
     printed_at: Instant,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use reqwest::Method;
-use ruvector_cluster_witness::{Ask, Reply, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, ApiResponse, HistoryRecorder};
 use serde_json::json;
 
 use crate::cluster::{Cluster, retry_until};
@@ -34,9 +34,9 @@ pub(crate) async fn write(cluster: &Cluster, value: WithoutQuorum) {
 /// Changes any setting of the cluster.
 pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value) {
     cluster.log(&format!("set {name}={value}"));
-    let ask = Ask::write(Method::PATCH, PATH, Some(json!({ name: value })));
-    let is_set = |reply: &Reply| reply.status == 200 && reply.body[name] == value;
-    if let Err(why) = cluster.retry_until(&ask, TIMEOUT, is_set).await {
+    let request = ApiRequest::write(Method::PATCH, PATH, Some(json!({ name: value })));
+    let is_set = |response: &ApiResponse| response.status == 200 && response.body[name] == value;
+    if let Err(why) = cluster.retry_until(&request, TIMEOUT, is_set).await {
         cluster.recorder.violation("the cluster accepts a change of its settings", why);
     }
 }
@@ -48,14 +48,15 @@ pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value)
 pub(crate) async fn read(cluster: &Cluster) -> Result<Option<WithoutQuorum>, String> {
     let mut values = Vec::new();
     for node in cluster.members() {
-        let is_final = |reply: &Reply| matches!(reply.status, 200 | 404);
-        let reply =
-            retry_until(&cluster.api, &[cluster.addr(node)], &Ask::get(PATH), TIMEOUT, is_final).await?;
-        values.push(match reply.body["without_quorum"].as_str() {
+        let is_final = |response: &ApiResponse| matches!(response.status, 200 | 404);
+        let response =
+            retry_until(&cluster.api, &[cluster.addr(node)], &ApiRequest::get(PATH), TIMEOUT, is_final)
+                .await?;
+        values.push(match response.body["without_quorum"].as_str() {
             Some(name) => WithoutQuorum::from_str(name, false)?,
             // A build without the route never lets a data node serve without a lease.
-            None if reply.status == 404 && cluster.config.has_mixed_control_nodes() => WithoutQuorum::Stop,
-            None => return Err(format!("GET {PATH}: {} {}", reply.status, reply.body)),
+            None if response.status == 404 && cluster.config.has_mixed_control_nodes() => WithoutQuorum::Stop,
+            None => return Err(format!("GET {PATH}: {} {}", response.status, response.body)),
         });
     }
     Ok(values.first().copied().filter(|first| values.iter().all(|value| value == first)))

@@ -20,7 +20,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use ruvector_cluster_protocol::wire::FullShardMap;
 use ruvector_cluster_witness::poll::until_ok;
 use ruvector_cluster_witness::vectors::VectorClient;
-use ruvector_cluster_witness::{Chance, TakesDown};
+use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
@@ -77,7 +77,7 @@ pub(crate) async fn run(config: &RunConfig, numbers: Range<usize>, only: &[Strin
         "--files: the security files require --secure, and `snapshot` excludes it"
     );
     let (recorder, rng) =
-        (Recorder::new(Trace::to(&config.work.join("trace.log"))?), Chance::new(config.seed));
+        (Recorder::new(Trace::to(&config.work.join("trace.log"))?), SharedRng::new(config.seed));
     println!("seed {}, files in {}", config.seed, config.work.display());
     let mut sweep = Sweep::prepare(config, &recorder).await?;
     // One client of the control nodes is enough to keep their logs growing.

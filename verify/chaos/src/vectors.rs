@@ -7,7 +7,7 @@ use anyhow::Result;
 use rustix::process::Signal;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 use crate::links::{Endpoint, Links};
 use crate::points::DIMENSIONS;
@@ -96,7 +96,7 @@ impl VectorNodes {
     }
 
     /// Kills a random node with SIGKILL, and returns its name.
-    pub(crate) fn kill(&mut self, rng: &Chance) -> Option<String> {
+    pub(crate) fn kill(&mut self, rng: &SharedRng) -> Option<String> {
         self.check();
         let at = self.any(rng)?;
         self.recorder.trace().log(&format!("kill {}", self.nodes[at].name));
@@ -105,14 +105,14 @@ impl VectorNodes {
     }
 
     /// Pauses a random node with SIGSTOP, and returns its name.
-    pub(crate) fn pause(&self, rng: &Chance) -> Option<String> {
+    pub(crate) fn pause(&self, rng: &SharedRng) -> Option<String> {
         let node = &self.nodes[self.any(rng)?];
         self.recorder.trace().log(&format!("pause {}", node.name));
         node.process.signal(Signal::STOP);
         Some(node.name.clone())
     }
 
-    fn any(&self, rng: &Chance) -> Option<usize> {
+    fn any(&self, rng: &SharedRng) -> Option<usize> {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].process.is_up()).collect();
         rng.pick(&up).copied()
     }

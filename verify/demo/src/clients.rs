@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use ruvector_cluster_witness::ledger::{Ledger, Written};
+use ruvector_cluster_witness::ledger::{Ledger, WriteResult};
 use ruvector_cluster_witness::requests::Kind;
 use ruvector_cluster_witness::vectors::Found;
 use ruvector_cluster_witness::workload::{Pace, Turns, Workload};
@@ -92,7 +92,7 @@ impl Worker {
             let version = ledger.attempt(&key);
             let points = [point(&key, &vector_of(&key, version), metadata_of(version))];
             self.client.write(self.number + turn, &points).await?;
-            ledger.settle(&key, version, Written::Yes);
+            ledger.settle(&key, version, WriteResult::Acknowledged);
         }
         Ok(())
     }

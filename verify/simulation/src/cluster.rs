@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::time::Instant;
 
-use crate::api::NetWay;
+use crate::api::ApiTransport;
 use crate::control::{ControlNode, End, World, address};
 use crate::data::clock::SimClock;
 use crate::data::failures::Failures;
@@ -17,7 +17,7 @@ use crate::data::node::{AgentState, DataMachine, DataNode};
 use crate::data::store::{DataDisk, Stall};
 use crate::plan::Plan;
 use crate::serving::Served;
-use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
+use ruvector_cluster_witness::{ApiClient, ApiRequest, ApiResponse, HistoryRecorder};
 
 /// Maximum number of control nodes that may be replaced in a run.
 const REPLACEMENTS: usize = 4;
@@ -36,7 +36,7 @@ pub struct Cluster {
     pub served: Served,
     control: Mutex<Vec<Arc<ControlNode>>>,
     data: Mutex<Vec<DataNode>>,
-    operator: Api<NetWay>,
+    operator: ApiClient<ApiTransport>,
     numbers: Mutex<usize>,
     /// The control nodes that may stop because of an injected disk error, with the time when that excuse expires.
     failing: Mutex<BTreeMap<String, Option<Instant>>>,
@@ -65,15 +65,15 @@ impl Cluster {
         let node = |n| {
             let mut seeds = seeds.clone();
             // Every node keeps the first one as a seed. Otherwise they could legitimately bootstrap two clusters.
-            if plan.rough_founding && plan.expects.is_none() && world.chance.per_mille(500) {
-                seeds.remove(world.chance.between(1, seeds.len() as u64 - 1) as usize);
+            if plan.rough_founding && plan.expects.is_none() && world.rng.per_mille(500) {
+                seeds.remove(world.rng.between(1, seeds.len() as u64 - 1) as usize);
             }
             Arc::new(ControlNode::new(world.clone(), n, seeds))
         };
         let control: Vec<Arc<ControlNode>> = (1..=plan.control_nodes).map(node).collect();
         let addrs = Arc::new(Mutex::new(control.iter().map(|node| node.addr()).collect()));
         Arc::new(Self {
-            operator: Api::new(NetWay::new(&world.net, "operator")),
+            operator: ApiClient::new(ApiTransport::new(&world.net, "operator")),
             addrs,
             late: Arc::default(),
             failures: Failures::default(),
@@ -93,7 +93,7 @@ impl Cluster {
         }
         let mut control = self.control();
         while !control.is_empty() {
-            let at = self.world.chance.between(0, control.len() as u64 - 1);
+            let at = self.world.rng.between(0, control.len() as u64 - 1);
             control.remove(usize::try_from(at).unwrap_or(0)).start();
         }
         let machines = (1..=self.world.plan.data_nodes).map(|n| self.machine(n));
@@ -101,8 +101,8 @@ impl Cluster {
     }
 
     fn machine(&self, number: usize) -> DataMachine {
-        let chance = &self.world.chance;
-        let clock = SimClock::new(chance.between(976, 1_024), chance.between(0, 1 << 30));
+        let rng = &self.world.rng;
+        let clock = SimClock::new(rng.between(976, 1_024), rng.between(0, 1 << 30));
         DataMachine {
             node: NodeId::new(&format!("d{number}")).expect("simulated nodes have legal names"),
             addr: format!("10.0.1.{number}:7100"),
@@ -111,10 +111,10 @@ impl Cluster {
             net: self.world.net.clone(),
             transport: self.world.plan.transport(number),
             served: self.served.clone(),
-            disk: DataDisk::new(chance.fork()),
+            disk: DataDisk::new(rng.fork()),
             clock: Arc::new(clock),
             control: control_addresses(&self.world.plan),
-            chance: chance.fork(),
+            rng: rng.fork(),
             failures: self.failures.clone(),
             accept_data_loss: false,
         }
@@ -248,24 +248,29 @@ impl Cluster {
     }
 
     /// Sends a request to a random control node.
-    pub async fn operate(&self, ask: &Ask) -> Option<Reply> {
+    pub async fn operate(&self, ask: &ApiRequest) -> Option<ApiResponse> {
         let addrs = lock(&self.addrs).clone();
-        let addr = self.world.chance.pick(&addrs).cloned()?;
-        self.operator.ask(&addr, ask).await.ok()
+        let addr = self.world.rng.pick(&addrs).cloned()?;
+        self.operator.send(&addr, ask).await.ok()
     }
 
     /// Like [`Cluster::insist`], but with the timeout `bound` instead of a number of attempts.
     pub async fn insist_for(
         &self,
-        ask: &Ask,
+        ask: &ApiRequest,
         bound: Duration,
-        fine: impl Fn(&Reply) -> bool,
-    ) -> Option<Reply> {
+        fine: impl Fn(&ApiResponse) -> bool,
+    ) -> Option<ApiResponse> {
         tokio::time::timeout(bound, self.insist(ask, u32::MAX, fine)).await.ok().flatten()
     }
 
     /// Retries a request up to `tries` times, until the response satisfies `fine`.
-    pub async fn insist(&self, ask: &Ask, tries: u32, fine: impl Fn(&Reply) -> bool) -> Option<Reply> {
+    pub async fn insist(
+        &self,
+        ask: &ApiRequest,
+        tries: u32,
+        fine: impl Fn(&ApiResponse) -> bool,
+    ) -> Option<ApiResponse> {
         for _ in 0..tries {
             if let Some(reply) = self.operate(ask).await.filter(|reply| fine(reply)) {
                 return Some(reply);

@@ -24,7 +24,7 @@ use crate::record::Recorder;
 use crate::reference::Reference;
 use crate::trace::Trace;
 use ruvector_cluster_check::history::Seen;
-use ruvector_cluster_witness::{Chance, hash_of};
+use ruvector_cluster_witness::{SharedRng, hash_of};
 
 /// The log segment size. It is small, so that a run has many segments.
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -40,7 +40,7 @@ pub struct World {
     /// The network.
     pub net: Net,
     /// The random number generator.
-    pub chance: Chance,
+    pub rng: SharedRng,
     /// The history recorder.
     pub recorder: Recorder,
     /// The event trace.
@@ -113,8 +113,7 @@ impl ControlNode {
     /// Creates the node with this number on an empty disk, without starting it. It discovers its cluster through `seeds`.
     #[must_use]
     pub fn new(world: World, number: usize, seeds: Vec<String>) -> Self {
-        let clock =
-            Arc::new(SimClock::new(world.chance.between(976, 1_024), world.chance.between(0, 1 << 30)));
+        let clock = Arc::new(SimClock::new(world.rng.between(976, 1_024), world.rng.between(0, 1 << 30)));
         let state = State {
             disk: SimDisk::new(),
             rows: MemRows::new(),
@@ -216,11 +215,11 @@ impl ControlNode {
             let state = self.state();
             (state.disk.clone(), state.rows.clone())
         };
-        let raft_id = (self.world.chance.bits() >> 11).max(1);
+        let raft_id = (self.world.rng.bits() >> 11).max(1);
         let options = OpenOptions { raft_id: Some(raft_id), ..self.open_options() };
         let target = Target { disk: Arc::new(disk), rows: Arc::new(rows), options };
         let cluster_id =
-            backup.state.restored_id(now_us, self.world.chance.bits() as u32).ok_or("it is empty")?;
+            backup.state.restored_id(now_us, self.world.rng.bits() as u32).ok_or("it is empty")?;
         if let Ok(Some(state)) = backup.state.restored_as(&cluster_id) {
             self.world.reference.restart(state);
         }
@@ -228,8 +227,8 @@ impl ControlNode {
         restored.map(drop).map_err(|error| format!("{:#}", anyhow::Error::from(error)))?;
         // The restore command has exited, so its locks and its unsynced data are gone.
         let mut state = self.state();
-        state.disk = state.disk.crash(self.world.chance.bits());
-        state.rows = state.rows.crash(self.world.chance.bits());
+        state.disk = state.disk.crash(self.world.rng.bits());
+        state.rows = state.rows.crash(self.world.rng.bits());
         Ok(())
     }
 
@@ -257,9 +256,9 @@ impl ControlNode {
     }
 
     fn parts(&self, host: &Host, state: &State) -> Parts {
-        let chance = &self.world.chance;
+        let rng = &self.world.rng;
         let (recorder, reference) = (self.world.recorder.clone(), self.world.reference.clone());
-        let raft_id = (chance.bits() >> 11).max(1);
+        let raft_id = (rng.bits() >> 11).max(1);
         let open = OpenOptions { raft_id: Some(raft_id), ..self.open_options() };
         let own = hash_of(&[self.name.as_bytes()]);
         Parts {
@@ -271,8 +270,8 @@ impl ControlNode {
             gossip: None,
             open,
             compaction: self.world.plan.compaction,
-            seed: Some(chance.bits()),
-            request_prefix: chance.bits(),
+            seed: Some(rng.bits()),
+            request_prefix: rng.bits(),
             observer: Some(Arc::new(move |index, time_ms, command| {
                 let digest = hash_of(&[&time_ms.to_le_bytes(), command]);
                 // Applied entries are compared across all nodes, so a hash of the name is enough to identify this one.
@@ -350,9 +349,9 @@ impl ControlNode {
         // Detach the disk first, so that no later write of the old process reaches it. Data that sled has not written yet is also
         // lost with the process.
         (state.disk, state.rows) = match how {
-            End::Kill => (state.disk.kill(), state.rows.crash(self.world.chance.bits())),
+            End::Kill => (state.disk.kill(), state.rows.crash(self.world.rng.bits())),
             End::PowerLoss => {
-                (state.disk.crash(self.world.chance.bits()), state.rows.lose_power(self.world.chance.bits()))
+                (state.disk.crash(self.world.rng.bits()), state.rows.lose_power(self.world.rng.bits()))
             }
         };
         if let Some(running) = state.running.take() {

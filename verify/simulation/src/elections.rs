@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_witness::{Ask, Chance};
+use ruvector_cluster_witness::{ApiRequest, SharedRng};
 
 use crate::cluster::Cluster;
 use crate::control::{End, World};
@@ -20,10 +20,10 @@ fn five(seed: u64) -> Arc<Cluster> {
 
 fn cluster_of(plan: Plan) -> Arc<Cluster> {
     let (seed, plan) = (plan.seed, Plan { rough_founding: false, expects: None, ..plan });
-    let (chance, trace) = (Chance::new(seed), Trace::new(false));
-    let net = Net::new(chance.fork(), trace.clone());
+    let (rng, trace) = (SharedRng::new(seed), Trace::new(false));
+    let net = Net::new(rng.fork(), trace.clone());
     let (recorder, reference) = (Recorder::default(), Reference::default());
-    Cluster::new(World { net, chance, recorder, trace, plan: Arc::new(plan), reference })
+    Cluster::new(World { net, rng, recorder, trace, plan: Arc::new(plan), reference })
 }
 
 /// Waits for a leader other than `old`.
@@ -66,7 +66,7 @@ async fn slow_network_keeps_its_leader_and_data_nodes_with_default_settings() {
     for (seed, round_trip_ms) in [(107, 50), (117, 50), (109, 200), (119, 200)] {
         let cluster = cluster_of(Plan::of(seed));
         cluster.start();
-        let get = async |path| cluster.operate(&Ask::get(path)).await.expect(path).body;
+        let get = async |path| cluster.operate(&ApiRequest::get(path)).await.expect(path).body;
         tokio::time::sleep(Duration::from_secs(20)).await;
         let term = get("/v1/cluster").await["term"].as_u64().unwrap();
         for _ in 0..20 {

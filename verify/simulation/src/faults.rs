@@ -37,7 +37,7 @@ impl Faults {
     }
 
     fn between(&self, low: u64, high: u64) -> u64 {
-        self.cluster.world.chance.between(low, high)
+        self.cluster.world.rng.between(low, high)
     }
 
     async fn wait(&self, low_ms: u64, high_ms: u64) {
@@ -45,7 +45,7 @@ impl Faults {
     }
 
     fn any_control(&self) -> Option<Arc<ControlNode>> {
-        self.cluster.world.chance.pick(&self.cluster.control()).cloned()
+        self.cluster.world.rng.pick(&self.cluster.control()).cloned()
     }
 
     fn any_data(&self) -> usize {

@@ -17,7 +17,7 @@ use crate::serving::{ReplacedPrimaries, keys_served};
 use ruvector_cluster_check::history::{Seen, Standing};
 use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_check::racks::{self, Site, Sites};
-use ruvector_cluster_witness::TakesDown;
+use ruvector_cluster_witness::HistoryRecorder;
 
 /// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(20);

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::host::Host;
 use crate::trace::Trace;
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 use gate::{Gate, is_withheld};
 
@@ -100,7 +100,7 @@ pub struct Net {
 }
 
 struct State {
-    chance: Chance,
+    rng: SharedRng,
     quality: Quality,
     services: BTreeMap<String, (Host, Service)>,
     cut: BTreeSet<(String, String)>,
@@ -117,9 +117,9 @@ struct State {
 impl Net {
     /// Creates a fault-free network.
     #[must_use]
-    pub fn new(chance: Chance, trace: Trace) -> Self {
+    pub fn new(rng: SharedRng, trace: Trace) -> Self {
         let state = State {
-            chance,
+            rng,
             quality: Quality::GOOD,
             services: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -281,14 +281,14 @@ impl Net {
             return None;
         }
         let Quality { delay_us, straggle_per_mille, loss_per_mille, .. } = state.quality;
-        if state.chance.per_mille(loss_per_mille) {
+        if state.rng.per_mille(loss_per_mille) {
             state.counts.lost += 1;
             return None;
         }
-        let mut us = state.chance.between(delay_us.0, delay_us.1);
-        if state.chance.per_mille(straggle_per_mille) {
+        let mut us = state.rng.between(delay_us.0, delay_us.1);
+        if state.rng.per_mille(straggle_per_mille) {
             state.counts.straggled += 1;
-            us *= state.chance.between(2, 50);
+            us *= state.rng.between(2, 50);
         }
         us += state.slow.get(&link).copied().unwrap_or(0);
         // Only control nodes have names such as `n1`.
@@ -302,11 +302,11 @@ impl Net {
     fn repetition(&self) -> Option<Instant> {
         let mut state = self.state();
         let (per_mille, delay_us) = (state.quality.repeat_per_mille, state.quality.delay_us);
-        if !state.chance.per_mille(per_mille) {
+        if !state.rng.per_mille(per_mille) {
             return None;
         }
         state.counts.repeated += 1;
-        let us = state.chance.between(delay_us.0, delay_us.1 * 40);
+        let us = state.rng.between(delay_us.0, delay_us.1 * 40);
         Some(Instant::now() + Duration::from_micros(us))
     }
 

@@ -11,7 +11,7 @@ use ruvector_cluster_raft::Compaction;
 use crate::data::service::Transport;
 use crate::fault_kind::FaultKind;
 use crate::net::Quality;
-use ruvector_cluster_witness::{Chance, hash_of};
+use ruvector_cluster_witness::{SharedRng, hash_of};
 
 /// Seeds that exposed a bug in some earlier build, or that reach a rare situation. Their runs have no [`Plan::resizing`].
 pub const REGRESSIONS: &[u64] = &[
@@ -89,7 +89,7 @@ impl Plan {
     /// Derives the plan for `seed`.
     #[must_use]
     pub fn of(seed: u64) -> Self {
-        let chance = Chance::new(seed ^ 0x9e37_79b9_7f4a_7c15);
+        let rng = SharedRng::new(seed ^ 0x9e37_79b9_7f4a_7c15);
         let comes = |name: &str, per_mille: u32| comes(seed, name, per_mille);
         let some = |kind: &FaultKind| comes(&format!("{kind:?}"), 600);
         let resizes = |kind: &FaultKind| matches!(kind, FaultKind::Split | FaultKind::ReplicationFactor);
@@ -110,8 +110,8 @@ impl Plan {
         let changes_factor = may_resize && comes("replication-factor", 350);
         let resizing =
             [splits.then_some(FaultKind::Split), changes_factor.then_some(FaultKind::ReplicationFactor)];
-        let replication_factor = if chance.per_mille(750) { 3 } else { 2 };
-        let control_nodes = if chance.per_mille(700) { 3 } else { 5 };
+        let replication_factor = if rng.per_mille(750) { 3 } else { 2 };
+        let control_nodes = if rng.per_mille(700) { 3 } else { 5 };
         let rough_founding = comes("rough-founding", 250);
         let expects = (rough_founding && comes("expects", 500)).then_some(control_nodes);
         let control_round_trip_ms = control_round_trip_ms(seed);
@@ -124,9 +124,9 @@ impl Plan {
             control_nodes,
             rough_founding,
             expects,
-            data_nodes: usize::try_from(chance.between(4, 6)).unwrap_or(4),
+            data_nodes: usize::try_from(rng.between(4, 6)).unwrap_or(4),
             settings: Settings {
-                num_shards: u32::try_from(chance.between(3, 8)).unwrap_or(3),
+                num_shards: u32::try_from(rng.between(3, 8)).unwrap_or(3),
                 replication_factor,
                 failure_timeout_ms,
                 lease_ms,
@@ -135,17 +135,17 @@ impl Plan {
             without_quorum,
             mixes_transports,
             compaction: Compaction {
-                snapshot_every_entries: chance.between(60, 300),
-                keep_entries: chance.between(10, 100),
+                snapshot_every_entries: rng.between(60, 300),
+                keep_entries: rng.between(10, 100),
             },
             clients: (3, 3, 2),
-            unsafe_time: Duration::from_millis(chance.between(20_000, 40_000)),
+            unsafe_time: Duration::from_millis(rng.between(20_000, 40_000)),
             heal_time: Duration::from_secs(90),
-            fault_every_ms: chance.between(300, 2_500),
+            fault_every_ms: rng.between(300, 2_500),
             faults,
             resizing: resizing.into_iter().flatten().collect(),
-            quality: quality(&chance),
-            restores: chance.per_mille(if splits { 400 } else { 250 }),
+            quality: quality(&rng),
+            restores: rng.per_mille(if splits { 400 } else { 250 }),
         }
     }
 
@@ -198,7 +198,7 @@ impl Plan {
 
 /// Decides whether the seed enables the named option. Each option has its own generator, so adding one doesn't change the others.
 fn comes(seed: u64, name: &str, per_mille: u32) -> bool {
-    Chance::new(hash_of(&[&seed.to_le_bytes(), name.as_bytes()])).per_mille(per_mille)
+    SharedRng::new(hash_of(&[&seed.to_le_bytes(), name.as_bytes()])).per_mille(per_mille)
 }
 
 /// One seed in ten has each slow round trip, so that any ten consecutive seeds cover both.
@@ -211,11 +211,11 @@ fn control_round_trip_ms(seed: u64) -> u64 {
     }
 }
 
-fn quality(chance: &Chance) -> Quality {
+fn quality(rng: &SharedRng) -> Quality {
     let some = |per_mille: u32, most: u64| {
-        if chance.per_mille(per_mille) { u32::try_from(chance.between(1, most)).unwrap_or(0) } else { 0 }
+        if rng.per_mille(per_mille) { u32::try_from(rng.between(1, most)).unwrap_or(0) } else { 0 }
     };
-    let slowest = chance.between(300, 4_000);
+    let slowest = rng.between(300, 4_000);
     Quality {
         delay_us: (50, slowest),
         straggle_per_mille: some(500, 30),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_check::history::{DataOp, Event, MetadataOp, NodeRecord, Seen, WatchRecord};
-use ruvector_cluster_witness::TakesDown;
+use ruvector_cluster_witness::HistoryRecorder;
 
 /// Everything that was observed in a run.
 #[derive(Default)]
@@ -62,7 +62,7 @@ impl Recorder {
     }
 }
 
-impl TakesDown for Recorder {
+impl HistoryRecorder for Recorder {
     fn event(&self) -> Event {
         let mut history = self.history();
         history.events += 1;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
-use crate::api::NetWay;
+use crate::api::ApiTransport;
 use crate::cluster::{Cluster, control_addresses};
 use crate::control::{ControlNode, End, World};
 use crate::data::client::{ClientParts, DataClient, Mix, read_all};
@@ -35,7 +35,9 @@ use crate::stats::Stats;
 use crate::trace::Trace;
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_check::history::WatchRecord;
-use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, Reply, TakesDown, Watcher};
+use ruvector_cluster_witness::{
+    ApiRequest, ApiResponse, Client, HistoryRecorder, OperationMix, Registers, SharedRng, Watcher,
+};
 
 /// Per shard: the number of shared keys, and the number of each client's own keys.
 const KEYS: (usize, usize) = (2, 1);
@@ -47,7 +49,7 @@ const JOINS_WITHIN: Duration = Duration::from_secs(10);
 const LAST_CLIENT: u32 = 900;
 
 /// The operation mix of the metadata clients.
-const HABITS: Habits = Habits {
+const OPERATION_MIX: OperationMix = OperationMix {
     pause_ms: 120,
     retry_ms: 300,
     percent: [45, 6, 4, 30],
@@ -106,16 +108,16 @@ struct Run {
 
 async fn inside(plan: Plan, printed: bool) -> Report {
     let began = Instant::now();
-    let (seed, chance) = (plan.seed, Chance::new(plan.seed));
+    let (seed, rng) = (plan.seed, SharedRng::new(plan.seed));
     let (trace, recorder) = (Trace::new(printed), Recorder::default());
     if plan.restores {
         trace.note(&[&format!("planned restores: {}, secure: {}", plan.restore_count(), plan.is_secure())]);
     }
     trace.note(&[&format!("{:?}, mixed transports: {}", plan.without_quorum, plan.mixes_transports)]);
-    let net = Net::new(chance.fork(), trace.clone());
+    let net = Net::new(rng.fork(), trace.clone());
     let world = World {
         net,
-        chance,
+        rng,
         recorder: recorder.clone(),
         trace: trace.clone(),
         plan: Arc::new(plan),
@@ -174,8 +176,8 @@ fn policy() -> Value {
     serde_json::to_value(policy).unwrap_or_default()
 }
 
-fn client_way(net: &Net, number: u32) -> NetWay {
-    NetWay::new(net, &format!("c{number}"))
+fn client_transport(net: &Net, number: u32) -> ApiTransport {
+    ApiTransport::new(net, &format!("c{number}"))
 }
 
 impl Run {
@@ -183,7 +185,7 @@ impl Run {
         let cluster = Cluster::new(world.clone());
         let plan = world.plan.clone();
         let registers = Registers {
-            habits: HABITS,
+            mix: OPERATION_MIX,
             addrs: cluster.addrs.clone(),
             late: cluster.late.clone(),
             nodes: (1..=plan.data_nodes.min(3)).map(|n| format!("d{n}")).collect(),
@@ -249,8 +251,8 @@ impl Run {
         let cluster = self.cluster.clone();
         let bound = self.world().plan.heal_time;
         let healthy = async move {
-            let ask = Ask::get("/v1/health");
-            let fine = |reply: &Reply| reply.body["status"] == "healthy";
+            let ask = ApiRequest::get("/v1/health");
+            let fine = |reply: &ApiResponse| reply.body["status"] == "healthy";
             while cluster.insist(&ask, 1, fine).await.is_none() {}
             // Until all control nodes have reported their version, the cluster uses older rules with weaker guarantees.
             let version = || cluster.newest_state().map_or(0, |state| state.command_version());
@@ -261,7 +263,7 @@ impl Run {
         if self.watching(timeout(bound, healthy)).await.is_err() {
             self.stuck("the cluster did not become healthy at its start").await;
         }
-        let ask = Ask::write(Method::PUT, "/v1/rebalance/policy", Some(policy()));
+        let ask = ApiRequest::write(Method::PUT, "/v1/rebalance/policy", Some(policy()));
         let cluster = self.cluster.clone();
         let set = async move { cluster.insist(&ask, 50, |reply| reply.status == 200).await };
         if self.watching(set).await.is_none() {
@@ -274,7 +276,7 @@ impl Run {
 
     /// Changes `without_quorum` from the default `serve` to `stop`, and waits until heartbeats have delivered the change.
     async fn stop_without_quorum(&mut self) {
-        let ask = Ask::write(Method::PATCH, "/v1/settings", Some(json!({ "without_quorum": "stop" })));
+        let ask = ApiRequest::write(Method::PATCH, "/v1/settings", Some(json!({ "without_quorum": "stop" })));
         let cluster = self.cluster.clone();
         if self.watching(cluster.insist(&ask, 50, |reply| reply.status == 200)).await.is_none() {
             self.stuck("the setting without_quorum could not be changed").await;
@@ -285,14 +287,14 @@ impl Run {
 
     /// Cuts the power of control nodes during the bootstrap, while they discover each other and exchange promises.
     async fn disturb_founding(&mut self) {
-        let (world, chance) = (self.world().clone(), self.world().chance.clone());
+        let (world, rng) = (self.world().clone(), self.world().rng.clone());
         world.net.set_quality(world.plan.quality);
-        for _ in 0..chance.between(1, 6) {
-            let pause = Duration::from_millis(chance.between(1, 400));
+        for _ in 0..rng.between(1, 6) {
+            let pause = Duration::from_millis(rng.between(1, 400));
             self.watching(tokio::time::sleep(pause)).await;
-            let Some(node) = chance.pick(&self.cluster.control()).cloned() else { continue };
+            let Some(node) = rng.pick(&self.cluster.control()).cloned() else { continue };
             node.kill(End::PowerLoss);
-            let pause = Duration::from_millis(chance.between(1, 200));
+            let pause = Duration::from_millis(rng.between(1, 200));
             self.watching(tokio::time::sleep(pause)).await;
             node.start();
         }
@@ -303,7 +305,7 @@ impl Run {
     async fn stuck(&mut self, what: &str) {
         let mut seen = Vec::new();
         for path in ["/v1/health", "/v1/migrations?active=true", "/v1/cluster?consistency=stale"] {
-            let reply = self.cluster.operate(&Ask::get(path)).await;
+            let reply = self.cluster.operate(&ApiRequest::get(path)).await;
             seen.push(reply.map_or_else(|| "no answer".to_owned(), |reply| reply.body.to_string()));
         }
         let shards = self
@@ -320,17 +322,17 @@ impl Run {
         world.net.set_quality(plan.quality);
         for n in 1..=u32::try_from(plan.clients.0).unwrap_or(1) {
             let client =
-                Client::new(self.registers.clone(), client_way(&world.net, n), world.chance.fork(), n);
+                Client::new(self.registers.clone(), client_transport(&world.net, n), world.rng.fork(), n);
             self.clients.push(tokio::spawn(client.run()));
         }
         for n in 1..=u32::try_from(plan.clients.1).unwrap_or(1) {
             let own = |key: &PlacedKey| key.owner.is_none_or(|owner| owner == n);
             let keys = self.keys.iter().filter(|key| own(key)).cloned().collect();
-            self.data_clients.push(DataClient::start(n, &self.data, keys, world.chance.fork()));
+            self.data_clients.push(DataClient::start(n, &self.data, keys, world.rng.fork()));
         }
         for n in 1..=u32::try_from(plan.clients.2).unwrap_or(1) {
-            let way = NetWay::new(&world.net, &format!("w{n}"));
-            let watcher = Watcher::new(self.cluster.addrs.clone(), way, world.chance.fork(), n);
+            let transport = ApiTransport::new(&world.net, &format!("w{n}"));
+            let watcher = Watcher::new(self.cluster.addrs.clone(), transport, world.rng.fork(), n);
             self.watches.push(watcher.record.clone());
             self.watchers.spawn(watcher.run());
         }
@@ -346,9 +348,9 @@ impl Run {
         }
         while Instant::now() < until {
             let every = world.plan.fault_every_ms;
-            let pause = Duration::from_millis(world.chance.between(every / 4, every * 2));
+            let pause = Duration::from_millis(world.rng.between(every / 4, every * 2));
             self.watching(tokio::time::sleep(pause)).await;
-            let Some(kind) = world.chance.pick(&world.plan.faults).copied() else { break };
+            let Some(kind) = world.rng.pick(&world.plan.faults).copied() else { break };
             under_way.spawn(faults.clone().inject(kind));
             while under_way.try_join_next().is_some() {}
         }
@@ -396,8 +398,8 @@ impl Run {
     async fn read_back(&mut self, bound: Duration) {
         let (registers, world) = (self.registers.clone(), self.world().clone());
         let number = LAST_CLIENT + 10 * u32::try_from(self.restored).unwrap_or(0);
-        let way = client_way(&world.net, number);
-        let mut last = Client::new(registers, way, world.chance.fork(), number);
+        let transport = client_transport(&world.net, number);
+        let mut last = Client::new(registers, transport, world.rng.fork(), number);
         let addrs = locked(&self.cluster.addrs).clone();
         let all = async {
             loop {
@@ -414,7 +416,7 @@ impl Run {
             self.stuck("a register could not be written and read at each control node").await;
         }
         let (data, keys) = (self.data.clone(), self.keys.clone());
-        let reading = read_all(number + 1, &data, keys, world.chance.fork(), bound);
+        let reading = read_all(number + 1, &data, keys, world.rng.fork(), bound);
         if let Err(unread) = self.watching(reading).await {
             self.stuck(&format!("keys could not be read: {unread}")).await;
         }
@@ -424,7 +426,7 @@ impl Run {
 /// Repairs the cluster as an operator would after an outage, until it is healthy and copies are spread over the racks.
 async fn repair(cluster: Arc<Cluster>) {
     for node in cluster.data_names() {
-        let ask = Ask::write(Method::DELETE, format!("/v1/nodes/{node}/drain"), None);
+        let ask = ApiRequest::write(Method::DELETE, format!("/v1/nodes/{node}/drain"), None);
         cluster.insist(&ask, u32::MAX, |reply| reply.status == 200).await;
     }
     let began = Instant::now();
@@ -435,8 +437,8 @@ async fn repair(cluster: Arc<Cluster>) {
             replace_removed(&cluster, outside.as_deref().unwrap_or_default());
         }
         let complete = outside.is_some_and(|outside| outside.is_empty());
-        let healthy = cluster.operate(&Ask::get("/v1/health")).await;
-        let active = cluster.operate(&Ask::get("/v1/migrations?active=true")).await;
+        let healthy = cluster.operate(&ApiRequest::get("/v1/health")).await;
+        let active = cluster.operate(&ApiRequest::get("/v1/migrations?active=true")).await;
         let idle = active.is_some_and(|reply| reply.body["migrations"].as_array().is_some_and(Vec::is_empty));
         let apart = cluster
             .newest_state()
@@ -458,7 +460,7 @@ fn is_resized(cluster: &Cluster, state: &Metadata) -> bool {
 
 /// Returns the control nodes that are not members, either no longer or not yet. Returns `None` if the request fails.
 async fn no_members(cluster: &Cluster) -> Option<Vec<Arc<ControlNode>>> {
-    let reply = cluster.operate(&Ask::get("/v1/cluster")).await?;
+    let reply = cluster.operate(&ApiRequest::get("/v1/cluster")).await?;
     let members = reply.body["members"].as_array()?;
     let names: BTreeSet<&str> = members.iter().filter_map(|member| member["id"].as_str()).collect();
     let control = cluster.control().into_iter();
@@ -485,6 +487,6 @@ async fn force_lost(cluster: &Cluster) {
         cluster.restart_old_nodes(&cluster.other_holders(shard, &node));
         let body = json!({ "node": node, "accept_data_loss": true });
         let path = format!("/v1/shards/{shard}/force-primary");
-        drop(cluster.operate(&Ask::write(Method::POST, path, Some(body))).await);
+        drop(cluster.operate(&ApiRequest::write(Method::POST, path, Some(body))).await);
     }
 }

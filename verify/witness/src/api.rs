@@ -13,23 +13,23 @@ use serde_json::Value;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(3_000);
 
 /// A streamed response body.
-pub type Body = BoxStream<'static, Result<Bytes, NoReply>>;
+pub type Body = BoxStream<'static, Result<Bytes, NoResponse>>;
 
 /// The transport to the control nodes. The caller sets the timeouts.
-pub trait Way: Clone + Send + Sync + 'static {
+pub trait Transport: Clone + Send + Sync + 'static {
     /// Sends a request with an absolute URI. Returns once the response headers have arrived.
     ///
     /// # Errors
-    /// [`NoReply`].
+    /// [`NoResponse`].
     fn send(
         &self,
         request: http::Request<Bytes>,
-    ) -> impl Future<Output = Result<http::Response<Body>, NoReply>> + Send;
+    ) -> impl Future<Output = Result<http::Response<Body>, NoResponse>> + Send;
 }
 
 /// A request.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct ApiRequest {
     /// The HTTP method.
     pub method: Method,
     /// The path, including the query string.
@@ -42,7 +42,7 @@ pub struct Ask {
     pub if_match: Option<u64>,
 }
 
-impl Ask {
+impl ApiRequest {
     /// Creates a GET request for `path`.
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), body: None, key: None, if_match: None }
@@ -53,7 +53,7 @@ impl Ask {
         Self { method, path: path.into(), body, key: None, if_match: None }
     }
 
-    fn request(&self, addr: &str) -> Result<http::Request<Bytes>, http::Error> {
+    fn to_http(&self, addr: &str) -> Result<http::Request<Bytes>, http::Error> {
         let mut request =
             http::Request::builder().method(&self.method).uri(format!("http://{addr}{}", self.path));
         if let Some(key) = &self.key {
@@ -69,7 +69,7 @@ impl Ask {
 
 /// A response.
 #[derive(Clone, Debug)]
-pub struct Reply {
+pub struct ApiResponse {
     /// The HTTP status.
     pub status: u16,
     /// `X-Cluster-Revision`.
@@ -82,7 +82,7 @@ pub struct Reply {
     pub bytes: Bytes,
 }
 
-impl Reply {
+impl ApiResponse {
     fn new(status: u16, headers: &HeaderMap, bytes: Bytes) -> Self {
         let number = |name: &str| headers.get(name)?.to_str().ok()?.trim_matches('"').parse::<u64>().ok();
         Self {
@@ -103,41 +103,43 @@ impl Reply {
 
 /// Why there is no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoReply {
+pub enum NoResponse {
     /// The request was certainly not delivered.
-    Refused,
+    NotDelivered,
     /// The request may have been delivered, and may still take effect.
-    Silence,
+    MaybeDelivered,
 }
 
 /// A client for single requests to control nodes.
 #[derive(Clone)]
-pub struct Api<W> {
-    transport: W,
+pub struct ApiClient<T> {
+    transport: T,
 }
 
-impl<W: Way> Api<W> {
+impl<T: Transport> ApiClient<T> {
     /// Creates a client that uses `transport`.
-    pub fn new(transport: W) -> Self {
+    pub fn new(transport: T) -> Self {
         Self { transport }
     }
 
     /// Sends the request once to the control node at `addr`.
     ///
     /// # Errors
-    /// [`NoReply`].
-    pub async fn ask(&self, addr: &str, ask: &Ask) -> Result<Reply, NoReply> {
-        tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(addr, ask)).await.unwrap_or(Err(NoReply::Silence))
+    /// [`NoResponse`].
+    pub async fn send(&self, addr: &str, request: &ApiRequest) -> Result<ApiResponse, NoResponse> {
+        tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(addr, request))
+            .await
+            .unwrap_or(Err(NoResponse::MaybeDelivered))
     }
 
-    async fn exchange(&self, addr: &str, ask: &Ask) -> Result<Reply, NoReply> {
-        let request = ask.request(addr).map_err(|_| NoReply::Refused)?;
+    async fn exchange(&self, addr: &str, request: &ApiRequest) -> Result<ApiResponse, NoResponse> {
+        let request = request.to_http(addr).map_err(|_| NoResponse::NotDelivered)?;
         let (parts, mut chunks) = self.transport.send(request).await?.into_parts();
         let mut body = BytesMut::new();
         while let Some(chunk) = chunks.next().await {
             // The response headers arrived, so the request was delivered.
-            body.extend_from_slice(&chunk.map_err(|_| NoReply::Silence)?);
+            body.extend_from_slice(&chunk.map_err(|_| NoResponse::MaybeDelivered)?);
         }
-        Ok(Reply::new(parts.status.as_u16(), &parts.headers, body.freeze()))
+        Ok(ApiResponse::new(parts.status.as_u16(), &parts.headers, body.freeze()))
     }
 }

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteResult {
     /// It was acknowledged.
-    Yes,
+    Acknowledged,
     /// It was rejected, and had no effect.
-    No,
+    Rejected,
     /// It may or may not have taken effect.
     Unknown,
 }
@@ -62,14 +62,14 @@ impl<K: Clone + Ord> Ledger<K> {
     }
 
     /// Records the outcome of a write.
-    pub fn settle(&self, key: &K, version: u32, outcome: Written) {
+    pub fn settle(&self, key: &K, version: u32, outcome: WriteResult) {
         let mut keys = self.lock();
         let versions = keys.entry(key.clone()).or_default();
         versions.is_in_flight = false;
         match outcome {
-            Written::Yes => versions.acknowledged = versions.acknowledged.max(version),
-            Written::No => {}
-            Written::Unknown => versions.unknown.push(version),
+            WriteResult::Acknowledged => versions.acknowledged = versions.acknowledged.max(version),
+            WriteResult::Rejected => {}
+            WriteResult::Unknown => versions.unknown.push(version),
         }
     }
 
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(ledger.any(3), None);
         assert_eq!(ledger.attempt(&"k"), 1);
         assert_eq!(ledger.any(3), None);
-        ledger.settle(&"k", 1, Written::Yes);
+        ledger.settle(&"k", 1, WriteResult::Acknowledged);
         assert_eq!(ledger.attempt(&"k"), 2);
         let versions = ledger.versions(&"k");
         assert_eq!((versions.acknowledged, versions.attempted), (1, 2));
@@ -113,12 +113,12 @@ mod tests {
         let ledger = Ledger::default();
         assert_eq!(ledger.attempt_exclusive(&20), Some(1));
         assert_eq!(ledger.attempt_exclusive(&20), None);
-        ledger.settle(&20, 1, Written::Yes);
+        ledger.settle(&20, 1, WriteResult::Acknowledged);
         assert_eq!(ledger.attempt_exclusive(&20), Some(2));
-        ledger.settle(&20, 2, Written::No);
+        ledger.settle(&20, 2, WriteResult::Rejected);
         assert!(ledger.versions(&20).allow(1, 1) && !ledger.versions(&20).allow(1, 3));
         assert_eq!(ledger.attempt_exclusive(&20), Some(3));
-        ledger.settle(&20, 3, Written::Unknown);
+        ledger.settle(&20, 3, WriteResult::Unknown);
         assert_eq!(ledger.attempt_exclusive(&20), None);
         assert!(!ledger.versions(&20).allow(3, 1) && ledger.versions(&20).allow(9, 3));
     }

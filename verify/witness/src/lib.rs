@@ -12,15 +12,14 @@
 //! | [`api`], [`registers`], [`watcher`] | the clients of control nodes whose history is checked |
 //!
 //! The last three run over real sockets and over a simulated network in virtual time. The caller passes in the transport
-//! ([`Way`]) and the history recorder ([`TakesDown`]). Each client runs one operation at a time, chosen by its random number
-//! generator ([`Chance`]). All timing uses tokio's clock.
+//! ([`Transport`]) and the history recorder ([`HistoryRecorder`]). Each client runs one operation at a time, chosen by its
+//! random number generator ([`SharedRng`]). All timing uses tokio's clock.
 //!
 //! Invariant: a request is recorded as not done only if that is certain (`verify/check/src/history.rs` has the other rules).
 //! This crate knows nothing of the cluster's internals, and leaves checking the history to the checkers.
 
 pub mod api;
 pub mod balancer;
-pub mod chance;
 pub mod client;
 pub mod control;
 pub mod ledger;
@@ -28,6 +27,7 @@ pub mod poll;
 pub mod recorder;
 pub mod registers;
 pub mod requests;
+pub mod rng;
 pub mod trace;
 pub mod vectors;
 pub mod watcher;
@@ -38,13 +38,13 @@ use std::hash::Hasher;
 use ruvector_cluster_check::history::{Event, MetadataOp};
 use twox_hash::XxHash64;
 
-pub use api::{Api, Ask, Body, NoReply, Reply, Way};
-pub use chance::Chance;
-pub use registers::{Client, Habits, Registers};
+pub use api::{ApiClient, ApiRequest, ApiResponse, Body, NoResponse, Transport};
+pub use registers::{Client, OperationMix, Registers};
+pub use rng::SharedRng;
 pub use watcher::Watcher;
 
 /// Records a history. Clones write to the same one.
-pub trait TakesDown: Clone + Send + Sync + 'static {
+pub trait HistoryRecorder: Clone + Send + Sync + 'static {
     /// Returns the next event number.
     fn event(&self) -> Event;
     /// Records a completed operation on a register.

@@ -17,7 +17,7 @@ use ruvector_cluster_check::history::{
 use ruvector_cluster_protocol::ids::ShardId;
 use tokio::time::Instant;
 
-use crate::TakesDown;
+use crate::HistoryRecorder;
 use crate::trace::Trace;
 
 /// A gap between acknowledged writes is logged to the trace if it is at least this long.
@@ -174,7 +174,7 @@ impl Recorder {
     }
 }
 
-impl TakesDown for Recorder {
+impl HistoryRecorder for Recorder {
     fn event(&self) -> Event {
         let mut history = self.history();
         history.events += 1;

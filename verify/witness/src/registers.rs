@@ -16,9 +16,9 @@ use ruvector_cluster_check::history::{
 use ruvector_cluster_protocol::ids::Revision;
 use serde_json::{Value, json};
 
-use crate::TakesDown;
-use crate::api::{Api, Ask, NoReply, Reply, Way};
-use crate::chance::Chance;
+use crate::HistoryRecorder;
+use crate::api::{ApiClient, ApiRequest, ApiResponse, NoResponse, Transport};
+use crate::rng::SharedRng;
 
 /// The name of the policy's register.
 const POLICY: &str = "policy";
@@ -33,7 +33,7 @@ const BURST: (u32, u32) = (4, 6);
 
 /// The clients' operation mix.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
+pub struct OperationMix {
     /// The longest pause between two operations.
     pub pause_ms: u64,
     /// The longest pause before a retry.
@@ -50,7 +50,7 @@ pub struct Habits {
 #[derive(Clone)]
 pub struct Registers<R> {
     /// The operation mix.
-    pub habits: Habits,
+    pub mix: OperationMix,
     /// The client addresses of the control nodes. Those that are gone refuse connections.
     pub addrs: Arc<Mutex<Vec<String>>>,
     /// The addresses of the control nodes that learn of commits late.
@@ -66,10 +66,10 @@ pub struct Registers<R> {
 }
 
 /// One client.
-pub struct Client<W, R> {
+pub struct Client<T, R> {
     shared: Registers<R>,
-    api: Api<W>,
-    rng: Chance,
+    api: ApiClient<T>,
+    rng: SharedRng,
     process: u32,
     written: u64,
     /// The last row revision seen for each register, for conditional writes.
@@ -81,14 +81,14 @@ pub struct Client<W, R> {
 struct Completed {
     register: String,
     value: String,
-    ask: Ask,
+    request: ApiRequest,
     outcome: WriteOutcome,
 }
 
-impl<W: Way, R: TakesDown> Client<W, R> {
+impl<T: Transport, R: HistoryRecorder> Client<T, R> {
     /// Creates a client. `process` must be unique within the run.
-    pub fn new(shared: Registers<R>, transport: W, rng: Chance, process: u32) -> Self {
-        let api = Api::new(transport);
+    pub fn new(shared: Registers<R>, transport: T, rng: SharedRng, process: u32) -> Self {
+        let api = ApiClient::new(transport);
         Self { shared, api, rng, process, written: 0, seen: BTreeMap::new(), completed: Vec::new() }
     }
 
@@ -101,10 +101,10 @@ impl<W: Way, R: TakesDown> Client<W, R> {
 
     /// Pauses, and then runs one random operation.
     pub async fn step(&mut self) {
-        let habits = self.shared.habits;
-        self.rng.wait_ms(1, habits.pause_ms).await;
+        let mix = self.shared.mix;
+        self.rng.wait_ms(1, mix.pause_ms).await;
         let drawn = self.rng.between(0, 99);
-        let below = |kinds: usize| drawn < habits.percent[..kinds].iter().sum::<u64>();
+        let below = |kinds: usize| drawn < mix.percent[..kinds].iter().sum::<u64>();
         if below(1) {
             self.write().await;
         } else if below(2) {
@@ -122,8 +122,8 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     pub async fn round(&mut self, addr: &str) -> bool {
         let mut all_succeeded = true;
         for register in self.registers() {
-            let (value, ask) = self.new_write(&register, None);
-            let outcome = self.send(&register, &value, &ask, Some(addr)).await;
+            let (value, request) = self.new_write(&register, None);
+            let outcome = self.send(&register, &value, &request, Some(addr)).await;
             all_succeeded &= matches!(outcome, WriteOutcome::Acknowledged { .. });
             all_succeeded &= self.read_at(&register, Consistency::Linearizable, addr).await;
         }
@@ -160,7 +160,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         self.rng.pick(&self.shared.late.lock().unwrap_or_else(PoisonError::into_inner)).cloned()
     }
 
-    fn new_write(&mut self, register: &str, if_match: Option<u64>) -> (String, Ask) {
+    fn new_write(&mut self, register: &str, if_match: Option<u64>) -> (String, ApiRequest) {
         self.written += 1;
         let number = u64::from(self.process) * LOWEST_VALUE + self.written;
         let (method, body) = if register == POLICY {
@@ -170,31 +170,31 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         } else {
             (Method::PATCH, json!({ "labels": { "v": number.to_string() } }))
         };
-        let mut ask = Ask::write(method, path_of(register), Some(body));
-        ask.if_match = if_match;
+        let mut request = ApiRequest::write(method, path_of(register), Some(body));
+        request.if_match = if_match;
         if self.rng.per_mille(800) {
-            ask.key = Some(format!("c{}-{}", self.process, self.written));
+            request.key = Some(format!("c{}-{}", self.process, self.written));
         }
-        (number.to_string(), ask)
+        (number.to_string(), request)
     }
 
     async fn write(&mut self) {
         let register = self.any_register();
-        let is_conditional = self.rng.per_mille(self.shared.habits.conditional_per_mille);
-        let fresh_per_mille = self.shared.habits.fresh_per_mille;
+        let is_conditional = self.rng.per_mille(self.shared.mix.conditional_per_mille);
+        let fresh_per_mille = self.shared.mix.fresh_per_mille;
         if is_conditional && fresh_per_mille > 0 && self.rng.per_mille(fresh_per_mille) {
             let addr = self.any_addr();
             self.read_at(&register, Consistency::Linearizable, &addr).await;
         }
         let condition = self.seen.get(&register).copied().filter(|_| is_conditional);
-        let (value, ask) = self.new_write(&register, condition);
-        let outcome = self.send(&register, &value, &ask, None).await;
+        let (value, request) = self.new_write(&register, condition);
+        let outcome = self.send(&register, &value, &request, None).await;
         let is_final = matches!(outcome, WriteOutcome::Acknowledged { .. } | WriteOutcome::Refused { .. });
-        if is_final && ask.key.is_some() {
+        if is_final && request.key.is_some() {
             if self.completed.len() == MAX_REPLAYABLE {
                 self.completed.remove(0);
             }
-            self.completed.push(Completed { register, value, ask, outcome });
+            self.completed.push(Completed { register, value, request, outcome });
         }
     }
 
@@ -203,16 +203,16 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         let last = self.completed.len().saturating_sub(1) as u64;
         let at = usize::try_from(self.rng.between(0, last)).unwrap_or(0);
         let Some(completed) = self.completed.get(at) else { return };
-        let (register, value, ask, first) = (
+        let (register, value, request, first) = (
             completed.register.clone(),
             completed.value.clone(),
-            completed.ask.clone(),
+            completed.request.clone(),
             completed.outcome.clone(),
         );
-        let outcome = self.send(&register, &value, &ask, None).await;
+        let outcome = self.send(&register, &value, &request, None).await;
         let is_final = matches!(outcome, WriteOutcome::Acknowledged { .. } | WriteOutcome::Refused { .. });
         if is_final && outcome != first {
-            let detail = format!("{ask:?} first returned {first:?}, then {outcome:?}");
+            let detail = format!("{request:?} first returned {first:?}, then {outcome:?}");
             self.shared.recorder.violation("a replayed request gets its original response", detail);
         }
     }
@@ -222,7 +222,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     /// since its read rounds last longer.
     async fn burst(&mut self) {
         let (register, addr) = (POLICY.to_owned(), self.late_addr().unwrap_or_else(|| self.any_addr()));
-        let (value, ask) = self.new_write(&register, None);
+        let (value, request) = self.new_write(&register, None);
         let reads = (1..=BURST.0).map(|n| {
             let (mut reader, register, addr) = (self.sub_client(n), &register, &addr);
             async move {
@@ -235,41 +235,47 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         });
         let mut writer = self.sub_client(0);
         let writes = async {
-            writer.send(&register, &value, &ask, None).await;
+            writer.send(&register, &value, &request, None).await;
             writer.read_at(&register, Consistency::Linearizable, &addr).await;
         };
         join(join_all(reads), writes).await;
     }
 
     /// Sends a write and records its outcome. Retries a few times if the write has an idempotency key.
-    async fn send(&mut self, register: &str, value: &str, ask: &Ask, at: Option<&str>) -> WriteOutcome {
+    async fn send(
+        &mut self,
+        register: &str,
+        value: &str,
+        request: &ApiRequest,
+        at: Option<&str>,
+    ) -> WriteOutcome {
         let call = self.shared.recorder.event();
-        let attempts = if ask.key.is_some() { self.rng.between(1, 6) } else { 1 };
+        let attempts = if request.key.is_some() { self.rng.between(1, 6) } else { 1 };
         let mut outcome = WriteOutcome::NotDone;
         for _ in 0..attempts {
             let addr = at.map_or_else(|| self.any_addr(), str::to_owned);
-            let response = self.api.ask(&addr, ask).await;
+            let response = self.api.send(&addr, request).await;
             match outcome_of(&response) {
                 // An earlier attempt may have been delivered, and the network may have duplicated a request that has a key.
-                WriteOutcome::NotDone if ask.key.is_some() && response.is_ok() => {
+                WriteOutcome::NotDone if request.key.is_some() && response.is_ok() => {
                     outcome = WriteOutcome::Unknown
                 }
                 WriteOutcome::NotDone => {}
                 WriteOutcome::Unknown => outcome = WriteOutcome::Unknown,
                 decided => {
                     outcome = decided;
-                    if let Ok(Reply { etag: Some(etag), .. }) = response {
+                    if let Ok(ApiResponse { etag: Some(etag), .. }) = response {
                         self.seen.insert(register.to_owned(), etag);
                     }
                     break;
                 }
             }
-            self.rng.wait_ms(1, self.shared.habits.retry_ms).await;
+            self.rng.wait_ms(1, self.shared.mix.retry_ms).await;
         }
         let act = MetadataAct::Write {
             value: value.to_owned(),
-            if_match: ask.if_match.map(Revision),
-            idempotency: ask.key.clone(),
+            if_match: request.if_match.map(Revision),
+            idempotency: request.key.clone(),
             outcome: outcome.clone(),
         };
         self.record(register, call, act);
@@ -284,8 +290,8 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     async fn read_at(&mut self, register: &str, consistency: Consistency, addr: &str) -> bool {
         let call = self.shared.recorder.event();
         let stale = if consistency == Consistency::Stale { "?consistency=stale" } else { "" };
-        let response = self.api.ask(addr, &Ask::get(path_of(register) + stale)).await;
-        let response = response.ok().and_then(|reply| read_of(register, &reply));
+        let response = self.api.send(addr, &ApiRequest::get(path_of(register) + stale)).await;
+        let response = response.ok().and_then(|response| read_of(register, &response));
         if let Some(read) = &response {
             self.seen.insert(register.to_owned(), read.row_revision.0);
         }
@@ -309,14 +315,14 @@ fn path_of(register: &str) -> String {
 }
 
 /// Parses the response to a read: either a row, or its absence. Returns `None` for any other response.
-fn read_of(register: &str, reply: &Reply) -> Option<MetadataRead> {
-    let cluster_revision = Revision(reply.revision);
-    match (reply.status, reply.code()) {
+fn read_of(register: &str, response: &ApiResponse) -> Option<MetadataRead> {
+    let cluster_revision = Revision(response.revision);
+    match (response.status, response.code()) {
         (200, _) => {
-            let number = reply.body["max_bytes_per_s"].as_u64().filter(|n| *n >= LOWEST_VALUE);
-            let label = reply.body["labels"]["v"].as_str().map(str::to_owned);
+            let number = response.body["max_bytes_per_s"].as_u64().filter(|n| *n >= LOWEST_VALUE);
+            let label = response.body["labels"]["v"].as_str().map(str::to_owned);
             let value = if register == POLICY { number.map(|n| n.to_string()) } else { label };
-            Some(MetadataRead { value, row_revision: Revision(reply.etag.unwrap_or(0)), cluster_revision })
+            Some(MetadataRead { value, row_revision: Revision(response.etag.unwrap_or(0)), cluster_revision })
         }
         (404, "not_found") => Some(MetadataRead { value: None, row_revision: Revision(0), cluster_revision }),
         _ => None,
@@ -324,14 +330,14 @@ fn read_of(register: &str, reply: &Reply) -> Option<MetadataRead> {
 }
 
 /// Derives a write's outcome from its response (docs/reference/errors.md).
-fn outcome_of(response: &Result<Reply, NoReply>) -> WriteOutcome {
+fn outcome_of(response: &Result<ApiResponse, NoResponse>) -> WriteOutcome {
     match response {
-        Err(NoReply::Refused) => WriteOutcome::NotDone,
-        Err(NoReply::Silence) => WriteOutcome::Unknown,
-        Ok(reply) => match reply.status {
-            200..=299 => WriteOutcome::Acknowledged { revision: Revision(reply.revision) },
+        Err(NoResponse::NotDelivered) => WriteOutcome::NotDone,
+        Err(NoResponse::MaybeDelivered) => WriteOutcome::Unknown,
+        Ok(response) => match response.status {
+            200..=299 => WriteOutcome::Acknowledged { revision: Revision(response.revision) },
             421 | 429 | 503 => WriteOutcome::NotDone,
-            404 | 409 | 412 | 422 => WriteOutcome::Refused { code: reply.code().to_owned() },
+            404 | 409 | 412 | 422 => WriteOutcome::Refused { code: response.code().to_owned() },
             _ => WriteOutcome::Unknown,
         },
     }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::client::{HttpClient, parse_body};
-use crate::ledger::Written;
+use crate::ledger::WriteResult;
 
 /// Longer than the 10 s for which a data node may hold a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -34,8 +34,8 @@ pub struct Response {
 pub struct Failure {
     /// The status and body, or the transport error.
     pub reason: String,
-    /// [`Written::No`] if a write of one point certainly had no effect, otherwise [`Written::Unknown`].
-    pub outcome: Written,
+    /// [`WriteResult::Rejected`] if a write of one point certainly had no effect, otherwise [`WriteResult::Unknown`].
+    pub outcome: WriteResult,
 }
 
 /// The body of a response to a read.
@@ -92,7 +92,7 @@ impl VectorClient {
         if body["written"] == points.len() {
             Ok(epoch)
         } else {
-            Err(Failure { reason: format!("unexpected response: {body}"), outcome: Written::Unknown })
+            Err(Failure { reason: format!("unexpected response: {body}"), outcome: WriteResult::Unknown })
         }
     }
 
@@ -171,14 +171,17 @@ impl VectorClient {
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
         let (status, headers, body) = self.http.send(request).await.map_err(|error| {
-            let outcome = if error.may_be_delivered() { Written::Unknown } else { Written::No };
+            let outcome = if error.may_be_delivered() { WriteResult::Unknown } else { WriteResult::Rejected };
             Failure { reason: with_causes(&error), outcome }
         })?;
         let is_not_found = status == StatusCode::NOT_FOUND;
         if !status.is_success() && !is_not_found {
             // A 503 guarantees that nothing was done only for a single point. A batch may have been partly written.
-            let outcome =
-                if status == StatusCode::SERVICE_UNAVAILABLE { Written::No } else { Written::Unknown };
+            let outcome = if status == StatusCode::SERVICE_UNAVAILABLE {
+                WriteResult::Rejected
+            } else {
+                WriteResult::Unknown
+            };
             return Err(Failure { reason: format!("{status} {}", String::from_utf8_lossy(&body)), outcome });
         }
         let epoch = headers.get("x-shard-epoch").and_then(|value| value.to_str().ok()?.parse().ok());
@@ -188,12 +191,12 @@ impl VectorClient {
 
 /// Describes a write for the history. Responses name neither the serving node nor the position, so the record has placeholders.
 /// Only checkers that ignore both may use it: `wgl::check_data` and `data::check_read_back`.
-pub fn write_act(value: u32, outcome: Written, epoch: Option<Epoch>) -> DataAct {
+pub fn write_act(value: u32, outcome: WriteResult, epoch: Option<Epoch>) -> DataAct {
     let position = Position { epoch: epoch.unwrap_or_default(), n: 0 };
     let outcome = match outcome {
-        Written::Yes => DataWriteOutcome::Acknowledged { by: placeholder_node(), position },
-        Written::No => DataWriteOutcome::NotDone,
-        Written::Unknown => DataWriteOutcome::Unknown,
+        WriteResult::Acknowledged => DataWriteOutcome::Acknowledged { by: placeholder_node(), position },
+        WriteResult::Rejected => DataWriteOutcome::NotDone,
+        WriteResult::Unknown => DataWriteOutcome::Unknown,
     };
     DataAct::Write { value: value.to_string(), outcome }
 }

@@ -11,9 +11,9 @@ use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::watch::{Event, EventReader};
 use serde_json::Value;
 
-use crate::api::{Body, Way};
-use crate::chance::Chance;
+use crate::api::{Body, Transport};
 use crate::hash_of;
+use crate::rng::SharedRng;
 
 /// The watcher drops a connection that has been idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -22,10 +22,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 pub type Reword = fn(&str) -> Cow<'_, str>;
 
 /// One watcher.
-pub struct Watcher<W> {
+pub struct Watcher<T> {
     addrs: Arc<Mutex<Vec<String>>>,
-    transport: W,
-    rng: Chance,
+    transport: T,
+    rng: SharedRng,
     /// The events so far. They can be read while the watcher runs.
     pub record: Arc<Mutex<WatchRecord>>,
     revision: Option<u64>,
@@ -33,10 +33,10 @@ pub struct Watcher<W> {
     pub reword: Reword,
 }
 
-impl<W: Way> Watcher<W> {
+impl<T: Transport> Watcher<T> {
     /// Creates a watcher with the number `stream`.
     #[must_use]
-    pub fn new(addrs: Arc<Mutex<Vec<String>>>, transport: W, rng: Chance, stream: u32) -> Self {
+    pub fn new(addrs: Arc<Mutex<Vec<String>>>, transport: T, rng: SharedRng, stream: u32) -> Self {
         let record = WatchRecord { stream, generation: 0, items: Vec::new() };
         Self {
             addrs,

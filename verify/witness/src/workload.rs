@@ -12,7 +12,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::chance::Chance;
+use crate::rng::SharedRng;
 
 /// When a client's next turn starts.
 #[derive(Clone)]
@@ -22,7 +22,7 @@ pub enum Pace {
     /// After this pause.
     Pause(Duration),
     /// After a random pause between the two numbers of milliseconds.
-    RandomPause(Chance, u64, u64),
+    RandomPause(SharedRng, u64, u64),
     /// On a fixed schedule of this many turns per second. After a delay, the missed turns follow in a burst.
     PerSecond(u64),
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_security::Credentials;
-use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::requests::{FailedAttempt, Kind, RequestLog, Sample};
 use ruvector_cluster_witness::vectors::{Failure, Found, Response, SearchResults, VectorClient};
 use serde::de::DeserializeOwned;
@@ -82,13 +82,18 @@ impl DataClient {
         self.client.write(addr, &points).await.map_err(|failure| failure.reason)?;
         for key in keys {
             self.keys.ledger.attempt(key);
-            self.keys.ledger.settle(key, 1, Written::Yes);
+            self.keys.ledger.settle(key, 1, WriteResult::Acknowledged);
         }
         Ok(())
     }
 
     /// Writes `version` of a key through the node at `addr`. Returns the outcome and the epoch.
-    pub(crate) async fn write(&self, addr: &str, key: KeyIndex, version: u32) -> (Written, Option<Epoch>) {
+    pub(crate) async fn write(
+        &self,
+        addr: &str,
+        key: KeyIndex,
+        version: u32,
+    ) -> (WriteResult, Option<Epoch>) {
         let sent = Instant::now();
         let points = [self.keys.point(key, version)];
         let shard = self.keys.shard(key);
@@ -99,7 +104,7 @@ impl DataClient {
                     epoch,
                     ..Sample::new(Kind::Write, sent)
                 });
-                (Written::Yes, epoch)
+                (WriteResult::Acknowledged, epoch)
             }
             Err(Failure { reason, outcome }) => {
                 self.log.record_failure(FailedAttempt::new(

@@ -7,7 +7,7 @@ use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Migration, MigrationKind, Phase, Shard};
-use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::requests::{Kind, RequestLog, Sample};
 use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::time::Instant;
@@ -63,7 +63,7 @@ impl Writer {
             while turns.next().await.is_some() {
                 let Some(version) = client.keys().ledger.attempt_exclusive(&key) else { break };
                 let sent = Instant::now();
-                if let (Written::Yes, epoch) = client.write(&addr, key, version).await {
+                if let (WriteResult::Acknowledged, epoch) = client.write(&addr, key, version).await {
                     acknowledged.record_success(Sample { epoch, ..Sample::new(Kind::Write, sent) });
                 }
             }

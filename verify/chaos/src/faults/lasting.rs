@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::{join, join_all};
-use ruvector_cluster_witness::TakesDown;
+use ruvector_cluster_witness::HistoryRecorder;
 use ruvector_cluster_witness::vectors::VectorClient;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

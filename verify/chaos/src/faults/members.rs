@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Faults;
 use crate::cluster::{Cluster, MEMBERSHIP_TIMEOUT};
 use crate::links::Link;
-use ruvector_cluster_witness::{Ask, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
 
 impl Faults {
     /// Starts a new, empty control node, which discovers the cluster through its seeds. Half of the time, an operator also adds
@@ -22,9 +22,9 @@ impl Faults {
             "client_url": format!("http://{addr}"),
             "peer_url": cluster.peer_url(new),
         });
-        let ask = Ask::write(Method::POST, "/v1/members", Some(body));
+        let request = ApiRequest::write(Method::POST, "/v1/members", Some(body));
         let requested = if self.rng.per_mille(500) {
-            let added = cluster.retry_until(&ask, MEMBERSHIP_TIMEOUT, |reply| reply.status == 200);
+            let added = cluster.retry_until(&request, MEMBERSHIP_TIMEOUT, |response| response.status == 200);
             tokio::join!(added, self.inject_brief_fault(cluster)).0.map(drop)
         } else {
             self.inject_brief_fault(cluster).await;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{ClusterView, Event, FullShardMap};
-use ruvector_cluster_witness::{Ask, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -287,5 +287,5 @@ pub(crate) async fn healthy_map(cluster: &Cluster) -> Result<FullShardMap, Strin
 }
 
 async fn get(cluster: &Cluster, path: &str) -> Result<Value, String> {
-    Ok(cluster.retry_until(&Ask::get(path), TIMEOUT, |reply| reply.status == 200).await?.body)
+    Ok(cluster.retry_until(&ApiRequest::get(path), TIMEOUT, |response| response.status == 200).await?.body)
 }

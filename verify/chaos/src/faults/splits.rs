@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::Method;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_witness::{Ask, Reply, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, ApiResponse, HistoryRecorder};
 use serde_json::{Value, json};
 
 use super::Faults;
@@ -21,8 +21,8 @@ impl Faults {
     /// Requests the split of a random shard, and returns at a random point of that split. Returns the shard if it was accepted.
     pub(super) async fn split_any(&mut self, cluster: &Cluster) -> Option<ShardId> {
         let addr = cluster.addr(self.any(cluster)?);
-        let reply = cluster.api.ask(&addr, &Ask::get("/v1/map?consistency=stale")).await.ok()?;
-        let map = CompactMap::from_full(serde_json::from_value(reply.body).ok()?);
+        let response = cluster.api.send(&addr, &ApiRequest::get("/v1/map?consistency=stale")).await.ok()?;
+        let map = CompactMap::from_full(serde_json::from_value(response.body).ok()?);
         let shard = self.pick_divisible(&map, map.shards().map(|shard| shard.id))?;
         self.split(cluster, &map, shard).await
     }
@@ -71,11 +71,13 @@ impl Faults {
     ) -> Option<Value> {
         self.last_key += 1;
         let path = format!("/v1/shards/{shard}/split");
-        let ask =
-            Ask { key: Some(format!("split-{}", self.last_key)), ..Ask::write(method.clone(), &path, body) };
-        let reply = cluster.api.ask(&cluster.addr(self.any(cluster)?), &ask).await;
-        cluster.log(&format!("{method} {path}: {:?}", reply.as_ref().map(|reply| reply.status)));
-        reply.ok().filter(|reply| reply.status == 202).map(|reply| reply.body)
+        let request = ApiRequest {
+            key: Some(format!("split-{}", self.last_key)),
+            ..ApiRequest::write(method.clone(), &path, body)
+        };
+        let response = cluster.api.send(&cluster.addr(self.any(cluster)?), &request).await;
+        cluster.log(&format!("{method} {path}: {:?}", response.as_ref().map(|response| response.status)));
+        response.ok().filter(|response| response.status == 202).map(|response| response.body)
     }
 
     /// Waits until no split is in progress, and counts the completed ones. Records a violation on a timeout.
@@ -83,12 +85,12 @@ impl Faults {
         if !cluster.config.splits_shards() {
             return;
         }
-        let count = |reply: &Reply, field: &str| {
-            Some(reply.body["shards"].as_array()?.iter().filter(|shard| !shard[field].is_null()).count())
+        let count = |response: &ApiResponse, field: &str| {
+            Some(response.body["shards"].as_array()?.iter().filter(|shard| !shard[field].is_null()).count())
         };
-        let ask = Ask::get(format!("/v1/shards?limit={KEYS}"));
-        match cluster.retry_until(&ask, TIMEOUT, |reply| count(reply, "split") == Some(0)).await {
-            Ok(reply) => self.cuts = count(&reply, "from"),
+        let request = ApiRequest::get(format!("/v1/shards?limit={KEYS}"));
+        match cluster.retry_until(&request, TIMEOUT, |response| count(response, "split") == Some(0)).await {
+            Ok(response) => self.cuts = count(&response, "from"),
             Err(why) => cluster.recorder.violation("every split ends after faults are healed", why),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 use super::damage::Damage;
 use super::files::{FileKind, LOG_PROGRESS, Plane};
@@ -23,7 +23,7 @@ pub(super) struct Case {
     /// Whether the node is the leader, or the primary of `shard`.
     pub(super) leads: bool,
     pub(super) shard: u32,
-    pub(super) rng: Chance,
+    pub(super) rng: SharedRng,
 }
 
 impl Case {
@@ -31,9 +31,9 @@ impl Case {
     pub(super) fn new(seed: u64, number: usize, kinds: &[&'static FileKind]) -> Self {
         let repeats = kinds.iter().flat_map(|kind| std::iter::repeat_n(kind, kind.weight - 1));
         let pass: Vec<&FileKind> = kinds.iter().chain(repeats).copied().collect();
-        let (kind, base) = (pass[number % pass.len()], Chance::new(seed).bits());
-        let first_turn = Chance::new(!base ^ (number % pass.len()) as u64).between(0, 11) as usize;
-        let (turn, rng) = (first_turn + number / pass.len(), Chance::new(base ^ number as u64));
+        let (kind, base) = (pass[number % pass.len()], SharedRng::new(seed).bits());
+        let first_turn = SharedRng::new(!base ^ (number % pass.len()) as u64).between(0, 11) as usize;
+        let (turn, rng) = (first_turn + number / pass.len(), SharedRng::new(base ^ number as u64));
         let state = match [State::Running, State::Killed, State::Stopped][turn % 3] {
             // A graceful stop removes that file.
             State::Stopped if *kind == LOG_PROGRESS => State::Killed,

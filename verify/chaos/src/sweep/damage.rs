@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 const PAGE_BYTES: usize = 4_096;
 /// Half of the damage hits this many bytes at a file's start or end, where headers and the last write are.
@@ -35,7 +35,7 @@ impl Damage {
     pub(super) const ALL: [Self; 4] = [Self::FlipBit, Self::ZeroPage, Self::Cut, Self::Delete];
 
     /// Damages one of `files`. Fails with `NotFound` if there is none, or if its node has just removed it.
-    pub(super) fn apply(self, files: &[PathBuf], rng: &Chance) -> io::Result<Damaged> {
+    pub(super) fn apply(self, files: &[PathBuf], rng: &SharedRng) -> io::Result<Damaged> {
         let mut candidates = files.to_vec();
         candidates.retain(|path| self == Self::Delete || content(path).is_ok_and(|bytes| !bytes.is_empty()));
         let path = rng.pick(&candidates).or_else(|| rng.pick(files)).ok_or(io::ErrorKind::NotFound)?.clone();
@@ -111,13 +111,13 @@ mod tests {
         for (seed, damage) in (0..80).zip(Damage::ALL[..3].iter().cycle()) {
             fs::write(&files[0], &intact).unwrap();
             fs::write(&files[1], "").unwrap();
-            let damaged = damage.apply(&files, &Chance::new(seed)).unwrap();
+            let damaged = damage.apply(&files, &SharedRng::new(seed)).unwrap();
             assert_ne!(content(&files[0]).unwrap(), trimmed(intact.clone()), "seed {seed}");
             assert!(damaged.is_unchanged());
             fs::write(&files[0], &intact).unwrap();
             assert!(!damaged.is_unchanged());
         }
-        assert_eq!(Damage::Cut.apply(&files[1..], &Chance::new(0)).unwrap().damage, Damage::Delete);
+        assert_eq!(Damage::Cut.apply(&files[1..], &SharedRng::new(0)).unwrap().damage, Damage::Delete);
         assert!(!files[1].exists());
     }
 }

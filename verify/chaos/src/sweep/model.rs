@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 use ruvector_cluster_witness::vectors::VectorClient;
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ impl Model {
     }
 
     /// Overwrites some points, and deletes some.
-    pub(super) async fn change(&mut self, addr: &str, rng: &Chance) -> Result<()> {
+    pub(super) async fn change(&mut self, addr: &str, rng: &SharedRng) -> Result<()> {
         let any = || rng.between(0, POINTS - 1);
         self.write(addr, (0..WRITES).map(|_| any())).await?;
         let ids: Vec<String> = (0..DELETES).map(|_| id_of(any())).collect();

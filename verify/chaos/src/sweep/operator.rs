@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use reqwest::Method;
-use ruvector_cluster_witness::{Ask, Reply};
+use ruvector_cluster_witness::{ApiRequest, ApiResponse};
 use serde_json::{Value, json};
 
 use super::case::State;
@@ -100,16 +100,17 @@ impl Sweep {
 
     /// Scrubs all copies of a shard, and returns the report.
     pub(super) async fn verify(&self, shard: u32) -> Result<Value> {
-        let start = Ask::write(Method::POST, "/v1/verifications", Some(json!({ "shard": shard })));
+        let start = ApiRequest::write(Method::POST, "/v1/verifications", Some(json!({ "shard": shard })));
         // A change of the leader or of the in-sync set interrupts a scrub.
         eventually(async || {
             let started =
-                self.cluster.retry_until(&start, RECOVERY_TIMEOUT, |reply| reply.status == 202).await;
+                self.cluster.retry_until(&start, RECOVERY_TIMEOUT, |response| response.status == 202).await;
             let id = started.map_err(|why| anyhow!(why))?.body["id"].take();
-            let poll = Ask::get(format!("/v1/verifications/{id}"));
-            let ended =
-                self.cluster.retry_until(&poll, RECOVERY_TIMEOUT, |reply| reply.body["status"] != "running");
-            let Reply { status, body, .. } = ended.await.map_err(|why| anyhow!(why))?;
+            let poll = ApiRequest::get(format!("/v1/verifications/{id}"));
+            let ended = self
+                .cluster
+                .retry_until(&poll, RECOVERY_TIMEOUT, |response| response.body["status"] != "running");
+            let ApiResponse { status, body, .. } = ended.await.map_err(|why| anyhow!(why))?;
             self.cluster.log(&format!("scrub: {body}"));
             ensure!(status == 200 && body["status"] != "incomplete", "the scrub did not complete: {body}");
             Ok(body)
@@ -133,9 +134,10 @@ impl Sweep {
 pub(super) async fn restore_from_backup(cluster: &mut Cluster) -> Result<()> {
     let backup = cluster.config.work.join("backup");
     eventually(async || {
-        let reply = cluster.api.ask(&cluster.addr(0), &Ask::get("/v1/snapshot")).await;
-        let reply = reply.ok().filter(|reply| reply.status == 200).context("cannot take a backup")?;
-        Ok(std::fs::write(&backup, reply.bytes)?)
+        let response = cluster.api.send(&cluster.addr(0), &ApiRequest::get("/v1/snapshot")).await;
+        let response =
+            response.ok().filter(|response| response.status == 200).context("cannot take a backup")?;
+        Ok(std::fs::write(&backup, response.bytes)?)
     })
     .await?;
     for node in cluster.members() {
@@ -146,9 +148,9 @@ pub(super) async fn restore_from_backup(cluster: &mut Cluster) -> Result<()> {
     command(cluster, restore.iter().chain(&cluster.args(0)[1..])).await?;
     cluster.heal()?;
     ensure!(cluster.wait_until_serving().await, "the restored cluster does not serve");
-    let resume = Ask::write(Method::POST, "/v1/cluster/resume", Some(json!({})));
+    let resume = ApiRequest::write(Method::POST, "/v1/cluster/resume", Some(json!({})));
     cluster
-        .retry_until(&resume, RECOVERY_TIMEOUT, |reply| reply.status < 300)
+        .retry_until(&resume, RECOVERY_TIMEOUT, |response| response.status < 300)
         .await
         .map(drop)
         .map_err(|why| anyhow!(why))

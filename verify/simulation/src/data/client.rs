@@ -25,7 +25,7 @@ use super::message::{Act, Message, Reply, decode, encode};
 use super::record::{Found, Recorded, Recorder, WriteOutcome};
 use crate::host::Host;
 use crate::net::{CallError, Net, Repeatable};
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 /// The timeout of an operation, in milliseconds.
 const BOUND_MS: u64 = 3_000;
@@ -89,17 +89,17 @@ pub struct DataClient {
 impl DataClient {
     /// Starts client `number` with the generator `chance`. `keys` are the shared keys and the client's own.
     #[must_use]
-    pub fn start(number: u32, parts: &ClientParts, keys: Vec<PlacedKey>, chance: Chance) -> Self {
+    pub fn start(number: u32, parts: &ClientParts, keys: Vec<PlacedKey>, rng: SharedRng) -> Self {
         let host = Host::new(&format!("c{number}"));
         let stop = Arc::new(AtomicBool::new(false));
         let (end, ended) = oneshot::channel();
         let (parts, at, stopped) = (parts.clone(), host.clone(), stop.clone());
         let failures = parts.failures.clone();
-        let running = seeded(chance.bits(), async move {
-            let mut client = Client::new(number, parts, at, chance);
+        let running = seeded(rng.bits(), async move {
+            let mut client = Client::new(number, parts, at, rng);
             while !stopped.load(Ordering::Relaxed) {
                 client.operate_once(&keys).await;
-                if client.chance.per_mille(client.parts.mix.stale_reads_per_mille) {
+                if client.rng.per_mille(client.parts.mix.stale_reads_per_mille) {
                     client.read_stale_anywhere(&keys).await;
                 }
             }
@@ -132,14 +132,14 @@ pub async fn read_all(
     number: u32,
     parts: &ClientParts,
     keys: Vec<PlacedKey>,
-    chance: Chance,
+    rng: SharedRng,
     bound: Duration,
 ) -> Result<(), String> {
     let host = Host::new(&format!("c{number}"));
     let (mut parts, at) = (parts.clone(), host.clone());
     parts.mix = Mix { astray_per_mille: 0, without_epoch_per_mille: 0, ..parts.mix };
-    let reading = host.spawn(seeded(chance.bits(), async move {
-        let mut client = Client::new(number, parts, at, chance);
+    let reading = host.spawn(seeded(rng.bits(), async move {
+        let mut client = Client::new(number, parts, at, rng);
         let until = Instant::now() + bound;
         let mut left = keys;
         while !left.is_empty() && Instant::now() < until {
@@ -173,9 +173,9 @@ pub struct DirectClient {
 impl DirectClient {
     /// Creates client `number` for a key that is now in `shard`.
     #[must_use]
-    pub fn new(number: u32, parts: &ClientParts, key: PlacedKey, shard: ShardId, chance: Chance) -> Self {
+    pub fn new(number: u32, parts: &ClientParts, key: PlacedKey, shard: ShardId, rng: SharedRng) -> Self {
         let host = Host::new(&format!("c{number}"));
-        Self { client: Client::without_control(number, parts.clone(), host, chance), key, shard }
+        Self { client: Client::without_control(number, parts.clone(), host, rng), key, shard }
     }
 
     /// Writes the key at a node. Returns whether the write was acknowledged.
@@ -199,7 +199,7 @@ struct Client {
     number: u32,
     parts: ClientParts,
     host: Host,
-    chance: Chance,
+    rng: SharedRng,
     control: Option<ControlClient>,
     map: MapCache,
     /// The node that the last rejection named.
@@ -223,14 +223,14 @@ impl Target {
 }
 
 impl Client {
-    fn new(number: u32, parts: ClientParts, host: Host, chance: Chance) -> Self {
+    fn new(number: u32, parts: ClientParts, host: Host, rng: SharedRng) -> Self {
         let options = ControlOptions::new(parts.control.clone());
         let control = ControlClient::over(options, parts.net.exchange(&host)).ok();
-        Self { control, ..Self::without_control(number, parts, host, chance) }
+        Self { control, ..Self::without_control(number, parts, host, rng) }
     }
 
-    fn without_control(number: u32, parts: ClientParts, host: Host, chance: Chance) -> Self {
-        Self { number, parts, host, chance, control: None, map: MapCache::new(), hint: None, written: 0 }
+    fn without_control(number: u32, parts: ClientParts, host: Host, rng: SharedRng) -> Self {
+        Self { number, parts, host, rng, control: None, map: MapCache::new(), hint: None, written: 0 }
     }
 
     fn next_value(&mut self) -> String {
@@ -240,19 +240,19 @@ impl Client {
 
     async fn operate_once(&mut self, keys: &[PlacedKey]) {
         let (low, high) = self.parts.mix.pause_ms;
-        tokio::time::sleep(Duration::from_millis(self.chance.between(low, high))).await;
+        tokio::time::sleep(Duration::from_millis(self.rng.between(low, high))).await;
         let mix = self.parts.mix;
-        let draw = self.chance.between(0, 999);
+        let draw = self.rng.between(0, 999);
         let own: Vec<PlacedKey> = keys.iter().filter(|key| key.owner == Some(self.number)).cloned().collect();
         let puts = u64::from(mix.puts_per_mille);
         let writable = |key: &&PlacedKey| key.owner.is_none_or(|owner| owner == self.number);
         let picked = if draw < puts {
             let writable: Vec<PlacedKey> = keys.iter().filter(writable).cloned().collect();
-            self.chance.pick(&writable).cloned()
+            self.rng.pick(&writable).cloned()
         } else if draw < puts + u64::from(mix.deletes_per_mille) {
-            self.chance.pick(&own).cloned()
+            self.rng.pick(&own).cloned()
         } else {
-            self.chance.pick(keys).cloned()
+            self.rng.pick(keys).cloned()
         };
         let Some(key) = picked else { return };
         if draw < puts {
@@ -308,7 +308,7 @@ impl Client {
         let Some(map) = self.map.get() else { return };
         let nodes = map.nodes().filter_map(|node| Some((node.id.clone(), node.addr()?.to_owned())));
         let targets: Vec<NodeAddr> = nodes.map(|(node, addr)| NodeAddr { node, addr }).collect();
-        if let (Some(key), Some(target)) = (self.chance.pick(keys), self.chance.pick(&targets)) {
+        if let (Some(key), Some(target)) = (self.rng.pick(keys), self.rng.pick(&targets)) {
             self.read_stale_at(key, &Target::new(target, map.shard_of_key(&key.key))).await;
         }
     }
@@ -341,7 +341,7 @@ impl Client {
     /// Updates the routing after a rejection or a timeout.
     async fn learn(&mut self, shard: ShardId, reply: &Result<Reply, CallError>) {
         match reply {
-            Ok(Reply::Refused { epoch, primary: Some((node, addr)) }) if self.chance.per_mille(500) => {
+            Ok(Reply::Refused { epoch, primary: Some((node, addr)) }) if self.rng.per_mille(500) => {
                 self.hint = Some(Target { node: node.clone(), addr: addr.clone(), shard, epoch: *epoch });
             }
             Ok(Reply::Refused { .. } | Reply::Unknown) | Err(_) => self.refresh().await,
@@ -361,13 +361,13 @@ impl Client {
         }
         let row = shard_of(&map, shard)?;
         let mix = self.parts.mix;
-        let named = if self.chance.per_mille(mix.astray_per_mille) {
+        let named = if self.rng.per_mille(mix.astray_per_mille) {
             let nodes: Vec<NodeId> = map.nodes().map(|node| node.id.clone()).collect();
-            self.chance.pick(&nodes).cloned()
+            self.rng.pick(&nodes).cloned()
         } else {
             row.primary().map(|primary| primary.id.clone())
         };
-        let epoch = (!self.chance.per_mille(mix.without_epoch_per_mille)).then_some(row.epoch);
+        let epoch = (!self.rng.per_mille(mix.without_epoch_per_mille)).then_some(row.epoch);
         let at = named.and_then(|node| Some((map.node(&node)?.addr()?.to_owned(), node)));
         let Some((addr, node)) = at else {
             self.refresh().await;
@@ -379,7 +379,7 @@ impl Client {
     /// Fetches the map from a random control node, which may be stale.
     async fn refresh(&mut self) {
         let Some(control) = &self.control else { return };
-        let at = usize::try_from(self.chance.between(0, control.coordinators() as u64 - 1)).unwrap_or(0);
+        let at = usize::try_from(self.rng.between(0, control.coordinators() as u64 - 1)).unwrap_or(0);
         let call = Call::get("/v1/map").query("consistency", "stale").at(at).within(MAP_MS.0, MAP_MS.1);
         if let Ok(answered) = control.send::<FullShardMap>(&call).await {
             self.map.install_full(answered.body);

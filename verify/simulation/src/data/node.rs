@@ -21,7 +21,7 @@ use super::store::{DataDisk, OpenDisk};
 use crate::host::Host;
 use crate::net::Net;
 use crate::serving::Served;
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 /// A machine, with the configuration of the data node that runs on it.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub struct DataMachine {
     /// `host:port` of control nodes' client APIs.
     pub control: Vec<String>,
     /// The random number generator of the machine's processes.
-    pub chance: Chance,
+    pub rng: SharedRng,
     /// Records panics and unexpected exits.
     pub failures: Failures,
     /// Whether to register a new store even if the old one had the last copy of a shard.
@@ -96,7 +96,7 @@ impl DataNode {
         let state = Arc::new(Mutex::new(AgentState::Runs));
         let parts = (shards.clone(), clock, lease.clone(), outbox);
         let running = run(parts, machine.clone(), host.clone(), state.clone());
-        machine.failures.spawn(&host, "the agent", seeded(machine.chance.bits(), running));
+        machine.failures.spawn(&host, "the agent", seeded(machine.rng.bits(), running));
         Self { machine, host, shards, lease, agent: state }
     }
 

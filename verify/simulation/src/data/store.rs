@@ -22,7 +22,7 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::ShardId;
 
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 pub(crate) use copy::{DiskCopy, OpenDisk};
 pub(crate) use halves::Stall;
@@ -52,7 +52,7 @@ pub struct DiskCounts {
 #[derive(Clone)]
 pub struct DataDisk {
     state: Arc<Mutex<State>>,
-    chance: Chance,
+    rng: SharedRng,
 }
 
 struct State {
@@ -93,9 +93,9 @@ enum Damage {
 impl DataDisk {
     /// Creates an empty disk.
     #[must_use]
-    pub fn new(chance: Chance) -> Self {
+    pub fn new(rng: SharedRng) -> Self {
         let state = State {
-            store_id: fresh_store_id(&chance),
+            store_id: fresh_store_id(&rng),
             generation: 0,
             cluster_id: None,
             age: DiskAge::default(),
@@ -107,7 +107,7 @@ impl DataDisk {
             sync_us: (100, 2_000),
             counts: DiskCounts::default(),
         };
-        Self { state: Arc::new(Mutex::new(state)), chance }
+        Self { state: Arc::new(Mutex::new(state)), rng }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -149,7 +149,7 @@ impl DataDisk {
         let State { copies, counts, .. } = &mut *state;
         for slot in copies.values_mut().filter(|slot| !slot.in_flight.is_empty()) {
             let actions = std::mem::take(&mut slot.in_flight);
-            let happened = slot.apply_prefix(&actions, &self.chance);
+            let happened = slot.apply_prefix(&actions, &self.rng);
             counts.cut += 1;
             counts.torn += u64::from(happened > 0 && happened < actions.len());
         }
@@ -157,7 +157,7 @@ impl DataDisk {
 
     /// Erases everything and assigns a new store id. The process must already be stopped.
     pub fn wipe(&self) {
-        let store_id = fresh_store_id(&self.chance);
+        let store_id = fresh_store_id(&self.rng);
         let mut state = self.state();
         state.life += 1;
         state.store_id = store_id;
@@ -269,7 +269,7 @@ impl DataDisk {
     /// Draws the duration of a sync.
     fn sync_time(&self) -> Duration {
         let (low, high) = self.state().sync_us;
-        Duration::from_micros(self.chance.between(low, high))
+        Duration::from_micros(self.rng.between(low, high))
     }
 
     /// Puts a group in flight. Returns false if the disk is full.
@@ -297,8 +297,8 @@ impl DataDisk {
         if *fail_next > 0 && !actions.is_empty() {
             *fail_next -= 1;
             counts.failed += 1;
-            slot.apply_prefix(&actions, &self.chance);
-            let lasts = self.chance.per_mille(500);
+            slot.apply_prefix(&actions, &self.rng);
+            let lasts = self.rng.per_mille(500);
             slot.damage = Some(if lasts { Damage::Lasting } else { Damage::UntilOpened });
             return Some(vec![StoreResult::Failed; actions.len()]);
         }
@@ -330,8 +330,8 @@ impl Slot {
     }
 
     /// Applies a random prefix of `actions`, and returns its length.
-    fn apply_prefix(&mut self, actions: &[StoreAction], chance: &Chance) -> usize {
-        let count = usize::try_from(chance.between(0, actions.len() as u64)).unwrap_or(0);
+    fn apply_prefix(&mut self, actions: &[StoreAction], rng: &SharedRng) -> usize {
+        let count = usize::try_from(rng.between(0, actions.len() as u64)).unwrap_or(0);
         for action in &actions[..count] {
             self.apply(action);
         }
@@ -353,8 +353,8 @@ fn needs_space(action: &StoreAction) -> bool {
     }
 }
 
-fn fresh_store_id(chance: &Chance) -> String {
-    format!("{:016x}", chance.bits())
+fn fresh_store_id(rng: &SharedRng) -> String {
+    format!("{:016x}", rng.bits())
 }
 
 #[cfg(test)]
@@ -384,7 +384,7 @@ mod tests {
     fn crash_keeps_a_prefix_of_the_in_flight_group() {
         let mut left = std::collections::BTreeSet::new();
         for seed in 0..64 {
-            let disk = DataDisk::new(Chance::new(seed));
+            let disk = DataDisk::new(SharedRng::new(seed));
             let life = disk.open();
             assert_eq!(
                 done(&disk, life, &[StoreAction::Create, append(1)]),
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn damaged_copy_fails_until_recreated() {
-        let disk = DataDisk::new(Chance::new(1));
+        let disk = DataDisk::new(SharedRng::new(1));
         let life = disk.open();
         done(&disk, life, &[StoreAction::Create, append(1)]);
         disk.fail_next(1);
@@ -417,7 +417,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cluster_id_is_reported_only_while_copies_exist() {
-        let disk = DataDisk::new(Chance::new(1));
+        let disk = DataDisk::new(SharedRng::new(1));
         let life = disk.open();
         disk.save_cluster_id(life, "c1").await;
         assert_eq!(disk.cluster_id(), None, "the node may join another one");
@@ -439,7 +439,7 @@ mod tests {
 
     #[test]
     fn full_disk_still_reads_and_wipe_changes_the_store_id() {
-        let disk = DataDisk::new(Chance::new(1));
+        let disk = DataDisk::new(SharedRng::new(1));
         let life = disk.open();
         done(&disk, life, &[StoreAction::Create, append(1)]);
         disk.set_full(true);

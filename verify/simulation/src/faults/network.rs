@@ -12,15 +12,15 @@ type Link = (String, String);
 
 impl Faults {
     pub(super) async fn cut(&self, kind: FaultKind) -> bool {
-        let chance = &self.cluster.world.chance;
+        let rng = &self.cluster.world.rng;
         let names = self.cluster.names();
-        let Some(one) = chance.pick(&names).cloned() else { return false };
-        let side: BTreeSet<&String> = names.iter().filter(|_| chance.per_mille(400)).collect();
+        let Some(one) = rng.pick(&names).cloned() else { return false };
+        let side: BTreeSet<&String> = names.iter().filter(|_| rng.per_mille(400)).collect();
         let links = links(&names, |from, to| match kind {
             FaultKind::Isolation => *from == one || *to == one,
             FaultKind::Partition => side.contains(from) != side.contains(to),
             FaultKind::OneWayCut => *from == one,
-            _ => chance.per_mille(200),
+            _ => rng.per_mille(200),
         });
         self.without(&links, (50, 5_000)).await
     }
@@ -29,10 +29,10 @@ impl Faults {
     /// gets requests after it was replaced.
     pub(super) async fn depose_leader(&self) -> bool {
         let Some(leader) = self.cluster.leader() else { return false };
-        let chance = &self.cluster.world.chance;
+        let rng = &self.cluster.world.rng;
         let data = self.cluster.data_names();
-        let mut side: BTreeSet<String> = data.iter().filter(|_| chance.per_mille(300)).cloned().collect();
-        side.extend(chance.pick(&data).cloned());
+        let mut side: BTreeSet<String> = data.iter().filter(|_| rng.per_mille(300)).cloned().collect();
+        side.extend(rng.pick(&data).cloned());
         side.insert(leader.name.clone());
         let links = links(&self.cluster.names(), |from, to| side.contains(from) != side.contains(to));
         self.without(&links, BEYOND_LEASES_MS).await
@@ -49,11 +49,11 @@ impl Faults {
 
     /// Makes a data node unreachable for some or all other nodes. Clients and the remaining nodes still reach it.
     pub(super) async fn unreach(&self) -> bool {
-        let (chance, net) = (&self.cluster.world.chance, &self.cluster.world.net);
-        let Some(one) = chance.pick(&self.cluster.data_names()).cloned() else { return false };
-        let are_all = chance.per_mille(500);
+        let (rng, net) = (&self.cluster.world.rng, &self.cluster.world.net);
+        let Some(one) = rng.pick(&self.cluster.data_names()).cloned() else { return false };
+        let are_all = rng.per_mille(500);
         let names = self.cluster.names().into_iter().filter(|name| *name != one);
-        let others: Vec<String> = names.filter(|_| are_all || chance.per_mille(400)).collect();
+        let others: Vec<String> = names.filter(|_| are_all || rng.per_mille(400)).collect();
         others.iter().for_each(|other| net.set_unreached(other, &one, true));
         self.wait(500, BEYOND_LEASES_MS.1).await;
         others.iter().for_each(|other| net.set_unreached(other, &one, false));

@@ -7,14 +7,14 @@ use serde_json::json;
 
 use super::Faults;
 use crate::control::End;
-use ruvector_cluster_witness::{Ask, Reply};
+use ruvector_cluster_witness::{ApiRequest, ApiResponse};
 
 /// How long the simulated operator retries a request.
 const OPERATOR: Duration = Duration::from_secs(20);
 
 impl Faults {
     pub(super) async fn transfer(&self) -> bool {
-        let ask = Ask::write(Method::POST, "/v1/leader/transfer", Some(json!({})));
+        let ask = ApiRequest::write(Method::POST, "/v1/leader/transfer", Some(json!({})));
         self.cluster.operate(&ask).await.is_some_and(|reply| reply.status == 200)
     }
 
@@ -25,9 +25,9 @@ impl Faults {
             return false;
         }
         node.kill(End::PowerLoss);
-        let ask = Ask::write(Method::DELETE, format!("/v1/members/{}", node.name), None);
+        let ask = ApiRequest::write(Method::DELETE, format!("/v1/members/{}", node.name), None);
         // 404 also counts: an earlier attempt may have succeeded without a response.
-        let gone = |reply: &Reply| reply.status == 200 || reply.status == 404;
+        let gone = |reply: &ApiResponse| reply.status == 200 || reply.status == 404;
         let is_gone = self.cluster.insist_for(&ask, OPERATOR, gone).await.is_some();
         if is_gone {
             self.cluster.replace_control(&node).start();
@@ -41,11 +41,11 @@ impl Faults {
     /// first.
     pub(super) async fn swap_member(&self) -> bool {
         let Some(old) = self.any_control().filter(|_| self.cluster.may_replace()) else { return false };
-        let names = |reply: &Reply, name: &str| {
+        let names = |reply: &ApiResponse, name: &str| {
             let members = reply.body["members"].as_array().filter(|_| reply.status == 200);
             members.is_some_and(|members| members.iter().any(|member| member["id"] == name))
         };
-        let listed = self.cluster.operate(&Ask::get("/v1/members")).await;
+        let listed = self.cluster.operate(&ApiRequest::get("/v1/members")).await;
         if !old.is_up() || !listed.is_some_and(|reply| names(&reply, &old.name)) {
             return false;
         }
@@ -58,14 +58,14 @@ impl Faults {
             "peer_url": format!("http://{}", new.peer_addr()),
             "replaces": old.name,
         });
-        let ask = Ask::write(Method::POST, "/v1/members", Some(body));
+        let ask = ApiRequest::write(Method::POST, "/v1/members", Some(body));
         // 404: an earlier attempt got no response, but has already removed the replaced node.
-        let done = |reply: &Reply| reply.status == 200 || reply.status == 404;
+        let done = |reply: &ApiResponse| reply.status == 200 || reply.status == 404;
         let is_asked = self.cluster.insist_for(&ask, OPERATOR, done).await.is_some();
         // The new node is promoted once it has caught up. Until then, the old one still votes.
-        let is_gone = |reply: &Reply| names(reply, &new.name) && !names(reply, &old.name);
-        let is_swapped =
-            is_asked && self.cluster.insist_for(&Ask::get("/v1/members"), OPERATOR, is_gone).await.is_some();
+        let is_gone = |reply: &ApiResponse| names(reply, &new.name) && !names(reply, &old.name);
+        let is_swapped = is_asked
+            && self.cluster.insist_for(&ApiRequest::get("/v1/members"), OPERATOR, is_gone).await.is_some();
         if is_swapped {
             old.kill(End::PowerLoss);
             self.cluster.forget_control(&old);
@@ -74,33 +74,35 @@ impl Faults {
     }
 
     pub(super) async fn rebalance(&self) -> bool {
-        let ask = Ask::write(Method::POST, "/v1/rebalance", Some(json!({})));
+        let ask = ApiRequest::write(Method::POST, "/v1/rebalance", Some(json!({})));
         self.cluster.operate(&ask).await.is_some_and(|reply| reply.status == 202)
     }
 
     pub(super) async fn migrate(&self) -> bool {
         let shard = self.any_shard();
-        let Some(to) = self.cluster.world.chance.pick(&self.cluster.data_names()).cloned() else {
+        let Some(to) = self.cluster.world.rng.pick(&self.cluster.data_names()).cloned() else {
             return false;
         };
-        let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
+        let ask =
+            ApiRequest::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
         let Some(reply) = self.cluster.operate(&ask).await else { return false };
         if reply.status == 202 && self.between(0, 3) == 0 {
             self.wait(1, 300).await;
             let cancel = format!("/v1/migrations/{}", reply.body["id"].as_u64().unwrap_or(0));
-            drop(self.cluster.operate(&Ask::write(Method::DELETE, cancel, None)).await);
+            drop(self.cluster.operate(&ApiRequest::write(Method::DELETE, cancel, None)).await);
         }
         reply.status == 202
     }
 
     pub(super) async fn drain(&self) -> bool {
-        let Some(node) = self.cluster.world.chance.pick(&self.cluster.data_names()).cloned() else {
+        let Some(node) = self.cluster.world.rng.pick(&self.cluster.data_names()).cloned() else {
             return false;
         };
         let path = format!("/v1/nodes/{node}/drain");
-        let asked = self.cluster.operate(&Ask::write(Method::POST, path.clone(), Some(json!({})))).await;
+        let asked =
+            self.cluster.operate(&ApiRequest::write(Method::POST, path.clone(), Some(json!({})))).await;
         self.wait(500, 8_000).await;
-        let undo = Ask::write(Method::DELETE, path, None);
+        let undo = ApiRequest::write(Method::DELETE, path, None);
         self.cluster.insist_for(&undo, OPERATOR, |reply| reply.status == 200).await;
         asked.is_some_and(|reply| reply.status == 200)
     }

@@ -31,7 +31,7 @@ impl Outage {
     /// Makes all control nodes fail, for a random cause.
     pub(crate) fn begin(cluster: &Arc<Cluster>) -> Self {
         let causes = [Cause::Killed, Cause::Paused, Cause::CutOff];
-        let cause = cluster.world.chance.pick(&causes).copied().unwrap_or(Cause::Killed);
+        let cause = cluster.world.rng.pick(&causes).copied().unwrap_or(Cause::Killed);
         cluster.world.trace.note(&["outage", &format!("{cause:?}")]);
         let outage =
             Self { cluster: cluster.clone(), cause, nodes: cluster.control(), machines: cluster.names() };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::Method;
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_witness::Ask;
+use ruvector_cluster_witness::ApiRequest;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,7 +30,7 @@ impl Faults {
             (JoinSet::new(), Instant::now(), world.reference.cut_count());
         while Instant::now() < until {
             let mut inject_one_of = |kinds: &[_]| {
-                if let Some(kind) = world.chance.pick(kinds) {
+                if let Some(kind) = world.rng.pick(kinds) {
                     in_flight.spawn(self.clone().inject(*kind));
                 }
             };
@@ -38,8 +38,7 @@ impl Faults {
                 inject_one_of(&world.plan.resizing);
                 due += Duration::from_millis(self.between(200, 4_000));
             }
-            if std::mem::replace(&mut cuts, world.reference.cut_count()) < cuts && world.chance.per_mille(600)
-            {
+            if std::mem::replace(&mut cuts, world.reference.cut_count()) < cuts && world.rng.per_mille(600) {
                 self.wait(0, 20).await;
                 inject_one_of(&world.plan.faults);
             }
@@ -62,7 +61,11 @@ impl Faults {
                 self.wait(0, 400).await;
                 drop(
                     self.cluster
-                        .operate(&Ask::write(Method::DELETE, format!("/v1/shards/{shard}/split"), None))
+                        .operate(&ApiRequest::write(
+                            Method::DELETE,
+                            format!("/v1/shards/{shard}/split"),
+                            None,
+                        ))
                         .await,
                 );
             }
@@ -76,7 +79,7 @@ impl Faults {
     pub(crate) async fn stall_divisions(&self) {
         let stalls =
             [None, None, None, Some(Stall::BeforeCut), Some(Stall::BeforeCut), Some(Stall::WithinCut)];
-        self.cluster.set_stalls(|| self.cluster.world.chance.pick(&stalls).copied().flatten());
+        self.cluster.set_stalls(|| self.cluster.world.rng.pick(&stalls).copied().flatten());
         self.wait(300, BEYOND_LEASES_MS.1).await;
         self.cluster.set_stalls(|| None);
     }
@@ -84,7 +87,7 @@ impl Faults {
     /// Requests the split of a random shard. Returns the shard if the request was accepted.
     pub(crate) async fn request_split(&self) -> Option<ShardId> {
         let shard = self.any_shard();
-        let ask = Ask::write(Method::POST, format!("/v1/shards/{shard}/split"), Some(json!({})));
+        let ask = ApiRequest::write(Method::POST, format!("/v1/shards/{shard}/split"), Some(json!({})));
         self.cluster.operate(&ask).await.filter(|reply| reply.status == 202).map(|_| shard)
     }
 
@@ -114,8 +117,9 @@ impl Faults {
     }
 
     pub(super) async fn change_replication_factor(&self) -> bool {
-        let factor = self.cluster.world.chance.pick(&[1, 2, 2, 2, 3, 3, 3, 4]);
-        let ask = Ask::write(Method::PATCH, "/v1/settings", Some(json!({ "replication_factor": factor })));
+        let factor = self.cluster.world.rng.pick(&[1, 2, 2, 2, 3, 3, 3, 4]);
+        let ask =
+            ApiRequest::write(Method::PATCH, "/v1/settings", Some(json!({ "replication_factor": factor })));
         self.cluster.operate(&ask).await.is_some_and(|reply| reply.status == 200)
     }
 }

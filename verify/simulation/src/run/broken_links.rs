@@ -10,7 +10,7 @@ use futures::future::join_all;
 use ruvector_cluster::metadata::{Metadata, ShardRow};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
-use ruvector_cluster_witness::TakesDown;
+use ruvector_cluster_witness::HistoryRecorder;
 use tokio::time::{sleep, timeout};
 
 use super::outage::Requests;
@@ -66,13 +66,13 @@ impl Run {
 
 /// Breaks links of a random shard's primary, and describes the fault.
 fn break_links(cluster: &Cluster, state: &Metadata) -> Option<String> {
-    let (chance, net) = (&cluster.world.chance, &cluster.world.net);
+    let (rng, net) = (&cluster.world.rng, &cluster.world.net);
     let rows: Vec<&ShardRow> = state.shards().collect();
-    let row = chance.pick(&rows)?;
-    let (node, extent) = (row.primary.as_ref()?, *chance.pick(&[Extent::OneReplica, Extent::AllPeers])?);
-    let direction = *chance.pick(&[Direction::Outgoing, Direction::Incoming, Direction::Both])?;
+    let row = rng.pick(&rows)?;
+    let (node, extent) = (row.primary.as_ref()?, *rng.pick(&[Extent::OneReplica, Extent::AllPeers])?);
+    let direction = *rng.pick(&[Direction::Outgoing, Direction::Incoming, Direction::Both])?;
     let peers: Vec<&NodeId> = match extent {
-        Extent::OneReplica => vec![chance.pick(&row.replicas)?],
+        Extent::OneReplica => vec![rng.pick(&row.replicas)?],
         Extent::AllPeers => state.nodes().map(|other| &other.id).filter(|other| *other != node).collect(),
     };
     for peer in peers {

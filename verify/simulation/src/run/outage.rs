@@ -18,7 +18,7 @@ use ruvector_cluster::metadata::{Metadata, ShardRow};
 use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{NodeAddr, Phase, WithoutQuorum};
-use ruvector_cluster_witness::{Ask, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -136,11 +136,11 @@ impl Run {
         let Some(state) = self.settle(bound).await else {
             return self.stuck("the cluster did not settle before an outage").await;
         };
-        let fault = if world.plan.splits() && world.chance.per_mille(300) {
+        let fault = if world.plan.splits() && world.rng.per_mille(300) {
             DataFault::Cut
         } else {
             use DataFault::{HandOver, Kill, Nothing, Pause, Restart};
-            *world.chance.pick(&[Nothing, Nothing, Restart, Kill, Pause, HandOver]).unwrap_or(&Nothing)
+            *world.rng.pick(&[Nothing, Nothing, Restart, Kill, Pause, HandOver]).unwrap_or(&Nothing)
         };
         world.trace.note(&["outage of a healthy cluster", &format!("{fault:?}")]);
         if fault == DataFault::HandOver {
@@ -214,7 +214,7 @@ impl Run {
                 &self.data,
                 key,
                 row.id,
-                self.world().chance.fork(),
+                self.world().rng.fork(),
             ),
         })
     }
@@ -249,12 +249,12 @@ fn is_settled(cluster: &Cluster, state: &Metadata) -> bool {
 /// Asks for a replica's promotion, and holds back the report that would complete it. Returns once the primary has sent that
 /// report, or after a timeout.
 async fn begin_hand_over(cluster: &Cluster, state: &Metadata) {
-    let (net, chance) = (&cluster.world.net, &cluster.world.chance);
+    let (net, rng) = (&cluster.world.net, &cluster.world.rng);
     let replicas: Vec<_> =
         state.shards().flat_map(|row| row.replicas.iter().map(|to| (row.id, to))).collect();
-    let Some((shard, to)) = chance.pick(&replicas) else { return };
+    let Some((shard, to)) = rng.pick(&replicas) else { return };
     net.withhold(Some(Arc::new(|report| report.done && report.phase == Some(Phase::HandingOver))));
-    let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
+    let ask = ApiRequest::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
     drop(cluster.operate(&ask).await);
     let reported = async {
         while net.kept_reports().is_empty() {
@@ -268,8 +268,8 @@ async fn begin_hand_over(cluster: &Cluster, state: &Metadata) {
 
 /// Injects `fault`, and sends requests in each of its stages. Describes the requests that succeeded or failed unexpectedly.
 async fn check_requests(cluster: &Cluster, fault: DataFault, requests: &mut [Requests]) -> Vec<String> {
-    let (plan, chance) = (&cluster.world.plan, &cluster.world.chance);
-    let at = usize::try_from(chance.between(1, cluster.data_nodes() as u64)).unwrap_or(1) - 1;
+    let (plan, rng) = (&cluster.world.plan, &cluster.world.rng);
+    let at = usize::try_from(rng.between(1, cluster.data_nodes() as u64)).unwrap_or(1) - 1;
     let Some(node) = cluster.with_data(at, |node| node.machine().node.clone()) else { return Vec::new() };
     let restart: fn(&mut DataNode) = |node| *node = node.restart();
     let stages: &[Stage] = match fault {

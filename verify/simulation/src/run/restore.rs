@@ -33,7 +33,7 @@ use crate::monitor::Monitor;
 use crate::record::Recorder;
 use crate::reference::Reference;
 use ruvector_cluster_check::consensus;
-use ruvector_cluster_witness::{Ask, Reply, TakesDown};
+use ruvector_cluster_witness::{ApiRequest, ApiResponse, HistoryRecorder};
 
 /// After this long without control nodes and clients, no write is in flight between data nodes, so copies no longer change.
 const COPIES_REST: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ impl Run {
     }
 
     async fn restore_repeatedly(&mut self, bound: Duration) -> Result<(), String> {
-        let (began, chance) = (Instant::now(), self.world().chance.fork());
+        let (began, rng) = (Instant::now(), self.world().rng.fork());
         let mut backups = vec![self.back_up().await?];
         self.write_more().await;
         if self.world().plan.founds_another() {
@@ -69,16 +69,16 @@ impl Run {
         }
         let mut is_serving = !self.world().plan.founds_another();
         for more in (0..self.world().plan.restore_count()).rev() {
-            let backup = &backups[chance.bits() as usize % backups.len()];
+            let backup = &backups[rng.bits() as usize % backups.len()];
             let now_us = RESTORES_BEGIN_US + u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
             let client = self.world().plan.works_during_restores().then(|| self.start_client(3));
             // The monitor must not run here, since the control nodes may be those of the other cluster.
             sleep(FETCHES_MAP).await;
-            if is_serving && self.world().plan.splits() && chance.per_mille(700) {
+            if is_serving && self.world().plan.splits() && rng.per_mille(700) {
                 self.begin_stalled_cut().await;
             }
             self.lose_and_restore(backup, now_us).await?;
-            let is_resumed = more == 0 || chance.per_mille(700);
+            let is_resumed = more == 0 || rng.per_mille(700);
             is_serving = is_resumed;
             if is_resumed {
                 self.resume(bound).await?;
@@ -89,13 +89,13 @@ impl Run {
                 self.watching(client.stop()).await;
             }
             self.restored += 1;
-            if more > 0 && chance.per_mille(600) {
+            if more > 0 && rng.per_mille(600) {
                 backups.push(self.back_up().await?);
             }
             if more > 0 && is_resumed {
                 self.write_more().await;
             }
-            if more > 0 && chance.per_mille(500) {
+            if more > 0 && rng.per_mille(500) {
                 restart_holders(&self.cluster);
             }
         }
@@ -104,20 +104,20 @@ impl Run {
 
     /// Commits a cut that stalls on some data nodes. Returns before all of them need have learned of it.
     async fn begin_stalled_cut(&mut self) {
-        let (faults, chance) = (self.faults.clone(), self.world().chance.clone());
+        let (faults, rng) = (self.faults.clone(), self.world().rng.clone());
         drop(tokio::spawn(async move { faults.stall_divisions().await }));
         self.watching(self.faults.clone().commit_cut()).await;
-        self.watching(chance.wait_ms(0, 10)).await;
+        self.watching(rng.wait_ms(0, 10)).await;
     }
 
     async fn back_up(&mut self) -> Result<Bytes, String> {
-        if self.world().plan.splits() && self.world().chance.per_mille(300) {
+        if self.world().plan.splits() && self.world().rng.per_mille(300) {
             self.watching(self.faults.clone().request_split()).await;
         }
         let cluster = self.cluster.clone();
         let taking = async move {
-            let fine = |reply: &Reply| reply.status == 200;
-            cluster.insist(&Ask::get("/v1/snapshot"), 50, fine).await
+            let fine = |reply: &ApiResponse| reply.status == 200;
+            cluster.insist(&ApiRequest::get("/v1/snapshot"), 50, fine).await
         };
         Ok(self.watching(taking).await.ok_or("no backup could be saved")?.bytes)
     }
@@ -137,7 +137,7 @@ impl Run {
     async fn resume(&mut self, bound: Duration) -> Result<(), String> {
         let cluster = self.cluster.clone();
         let resuming = timeout(bound, async move {
-            let ask = |body| Ask::write(Method::POST, "/v1/cluster/resume", Some(body));
+            let ask = |body| ApiRequest::write(Method::POST, "/v1/cluster/resume", Some(body));
             let mut without: Vec<NodeId> = Vec::new();
             while cluster
                 .insist(&ask(json!({ "without": without })), 10, |reply| reply.status == 200)
@@ -168,14 +168,14 @@ impl Run {
     fn start_client(&self, index: u32) -> DataClient {
         let number = LAST_CLIENT + index + 10 * u32::try_from(self.restored).unwrap_or(0);
         let shared = self.keys.iter().filter(|key| key.owner.is_none()).cloned().collect();
-        DataClient::start(number, &self.data, shared, self.world().chance.fork())
+        DataClient::start(number, &self.data, shared, self.world().rng.fork())
     }
 
     /// Writes data, and makes cuts, that are newer than the backups.
     async fn write_more(&mut self) {
         let client = self.start_client(2);
         if self.world().plan.splits() {
-            for _ in 0..self.world().chance.between(1, 3) {
+            for _ in 0..self.world().rng.between(1, 3) {
                 self.watching(self.faults.clone().commit_cut()).await;
             }
         }
@@ -243,7 +243,7 @@ fn changed(before: &Held, now: &Held) -> Vec<String> {
 fn restart_holders(cluster: &Cluster) {
     for at in 0..cluster.data_nodes() {
         cluster.with_data(at, |node| {
-            if !node.machine().disk.copies().is_empty() && cluster.world.chance.per_mille(500) {
+            if !node.machine().disk.copies().is_empty() && cluster.world.rng.per_mille(500) {
                 *node = node.restart();
             }
         });
@@ -255,7 +255,7 @@ fn restart_holders(cluster: &Cluster) {
 async fn all_are_named(cluster: Arc<Cluster>) {
     let mut missing: BTreeSet<String> = cluster.data_names().into_iter().collect();
     while !missing.is_empty() {
-        if let Some(reply) = cluster.operate(&Ask::get("/v1/health")).await {
+        if let Some(reply) = cluster.operate(&ApiRequest::get("/v1/health")).await {
             if reply.body["status"] == "healthy" {
                 cluster.world.recorder.violation(APART, format!("it is healthy: {}", reply.body));
             }

@@ -14,7 +14,7 @@ use super::rest::Late;
 use super::rig::{REACHED_WITHIN, Rig, Step, broken};
 use super::{Fault, Stage, split};
 use crate::control::{ControlNode, End};
-use ruvector_cluster_witness::Ask;
+use ruvector_cluster_witness::ApiRequest;
 
 /// The downtimes of a process that restarts within its lease. Other nodes rarely notice the first, and usually report the second.
 const RESTART_MS: [u64; 2] = [5, 200];
@@ -103,7 +103,7 @@ impl Rig {
         let before: Vec<(NodeId, Incarnation)> =
             nodes.iter().map(|node| (node.clone(), self.run_of(node))).collect();
         self.kill(nodes);
-        let downtime_ms = self.cluster.world.chance.pick(&RESTART_MS).copied().unwrap_or_default();
+        let downtime_ms = self.cluster.world.rng.pick(&RESTART_MS).copied().unwrap_or_default();
         self.sleep_ms(downtime_ms).await;
         for node in nodes {
             self.cluster.with_data(self.at(node), |node| *node = node.restart());
@@ -246,7 +246,7 @@ impl Rig {
 
     async fn cancel(&mut self) -> Step<Late> {
         let path = self.migration.map_or_else(split::path, |id| format!("/v1/migrations/{id}"));
-        let reply = self.ask(Ask::write(Method::DELETE, path, None)).await?;
+        let reply = self.ask(ApiRequest::write(Method::DELETE, path, None)).await?;
         let too_late = matches!(self.cell.stage, Stage::HandingOver | Stage::CleaningDone)
             || self.cell.stage.is_cutting();
         let right = if too_late { reply.code() == "too_late" } else { reply.status == 202 };
@@ -259,7 +259,7 @@ impl Rig {
     /// Requests a drain or maintenance of a node, as an operator.
     async fn wish(&mut self, node: &NodeId, what: &str, body: serde_json::Value) -> Step<Late> {
         let path = format!("/v1/nodes/{node}/{what}");
-        let reply = self.ask(Ask::write(Method::POST, path.clone(), Some(body))).await?;
+        let reply = self.ask(ApiRequest::write(Method::POST, path.clone(), Some(body))).await?;
         if reply.status == 422 {
             // While a copy is still being deleted, it may have no other node to go to. The drain is then rejected without effect.
             return Ok(Late::default());
@@ -267,12 +267,12 @@ impl Rig {
         if reply.status >= 300 {
             return broken("an operator's request is accepted", format!("{} {:?}", reply.status, reply.body));
         }
-        Ok(Late { undo: Some(Ask::write(Method::DELETE, path, None)), ..Late::default() })
+        Ok(Late { undo: Some(ApiRequest::write(Method::DELETE, path, None)), ..Late::default() })
     }
 
     async fn pause_moves(&mut self) -> Step<Late> {
-        self.ask(Ask::write(Method::POST, "/v1/rebalance/pause", Some(json!({})))).await?;
-        let undo = Ask::write(Method::POST, "/v1/rebalance/resume", Some(json!({})));
+        self.ask(ApiRequest::write(Method::POST, "/v1/rebalance/pause", Some(json!({})))).await?;
+        let undo = ApiRequest::write(Method::POST, "/v1/rebalance/resume", Some(json!({})));
         Ok(Late { undo: Some(undo), ..Late::default() })
     }
 }

@@ -10,13 +10,13 @@ use ruvector_cluster_protocol::wire::{ReportsResponse, Role};
 use super::rig::{Rig, Step, broken};
 use super::witness::copies_on_disks;
 use crate::net::KeptReports;
-use ruvector_cluster_witness::{Ask, Reply};
+use ruvector_cluster_witness::{ApiRequest, ApiResponse};
 
 /// The actions that a fault defers until the migration has ended.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Late {
     /// The request that undoes the operator's action.
-    pub(super) undo: Option<Ask>,
+    pub(super) undo: Option<ApiRequest>,
     /// The reports to replay.
     pub(super) reports: Vec<KeptReports>,
 }
@@ -43,9 +43,9 @@ impl Rig {
     }
 
     /// Replays a held report request.
-    pub(super) async fn repeat(&mut self, kept: &KeptReports) -> Step<Reply> {
+    pub(super) async fn repeat(&mut self, kept: &KeptReports) -> Step<ApiResponse> {
         let body = serde_json::from_slice(&kept.body).ok();
-        self.ask(Ask::write(http::Method::POST, kept.path.clone(), body)).await
+        self.ask(ApiRequest::write(http::Method::POST, kept.path.clone(), body)).await
     }
 
     /// Waits up to `bound` for the cluster to settle. On a timeout, returns what is still missing.

@@ -32,7 +32,7 @@ use crate::plan::Plan;
 use crate::record::Recorder;
 use crate::reference::Reference;
 use crate::trace::Trace;
-use ruvector_cluster_witness::{Ask, Chance, hash_of};
+use ruvector_cluster_witness::{ApiRequest, SharedRng, hash_of};
 
 /// The cell's shard, and a second shard whose migration occupies the only slot when the cell's must stay queued.
 pub(super) const SHARDS: (ShardId, ShardId) = (ShardId(0), ShardId(1));
@@ -128,10 +128,10 @@ fn plan(cell: Cell, seed: u64) -> Plan {
 
 async fn inside(cell: Cell, plan: Plan, printed: bool) -> CellReport {
     let began = Instant::now();
-    let (chance, trace, recorder) = (Chance::new(plan.seed), Trace::new(printed), Recorder::default());
-    let net = Net::new(chance.fork(), trace.clone());
+    let (rng, trace, recorder) = (SharedRng::new(plan.seed), Trace::new(printed), Recorder::default());
+    let net = Net::new(rng.fork(), trace.clone());
     let (plan, reference) = (Arc::new(plan), Reference::default());
-    let world = World { net, chance, recorder: recorder.clone(), trace: trace.clone(), plan, reference };
+    let world = World { net, rng, recorder: recorder.clone(), trace: trace.clone(), plan, reference };
     let mut rig = Rig::new(cell, world);
     rig.cluster.start();
     let ended = rig.go().await;
@@ -259,9 +259,9 @@ impl Rig {
     }
 
     /// Sends an operator's request, retrying until the status is below 500.
-    pub(super) async fn ask(&mut self, ask: Ask) -> Step<ruvector_cluster_witness::Reply> {
+    pub(super) async fn ask(&mut self, ask: ApiRequest) -> Step<ruvector_cluster_witness::ApiResponse> {
         let cluster = self.cluster.clone();
-        let answered = |reply: &ruvector_cluster_witness::Reply| reply.status < 500;
+        let answered = |reply: &ruvector_cluster_witness::ApiResponse| reply.status < 500;
         let detail = format!("{ask:?}");
         match cluster.insist_for(&ask, REACHED_WITHIN, answered).await {
             Some(reply) => Ok(reply),
@@ -286,12 +286,12 @@ impl Rig {
             mass_failure_hold_ms: 500,
             ..RebalancePolicy::default()
         };
-        let ask = Ask::write(Method::PUT, "/v1/rebalance/policy", to_value(policy).ok());
+        let ask = ApiRequest::write(Method::PUT, "/v1/rebalance/policy", to_value(policy).ok());
         self.ask(ask).await?;
         for n in 1..=CLIENTS {
             let own = |key: &&PlacedKey| key.owner.is_none_or(|owner| owner == n);
             let keys = self.keys.iter().filter(own).cloned().collect();
-            self.clients.push(DataClient::start(n, &self.data, keys, self.cluster.world.chance.fork()));
+            self.clients.push(DataClient::start(n, &self.data, keys, self.cluster.world.rng.fork()));
         }
         self.sleep_ms(200).await;
         Ok(())
@@ -334,7 +334,7 @@ impl Rig {
             }
             Stage::CleaningAborted => {
                 self.reach(id, Phase::Copying).await?;
-                self.ask(Ask::write(Method::DELETE, format!("/v1/migrations/{id}"), None)).await?;
+                self.ask(ApiRequest::write(Method::DELETE, format!("/v1/migrations/{id}"), None)).await?;
                 self.reach(id, Phase::Aborted).await?;
             }
         }
@@ -428,9 +428,9 @@ impl Rig {
         for client in std::mem::take(&mut self.clients) {
             client.stop().await;
         }
-        let chance = self.cluster.world.chance.fork();
+        let rng = self.cluster.world.rng.fork();
         let (data, keys) = (self.data.clone(), self.keys.clone());
-        let reading = read_all(LAST_CLIENT, &data, keys, chance, REACHED_WITHIN);
+        let reading = read_all(LAST_CLIENT, &data, keys, rng, REACHED_WITHIN);
         let read = reading.await;
         self.witness.look_at_disks();
         self.monitor.look_at_rest(&self.cluster.control());

@@ -5,7 +5,7 @@
 use http::Method;
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster_protocol::wire::{Phase, SplitPhase};
-use ruvector_cluster_witness::Ask;
+use ruvector_cluster_witness::ApiRequest;
 use serde_json::json;
 
 use super::parties::{Parties, neighbour, withheld};
@@ -38,7 +38,7 @@ impl Rig {
             let id = self.migrate(SHARDS.0, Kind::MoveReplica, from.cloned(), to).await?;
             self.reach(id, Phase::Preparing).await?;
         }
-        let reply = self.ask(Ask::write(Method::POST, path(), Some(json!({})))).await?;
+        let reply = self.ask(ApiRequest::write(Method::POST, path(), Some(json!({})))).await?;
         let is_there = |rig: &Self, state: &Metadata| {
             let (phase, cuts) = (state.split_of(SHARDS.0).map(|split| split.phase), state.cuts_of(SHARDS.0));
             let disks = copies_on_disks(&rig.cluster);

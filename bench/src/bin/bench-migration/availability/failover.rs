@@ -11,7 +11,7 @@ use rand::seq::IteratorRandom;
 use ruvector_cluster_bench::figures::Spread;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_witness::control::shards_led_by;
-use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::ledger::WriteResult;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -110,7 +110,7 @@ async fn probe(testbed: &Testbed<'_>, shard: ShardId, signalled: Instant) -> f64
                 writes.spawn(async move { client.write(&addr, key, client.keys().ledger.attempt(&key)).await.0 });
             }
             Some(outcome) = writes.join_next() => {
-                if matches!(outcome, Ok(Written::Yes)) {
+                if matches!(outcome, Ok(WriteResult::Acknowledged)) {
                     return signalled.elapsed().as_secs_f64() * 1e3;
                 }
             }

@@ -12,7 +12,7 @@ use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_local::progress::ProgressLog;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_witness::control::shards_led_by;
-use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::workload::{Pace, Workload};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -131,7 +131,8 @@ impl Faults<'_> {
             let (history, process) = (self.history.clone(), self.history.process());
             let key = client.keys().history_keys(*shard).start;
             writers.spawn(async move {
-                while history.write(&client, process, &targets.any(), key).await != Written::Yes {
+                while history.write(&client, process, &targets.any(), key).await != WriteResult::Acknowledged
+                {
                     tokio::time::sleep(RETRY).await;
                 }
             });

@@ -8,8 +8,8 @@ use rand::Rng;
 use ruvector_cluster_check::history::{DataAct, Event};
 use ruvector_cluster_check::wgl::{self, Bounds};
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_witness::TakesDown;
-use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::HistoryRecorder;
+use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::vectors::{read_result, write_act};
 use ruvector_cluster_witness::workload::{Pace, Workload};
@@ -34,7 +34,7 @@ impl History {
         let history = Self { recorder: Recorder::default(), process: Arc::new(AtomicU32::new(1)) };
         for key in (0..client.keys().shards()).flat_map(|shard| client.keys().history_keys(ShardId(shard))) {
             let value = client.keys().ledger.versions(&key).acknowledged;
-            let act = write_act(value, Written::Yes, None);
+            let act = write_act(value, WriteResult::Acknowledged, None);
             history.record(client, 0, history.recorder.event(), key, act);
         }
         history
@@ -56,7 +56,7 @@ impl History {
         process: u32,
         addr: &str,
         key: KeyIndex,
-    ) -> Written {
+    ) -> WriteResult {
         let version = client.keys().ledger.attempt(&key);
         let call = self.recorder.event();
         let (outcome, epoch) = client.write(addr, key, version).await;

@@ -141,7 +141,7 @@ async fn read_page(
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_witness::ledger::Written;
+    use ruvector_cluster_witness::ledger::WriteResult;
 
     use super::*;
 
@@ -149,7 +149,7 @@ mod tests {
     fn duplicate_outdated_and_missing_vectors_are_detected() {
         let keys = Keys::new(1, 3);
         for key in [0, 1, 1, 2] {
-            keys.ledger.settle(&key, keys.ledger.attempt(&key), Written::Yes);
+            keys.ledger.settle(&key, keys.ledger.attempt(&key), WriteResult::Acknowledged);
         }
         let (mut scrolls, mut unseen) = (Scrolls::default(), by_name(&keys));
         for key in [0, 0, 1] {

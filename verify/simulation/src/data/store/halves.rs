@@ -59,7 +59,7 @@ impl DataDisk {
 impl Division {
     pub(super) fn start(disk: &DataDisk, life: Life, from: ShardId) -> Result<Self, StoreError> {
         let identity = disk.state().copies.get(&from).ok_or(StoreError::Missing)?.identity.clone();
-        Ok(Self { disk: disk.clone(), life, from, identity, steps_left: disk.chance.between(1, MAX_STEPS) })
+        Ok(Self { disk: disk.clone(), life, from, identity, steps_left: disk.rng.between(1, MAX_STEPS) })
     }
 
     /// Returns the undivided copy, if it is still there and the halves can be written.
@@ -143,7 +143,7 @@ mod tests {
     use ruvector_cluster_data_node::replica::store::StoreAction;
     use ruvector_cluster_data_node::replica::wire::Write;
     use ruvector_cluster_protocol::ids::{Epoch, Position};
-    use ruvector_cluster_witness::Chance;
+    use ruvector_cluster_witness::SharedRng;
 
     use super::*;
 
@@ -156,7 +156,7 @@ mod tests {
             value: Some("v".into()),
         };
         for crash_ms in 0..10 {
-            let disk = DataDisk::new(Chance::new(1));
+            let disk = DataDisk::new(SharedRng::new(1));
             disk.set_sync_us((4_000, 4_000));
             let (life, writes) = (disk.open(), [("vector-74", 1), ("vector-297", 2)].map(write).to_vec());
             disk.begin(

@@ -26,7 +26,7 @@ use crate::host::Host;
 use crate::net::Net;
 use crate::serving::Served;
 use crate::trace::Trace;
-use ruvector_cluster_witness::Chance;
+use ruvector_cluster_witness::SharedRng;
 
 const CONTROL: &str = "10.0.0.1:7000";
 const NUM_SHARDS: u32 = 4;
@@ -40,7 +40,7 @@ pub(super) struct Cluster {
     clients: Vec<DataClient>,
     parts: ClientParts,
     failures: Failures,
-    chance: Chance,
+    rng: SharedRng,
     control: Control,
 }
 
@@ -108,15 +108,15 @@ impl Cluster {
     }
 
     pub(super) async fn start_with(seed: u64, mix: Mix, transport: Transport) -> Self {
-        let (trace, chance) = (Trace::new(std::env::var_os("SIMULATION_TRACE").is_some()), Chance::new(seed));
-        let net = Net::new(chance.fork(), trace.clone());
+        let (trace, rng) = (Trace::new(std::env::var_os("SIMULATION_TRACE").is_some()), SharedRng::new(seed));
+        let net = Net::new(rng.fork(), trace.clone());
         let clock = Arc::new(SimClock::new(1_000, 77));
         let control = Control { host: Host::new("n1"), disk: SimDisk::new(), rows: MemRows::new(), clock };
-        control.start(&net, chance.bits()).await;
+        control.start(&net, rng.bits()).await;
         let (failures, recorder) = (Failures::default(), Recorder::new(Events::default()));
         let served = Served::default();
         let machine =
-            |n| DataMachine { transport, served: served.clone(), ..machine(n, &net, &chance, &failures) };
+            |n| DataMachine { transport, served: served.clone(), ..machine(n, &net, &rng, &failures) };
         let nodes = (1..=3).map(|n| DataNode::start(&machine(n))).collect();
         let parts = ClientParts {
             net: net.clone(),
@@ -128,8 +128,8 @@ impl Cluster {
         let mut all = keys::shared(NUM_SHARDS, 2);
         (1..=2).for_each(|client| all.extend(keys::own(NUM_SHARDS, 1, client)));
         let clients =
-            (1..=2).map(|number| DataClient::start(number, &parts, all.clone(), chance.fork())).collect();
-        Self { net, trace, nodes, recorder, keys: all, clients, parts, failures, chance, control }
+            (1..=2).map(|number| DataClient::start(number, &parts, all.clone(), rng.fork())).collect();
+        Self { net, trace, nodes, recorder, keys: all, clients, parts, failures, rng, control }
     }
 
     /// Waits up to `bound_s` virtual seconds for a condition.
@@ -197,7 +197,7 @@ impl Cluster {
         self.control.rows = self.control.rows.crash(seed);
         self.control.host = Host::new("n1");
         tokio::time::sleep(Duration::from_millis(500)).await;
-        self.control.start(&self.net, self.chance.bits()).await;
+        self.control.start(&self.net, self.rng.bits()).await;
         self.nodes = self.nodes.iter().map(DataNode::restart).collect();
     }
 
@@ -206,8 +206,7 @@ impl Cluster {
         for client in self.clients.drain(..) {
             client.stop().await;
         }
-        let reading =
-            read_all(99, &self.parts, self.keys.clone(), self.chance.fork(), Duration::from_secs(120));
+        let reading = read_all(99, &self.parts, self.keys.clone(), self.rng.fork(), Duration::from_secs(120));
         reading.await.unwrap();
         self.until("all copies are equal", 240, Self::is_whole).await;
         assert_eq!(self.failures.seen(), Vec::<String>::new());
@@ -239,7 +238,7 @@ impl Cluster {
     }
 }
 
-fn machine(n: u64, net: &Net, chance: &Chance, failures: &Failures) -> DataMachine {
+fn machine(n: u64, net: &Net, rng: &SharedRng, failures: &Failures) -> DataMachine {
     DataMachine {
         node: NodeId::new(&format!("d{n}")).unwrap(),
         addr: format!("10.0.1.{n}:7100"),
@@ -248,10 +247,10 @@ fn machine(n: u64, net: &Net, chance: &Chance, failures: &Failures) -> DataMachi
         net: net.clone(),
         transport: Transport::Full,
         served: Served::default(),
-        disk: DataDisk::new(chance.fork()),
-        clock: Arc::new(SimClock::new(chance.between(976, 1_024), chance.between(0, 1_000_000))),
+        disk: DataDisk::new(rng.fork()),
+        clock: Arc::new(SimClock::new(rng.between(976, 1_024), rng.between(0, 1_000_000))),
         control: vec![CONTROL.to_owned()],
-        chance: chance.fork(),
+        rng: rng.fork(),
         failures: failures.clone(),
         accept_data_loss: false,
     }

@@ -10,9 +10,9 @@ use rand::{Rng, SeedableRng};
 
 /// A random number generator. Clones share its state.
 #[derive(Clone)]
-pub struct Chance(Arc<Mutex<StdRng>>);
+pub struct SharedRng(Arc<Mutex<StdRng>>);
 
-impl Chance {
+impl SharedRng {
     /// Creates a generator from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
