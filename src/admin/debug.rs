@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use ruvector_cluster_protocol::causes::with_causes;
-use ruvector_cluster_protocol::wire::Node;
 use ruvector_cluster_protocol::wire::operator::ClusterStatus;
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_security::{Https, NodeKind, send};
 use serde_json::{Value, json};
 
@@ -60,7 +60,8 @@ impl Verb {
             .control_nodes
             .into_iter()
             .map(|node| (NodeKind::Control, node.member.id.into(), node.member.client_url));
-        let data = typed::<Vec<Node>>(&bundle["nodes"]).unwrap_or_default().into_iter();
+        let data = typed::<Vec<NodeDetails>>(&bundle["nodes"]).unwrap_or_default();
+        let data = data.into_iter().map(|details| details.node);
         let all =
             control.chain(data.map(|node| (NodeKind::Data, node.id.into(), format!("http://{}", node.addr))));
         incomplete.extend(add_processes(&mut bundle, &cluster, all.collect()).await?);

@@ -73,7 +73,7 @@ impl Drain {
                     shown.show(&step, &figures);
                     return Ok(None);
                 }
-                let text = match safe_to_stop::drain_end(&details.node) {
+                let text = match safe_to_stop::drain_end(&details) {
                     DrainEnd::Emptied => {
                         format!("{id} is empty: it is safe to stop it. Then run `nodes remove {id}`.")
                     }

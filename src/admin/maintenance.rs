@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
-    ClusterView, Explanation, Intent, MaintenanceRequest, Node, RuntimeSettings, Shard,
+    ClusterView, Explanation, Intent, MaintenanceRequest, RuntimeSettings, ShardDetails,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -74,10 +74,10 @@ impl Maintenance {
     async fn until_safe(&self, cluster: &Connected) -> Result<Value, Failure> {
         let (id, mut unchanged) = (&self.id, (u64::MAX, Instant::now()));
         let shards =
-            async || cluster.list::<Shard>("shards", &Call::get("/v1/shards").query("node", id)).await;
+            async || cluster.list::<ShardDetails>("shards", &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         waiting::until(self.wait.timeout, unfinished, async |shown| {
-            let (json, node) = cluster.get::<Node>(&format!("/v1/nodes/{id}")).await?;
+            let (json, NodeDetails { node, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
                 return Err(Failure::failed(format!(
                     "the maintenance of {id} ended while this command was waiting"
@@ -106,14 +106,14 @@ impl Maintenance {
 
 /// Describes the first of `shards` that would have too few copies. Reads the settings each time, since the
 /// operator may change them to end the wait.
-async fn missing_copies(cluster: &Connected, shards: &[Shard]) -> Result<Option<String>, Failure> {
+async fn missing_copies(cluster: &Connected, shards: &[ShardDetails]) -> Result<Option<String>, Failure> {
     let (_, ClusterView { replication_factor, .. }) = cluster.get("/v1/cluster").await?;
     let min_in_sync = match cluster.control.send::<RuntimeSettings>(&Call::get("/v1/settings")).await {
         // The oldest control nodes have no settings.
         Err(error) if error.status() == Some(404) => 1,
         response => response?.body.min_in_sync.unwrap_or(1),
     };
-    let (_, nodes) = cluster.list::<Node>("nodes", &Call::get("/v1/nodes")).await?;
+    let (_, nodes) = cluster.list::<NodeDetails>("nodes", &Call::get("/v1/nodes")).await?;
     let shortfall = safe_to_stop::first_shortfall(shards, &nodes, replication_factor, min_in_sync);
     let Some(Shortfall { shard, remaining, unavailable }) = shortfall else { return Ok(None) };
     let mut text = format!(

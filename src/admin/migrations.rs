@@ -3,7 +3,7 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{MigrateRequest, Migration, MigrationDetails, Phase};
+use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, Phase};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, filtered, typed};
@@ -64,7 +64,7 @@ impl Verb {
                 return target.output.print(&json, &view(&migrations));
             }
             Self::Watch => return watch(target, &cluster).await,
-            Self::Show { id } => cluster.get::<Migration>(&format!("/v1/migrations/{id}")).await?.0,
+            Self::Show { id } => cluster.get::<MigrationDetails>(&format!("/v1/migrations/{id}")).await?.0,
             Self::Start { shard, to, from, wait } => {
                 let request = MigrateRequest { shard: ShardId(shard), to, from, if_epoch: None };
                 let Some(json) = repeated::start_migration(&cluster, &request).await? else {
@@ -77,8 +77,8 @@ impl Verb {
                 cluster.write(Method::DELETE, &format!("/v1/migrations/{id}"), &json!({})).await?
             }
         };
-        let MigrationDetails { migration, waiting_for, .. } = typed(&json)?;
-        let below = waiting_for.iter().map(waiting_line).collect();
+        let migration: MigrationDetails = typed(&json)?;
+        let below = migration.waiting_for.iter().map(waiting_line).collect();
         target.output.print(&json, &View { below, ..view(&[migration]).upright() })
     }
 }
@@ -86,17 +86,17 @@ impl Verb {
 async fn ended(cluster: &Connected, id: MigrationId, wait: &Wait) -> Result<Value, Failure> {
     let unfinished = format!("the migration continues; `migrations cancel {id}` cancels it");
     waiting::until(wait.timeout, &unfinished, async |progress| {
-        let (json, migration) = cluster.get::<Migration>(&format!("/v1/migrations/{id}")).await?;
-        match migration.phase {
+        let (json, details) = cluster.get::<MigrationDetails>(&format!("/v1/migrations/{id}")).await?;
+        match details.migration.phase {
             Phase::Done => return Ok(Some(json)),
             Phase::Aborted => {
                 return Err(Failure::failed(format!(
                     "migration {id} was aborted: {}",
-                    maybe(migration.error)
+                    maybe(details.migration.error)
                 )));
             }
             phase => {
-                progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&[migration]))
+                progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&[details]))
             }
         }
         Ok(None)
@@ -118,16 +118,17 @@ async fn watch(target: &Target, cluster: &Connected) -> Result<(), Failure> {
 }
 
 /// Formats the copied bytes and the ETA of these migrations.
-fn progress_suffix(all: &[Migration]) -> String {
-    let sum =
-        |of: fn(&Migration) -> Option<u64>| all.iter().filter_map(of).reduce(u64::saturating_add).map(bytes);
-    let eta = time_left(all.iter().filter_map(|one| one.eta_ms).max());
-    let known = sum(|one| one.bytes_done).zip(sum(|one| one.bytes_total));
+fn progress_suffix(all: &[MigrationDetails]) -> String {
+    let sum = |of: fn(&MigrationDetails) -> Option<u64>| {
+        all.iter().filter_map(of).reduce(u64::saturating_add).map(bytes)
+    };
+    let eta = time_left(all.iter().filter_map(|one| one.migration.eta_ms).max());
+    let known = sum(|one| one.migration.bytes_done).zip(sum(|one| one.migration.bytes_total));
     known.map(|(done, total)| format!(", {done} of {total}{eta}")).unwrap_or_default()
 }
 
-fn view(migrations: &[Migration]) -> View {
-    let row = |one: &Migration| {
+fn view(migrations: &[MigrationDetails]) -> View {
+    let row = |MigrationDetails { migration: one, .. }: &MigrationDetails| {
         vec![
             one.id.to_string(),
             one.shard.to_string(),

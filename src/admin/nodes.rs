@@ -3,8 +3,8 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::PatchNodeRequest;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use ruvector_cluster_protocol::wire::{Node, PatchNodeRequest};
 use serde_json::json;
 
 use super::connected::{Connected, filtered, typed};
@@ -141,7 +141,8 @@ impl Fields {
             return Ok(Call::write(Method::PATCH, path, &patch)?);
         }
         // The API replaces all labels.
-        let (_, Node { mut labels, revision, .. }) = cluster.get(path).await?;
+        let (_, NodeDetails { node, .. }) = cluster.get(path).await?;
+        let (mut labels, revision) = (node.labels, node.revision);
         for (key, value) in self.label {
             if value.is_empty() {
                 labels.remove(&key)

@@ -9,7 +9,8 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{Event, MigrateRequest, Migration, Phase, Shard};
+use ruvector_cluster_protocol::wire::operator::EventDetails;
+use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, Phase, ShardDetails};
 use serde_json::{Value, json};
 
 use super::connected::Connected;
@@ -37,8 +38,8 @@ impl Removal<'_> {
             Self::Token(_) => "token_revoked",
         };
         let (_, events) =
-            cluster.list::<Event>("events", &Call::get("/v1/events").query("kind", kind)).await?;
-        Ok(events.iter().any(|event| match self {
+            cluster.list::<EventDetails>("events", &Call::get("/v1/events").query("kind", kind)).await?;
+        Ok(events.iter().any(|EventDetails { event, .. }| match self {
             Self::ControlNode(id) | Self::DataNode(id) | Self::Key(id) => event.node.as_ref() == Some(id),
             // The event has the name only in its detail: "token NAME was revoked".
             Self::Token(name) => event.detail.split(' ').nth(1) == Some(name),
@@ -72,28 +73,32 @@ pub(super) async fn start_migration(
     let MigrateRequest { shard, to, from, .. } = request;
     // Read the shard last, so that it reflects a migration that ends between the two reads.
     let call = Call::get("/v1/migrations").query("shard", shard);
-    let (json, migrations) = cluster.list::<Migration>("migrations", &call).await?;
-    let (_, shard) = cluster.get::<Shard>(&format!("/v1/shards/{shard}")).await?;
+    let (json, migrations) = cluster.list::<MigrationDetails>("migrations", &call).await?;
+    let (_, ShardDetails { shard, .. }) = cluster.get(&format!("/v1/shards/{shard}")).await?;
     let is_primary = shard.primary.as_ref() == Some(to);
     let source = from.as_ref().or(shard.primary.as_ref());
-    let is_same = |it: &Migration| {
+    let is_same = |MigrationDetails { migration: it, .. }: &MigrationDetails| {
         it.to.as_ref() == Some(to) && (it.from.as_ref() == source || (from.is_none() && is_primary))
     };
-    if let Some(running) = migrations.iter().position(|it| is_same(it) && !it.phase.is_ended()) {
+    if let Some(running) = migrations.iter().position(|it| is_same(it) && !it.migration.phase.is_ended()) {
         return Ok(Some(json["migrations"][running].clone()));
     }
     let holds = from.as_ref().map_or(is_primary, |from| {
         let has_left = !shard.primary.iter().chain(&shard.replicas).any(|node| node == from);
         (is_primary || (has_left && shard.in_sync.contains(to)))
-            && migrations.iter().any(|it| is_same(it) && it.phase == Phase::Done)
+            && migrations.iter().any(|it| is_same(it) && it.migration.phase == Phase::Done)
     });
     if holds { Ok(None) } else { Err(failure) }
 }
 
 /// Returns whether `node` is the primary of `shard` because of a `force-primary`.
-pub(super) async fn was_forced(cluster: &Connected, shard: &Shard, node: &NodeId) -> Result<bool, Failure> {
+pub(super) async fn was_forced(
+    cluster: &Connected,
+    ShardDetails { shard, .. }: &ShardDetails,
+    node: &NodeId,
+) -> Result<bool, Failure> {
     let call = Call::get("/v1/events").query("kind", "primary_forced").query("shard", shard.id);
-    let (_, events) = cluster.list::<Event>("events", &call).await?;
+    let (_, events) = cluster.list::<EventDetails>("events", &call).await?;
     Ok(shard.primary.as_ref() == Some(node)
-        && events.last().is_some_and(|last| last.node.as_ref() == Some(node)))
+        && events.last().is_some_and(|last| last.event.node.as_ref() == Some(node)))
 }

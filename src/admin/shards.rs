@@ -111,7 +111,7 @@ impl Verb {
                     // On a repeat, other copies may have caught up, so the cluster sees nothing to force.
                     Err(failure)
                         if failure.code.as_deref() == Some("conflict")
-                            && repeated::was_forced(&cluster, &details.shard, &node).await? =>
+                            && repeated::was_forced(&cluster, &details, &node).await? =>
                     {
                         before
                     }

@@ -3,7 +3,8 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
-use ruvector_cluster_protocol::wire::{Event, Shard, ShardDetails, SplitRequest};
+use ruvector_cluster_protocol::wire::operator::EventDetails;
+use ruvector_cluster_protocol::wire::{ShardDetails, SplitRequest};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, typed};
@@ -62,8 +63,8 @@ impl Split {
         waiting::until(self.wait.timeout, &unfinished, async |progress| {
             let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
             if shard.into.contains(&into) {
-                let (_, new) = cluster.get::<Shard>(&format!("/v1/shards/{into}")).await?;
-                if new.size_bytes.is_some() {
+                let (_, new) = cluster.get::<ShardDetails>(&format!("/v1/shards/{into}")).await?;
+                if new.shard.size_bytes.is_some() {
                     return Ok(Some(json));
                 }
                 progress
@@ -86,9 +87,9 @@ impl Split {
             .query("shard", self.id)
             .query("kind", "split_cancelled")
             .query("order", "newest");
-        let event: Option<Event> =
+        let event: Option<EventDetails> =
             cluster.first_of("events", &call, 1).await?.first().map(typed).transpose()?;
-        let why = event.map(|event| format!(": {}", event.detail)).unwrap_or_default();
+        let why = event.map(|details| format!(": {}", details.event.detail)).unwrap_or_default();
         Ok(Failure::failed(format!("the split of shard {} was cancelled{why}", self.id)))
     }
 }

@@ -11,7 +11,8 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Intent, Node, NodeStatus, Shard};
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
+use ruvector_cluster_protocol::wire::{Intent, NodeStatus, ShardDetails};
 
 /// A shard that would have too few copies.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,22 +36,24 @@ pub(crate) enum DrainEnd {
 }
 
 /// Returns the first of `shards` whose primary is on `node`.
-pub(crate) fn first_primary(node: &NodeId, shards: &[Shard]) -> Option<ShardId> {
-    shards.iter().find(|shard| shard.primary.as_ref() == Some(node)).map(|shard| shard.id)
+pub(crate) fn first_primary(node: &NodeId, shards: &[ShardDetails]) -> Option<ShardId> {
+    let mut shards = shards.iter().map(|details| &details.shard);
+    shards.find(|shard| shard.primary.as_ref() == Some(node)).map(|shard| shard.id)
 }
 
 /// Returns the first of `shards` that would have too few copies if all nodes in maintenance were stopped.
 /// Copies that are out of sync, or on a suspect or down node, don't count.
 pub(crate) fn first_shortfall<'a>(
-    shards: &'a [Shard],
-    nodes: &[Node],
+    shards: &'a [ShardDetails],
+    nodes: &[NodeDetails],
     replication_factor: u32,
     min_in_sync: u32,
 ) -> Option<Shortfall<'a>> {
     let needed = replication_factor.saturating_sub(1).max(min_in_sync) as usize;
-    let stays = |node: &&Node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance;
-    let staying: BTreeSet<&NodeId> = nodes.iter().filter(stays).map(|node| &node.id).collect();
-    shards.iter().find_map(|shard| {
+    let nodes = nodes.iter().map(|details| &details.node);
+    let staying = nodes.filter(|node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance);
+    let staying: BTreeSet<&NodeId> = staying.map(|node| &node.id).collect();
+    shards.iter().find_map(|ShardDetails { shard, .. }| {
         let copies = shard.primary.iter().chain(&shard.replicas);
         let (remaining, unavailable): (Vec<&NodeId>, Vec<_>) =
             copies.partition(|node| staying.contains(node) && shard.in_sync.contains(node));
@@ -60,7 +63,7 @@ pub(crate) fn first_shortfall<'a>(
 }
 
 /// Classifies a node that was draining and no longer is.
-pub(crate) fn drain_end(node: &Node) -> DrainEnd {
+pub(crate) fn drain_end(NodeDetails { node, .. }: &NodeDetails) -> DrainEnd {
     match (node.intent, node.status) {
         (Intent::Drained, NodeStatus::Down) => DrainEnd::Rebuilt,
         (Intent::Drained, _) => DrainEnd::Emptied,
@@ -74,7 +77,7 @@ mod tests {
 
     use super::*;
 
-    fn node(id: &str, status: NodeStatus, intent: Intent) -> Node {
+    fn node(id: &str, status: NodeStatus, intent: Intent) -> NodeDetails {
         let node = json!({
             "id": id, "addr": "host:1", "store_id": "s", "labels": {}, "capacity": 1, "status": status, "intent": intent,
             "incarnation": 1, "shards": [], "primaries": 0, "revision": 1,
@@ -83,7 +86,7 @@ mod tests {
     }
 
     /// Builds shard 7 with its primary on b, and replicas on a and c.
-    fn shard(in_sync: &[&str]) -> [Shard; 1] {
+    fn shard(in_sync: &[&str]) -> [ShardDetails; 1] {
         let shard = json!({
             "id": 7, "epoch": 1, "primary": "b", "replicas": ["a", "c"], "learners": [], "in_sync": in_sync,
             "in_sync_version": 1, "status": "active", "revision": 1,

@@ -6,6 +6,7 @@
 
 mod assignments;
 pub(crate) mod awaited;
+mod compat;
 mod map;
 mod noted;
 
@@ -17,7 +18,10 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use assignments::{Compacted, assignment, assignments, assignments_since, with_splits};
+pub use assignments::{Compacted, assignment};
+pub(crate) use assignments::{changed_assignments, full_assignments};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{assignments, assignments_since, with_splits};
 pub use map::map;
 pub use noted::Noted;
 
@@ -25,6 +29,12 @@ use super::events::{ACTOR_FROM, Edit, StoredEvent};
 use super::state::Holdings;
 use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::text::reword_stored;
+
+/// Internals for the verification tools. They are outside the compatibility promise.
+#[doc(hidden)]
+pub mod unstable {
+    pub use super::assignments::full_assignments;
+}
 
 /// The leader's soft state about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -94,7 +94,7 @@ fn keys() -> Vec<String> {
 fn print_from_wire(shards: usize, nodes: usize) {
     let wire = wire_map(shards, nodes);
     let begun = Instant::now();
-    let map = CompactMap::from_wire(wire);
+    let map = CompactMap::from_full(wire.into());
     println!("from_wire of {shards} shards: {:.0} ms", begun.elapsed().as_secs_f64() * 1e3);
     println!("map, computed: {}", mib(map.bytes() as f64));
 }
@@ -109,7 +109,7 @@ fn print_resident(shards: usize, nodes: usize) {
     let empty = MapShard { epoch: Epoch(1), primary: None, replicas: vec![], in_sync: vec![] };
     small.shards = vec![empty; shards];
     let cache = MapCache::new();
-    cache.install(small);
+    cache.install_full(small.into());
     let mut random = StdRng::seed_from_u64(3);
     for first in (0..shards).step_by(1_000) {
         let revision = Revision(2 + first as u64);
@@ -207,7 +207,7 @@ fn main() {
     print_from_wire(shards, nodes);
 
     let (cache, keys) = (MapCache::new(), keys());
-    cache.install(wire_map(shards, nodes));
+    cache.install_full(wire_map(shards, nodes).into());
     let ids: Vec<NodeId> = cache.get().unwrap().nodes().map(|node| node.id.clone()).collect();
     print_changes(&cache, &ids, shards);
     println!("key to shard alone: p50 {:.0} ns", hash_ns(&keys, u32::try_from(shards).unwrap()));

@@ -12,6 +12,7 @@
 //! rejects a request with a stale epoch.
 
 mod compact;
+mod compat;
 mod freshness;
 mod node_table;
 mod routed;
@@ -27,8 +28,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::ids::{Revision, ShardId};
-use crate::wire::FullShardMap;
-use crate::wire::{ShardMap, WatchEvent};
+use crate::wire::{FullShardMap, WatchEvent};
 
 pub use compact::{CompactMap, MapVersion};
 use freshness::FreshnessState;
@@ -93,13 +93,8 @@ impl MapCache {
         self.inner.version.subscribe()
     }
 
-    /// Installs `map` if it is newer than the cached one. Returns whether it did. A [`ShardMap`] has no split-off shards, so it
-    /// does not replace a map of its generation that has some.
-    pub fn install(&self, map: ShardMap) -> bool {
-        self.install_full(map.into())
-    }
-
-    /// Like [`MapCache::install`], including the split-off shards.
+    /// Installs the map if it is newer than the cached one. Returns whether it did. A map never replaces one of its generation
+    /// that has more split-off shards.
     pub fn install_full(&self, full: FullShardMap) -> bool {
         let map = &full.map;
         let version = MapVersion { generation: map.generation, revision: map.revision };
@@ -109,7 +104,7 @@ impl MapCache {
         self.install_compact(CompactMap::from_full(full))
     }
 
-    /// Like [`MapCache::install`], for a map that is already in compact form.
+    /// Like [`MapCache::install_full`], for a map that is already in compact form.
     pub fn install_compact(&self, map: CompactMap) -> bool {
         let _guard = self.update_lock();
         let newer = self.version().is_none_or(|cached| cached < map.version())

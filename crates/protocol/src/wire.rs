@@ -5,6 +5,21 @@
 //! The server rejects an operator's request that has an unknown field, and names the field. The server ignores unknown fields in
 //! requests from data nodes, since a data node of a newer version may send additional fields.
 //!
+//! The project handles each subject through one `#[non_exhaustive]` type, which is where new fields go. Most of these types
+//! flatten a released struct that can't grow. That struct stands alone only where a released signature or type names it.
+//!
+//! | subject | type | its frozen part |
+//! |---|---|---|
+//! | map | [`FullShardMap`] | [`ShardMap`] |
+//! | shard | [`ShardDetails`] | [`Shard`] |
+//! | heartbeat | [`FullHeartbeat`] | |
+//! | response to a heartbeat | [`FullHeartbeatResponse`] | [`HeartbeatResponse`] |
+//! | assignments | [`FullAssignments`] | [`AssignmentsResponse`] |
+//! | registration | [`FullRegistration`] | [`RegisterRequest`] |
+//! | data node | [`operator::NodeDetails`] | [`Node`] |
+//! | migration | [`MigrationDetails`] | [`Migration`] |
+//! | event | [`operator::EventDetails`] | [`Event`] |
+//!
 //! Some response fields (*soft fields*) come from the leader's memory, and are not replicated. Their type is an `Option`, and
 //! they are `null` while the responding control node has no value for them.
 

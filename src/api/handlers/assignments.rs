@@ -9,7 +9,6 @@ use axum::response::sse::Event;
 use futures::Stream;
 use http::{HeaderMap, header};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::AssignmentsResponse;
 use ruvector_cluster_protocol::wire::FullAssignments;
 use tokio::sync::watch;
 
@@ -46,13 +45,7 @@ pub(crate) async fn assignments(
     let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
     waiting.node = None;
     let body = subscription.build(&state, since)?;
-    response::ok(body.revision, &with_all_fields(&state, body))
-}
-
-fn with_all_fields(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
-    let mut full = view::with_splits(state, assigned);
-    full.state_id = state.state_id();
-    full
+    response::ok(body.assigned.revision, &body)
 }
 
 /// A data node that waits for assignments. The server drops a request whose connection breaks, and that is a sign that the node
@@ -91,15 +84,15 @@ impl Subscription {
         }
     }
 
-    fn build(&self, state: &Metadata, since: Revision) -> Result<AssignmentsResponse, HttpError> {
+    fn build(&self, state: &Metadata, since: Revision) -> Result<FullAssignments, HttpError> {
         let unknown = || {
             HttpError::new(ErrorCode::NotFound, format!("there is no data node {}: register it", self.node))
         };
         let delta = self.delta && since > Revision(0) && since <= state.revision();
         if !delta {
-            return view::assignments(state, &self.node).ok_or_else(unknown);
+            return view::full_assignments(state, &self.node).ok_or_else(unknown);
         }
-        match view::assignments_since(state, &self.node, since) {
+        match view::changed_assignments(state, &self.node, since) {
             Ok(body) => body.ok_or_else(unknown),
             Err(compacted) => {
                 Err(HttpError::new(ErrorCode::Compacted, format!("{compacted}: retry without `delta`")))
@@ -142,8 +135,8 @@ impl Updates {
             if !behind && (self.first || self.subscription.has_update(&state, self.sent)) {
                 let body = self.subscription.build(&state, self.sent).ok()?;
                 self.first = false;
-                self.sent = body.revision;
-                return Some(with_all_fields(&state, body));
+                self.sent = body.assigned.revision;
+                return Some(body);
             }
             tokio::select! {
                 changed = self.wakeups.changed() => changed.ok()?,

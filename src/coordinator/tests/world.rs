@@ -307,7 +307,7 @@ impl World {
 
     /// Carries out the node's assignments and reports them.
     fn work(&mut self, node: &NodeId) {
-        let assigned = view::assignments(&self.metadata, node).unwrap().assignments;
+        let assigned = view::full_assignments(&self.metadata, node).unwrap().assigned.assignments;
         let roles: Vec<(ShardId, Role)> = assigned.iter().map(|one| (one.shard, one.role)).collect();
         let mut reports = Vec::new();
         for (id, role) in roles {

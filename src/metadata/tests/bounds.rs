@@ -153,14 +153,14 @@ fn delta_from_before_restart_requires_full_assignments() {
     apply(&mut state, 3, 3, &enveloped(both, None));
     apply(&mut state, 4, 4, &enveloped(Command::Coordinate { changes: vec![assign(2, 0, "a")] }, None));
     let a = NodeId::new("a").unwrap();
-    let delta = view::assignments_since(&state, &a, Revision(3)).unwrap().unwrap();
+    let delta = view::changed_assignments(&state, &a, Revision(3)).unwrap().unwrap().assigned;
     assert_eq!(delta.assignments.iter().map(|a| a.shard).collect::<Vec<_>>(), [ShardId(2)]);
     let restarted = Metadata::from_rows(state.to_rows()).unwrap();
-    let refused = view::assignments_since(&restarted, &a, Revision(3)).unwrap_err();
+    let refused = view::changed_assignments(&restarted, &a, Revision(3)).unwrap_err();
     assert_eq!(refused.known_since, Revision(4));
-    let known = view::assignments_since(&restarted, &a, Revision(4)).unwrap().unwrap();
+    let known = view::changed_assignments(&restarted, &a, Revision(4)).unwrap().unwrap().assigned;
     assert_eq!(known.assignments, []);
-    assert_eq!(view::assignments(&restarted, &a).unwrap().assignments.len(), 3);
+    assert_eq!(view::full_assignments(&restarted, &a).unwrap().assigned.assignments.len(), 3);
 }
 
 #[test]

@@ -60,8 +60,8 @@ fn change_reaches_assignments_rows_and_restores() {
     set(&mut state, &json!({"min_in_sync": 2, "memory_watermark": 0.8})).unwrap();
     for row in state.nodes() {
         assert_eq!(row.assignments_revision, state.revision());
-        let assigned = view::assignments(&state, &row.id).unwrap();
-        assert_eq!(view::with_splits(&state, assigned).min_in_sync, Some(2));
+        let assigned = view::full_assignments(&state, &row.id).unwrap();
+        assert_eq!(assigned.min_in_sync, Some(2));
     }
     let restored = state.restored_as("c2").unwrap().unwrap();
     assert!(restored.settings_revision() > state.revision());

@@ -205,7 +205,7 @@ fn rows_of(state: &Metadata) -> Rows {
 }
 
 fn assignments_of(state: &Metadata, node: &NodeId) -> Option<(Incarnation, Vec<Assignment>)> {
-    view::assignments(state, node).map(|all| (all.incarnation, all.assignments))
+    view::full_assignments(state, node).map(|all| (all.assigned.incarnation, all.assigned.assignments))
 }
 
 /// Checks that each node's assignment revision and delta match the actual change.
@@ -219,7 +219,7 @@ fn check_assignments(before: &Metadata, after: &Metadata, envelope: &Envelope) {
         }
         let changed = after.assignments_changed(&id, before.revision());
         assert_eq!(changed, was != now, "{id} after {envelope:?}: {was:?} became {now:?}");
-        let delta = view::assignments_since(after, &id, before.revision()).unwrap().unwrap();
+        let delta = view::changed_assignments(after, &id, before.revision()).unwrap().unwrap().assigned;
         let mut patched: BTreeMap<ShardId, Assignment> = was.1.into_iter().map(|a| (a.shard, a)).collect();
         for gone in &delta.removed {
             patched.remove(gone);

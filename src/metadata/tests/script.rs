@@ -147,7 +147,9 @@ impl Runner {
     }
 
     fn assigned(&self, id: &NodeId) -> String {
-        let Some(all) = view::assignments(&self.state, id) else { return "not registered\n".to_owned() };
+        let Some(all) = view::full_assignments(&self.state, id).map(|all| all.assigned) else {
+            return "not registered\n".to_owned();
+        };
         let mut text = format!("{id} in run {}\n", all.incarnation);
         for assignment in all.assignments {
             writeln!(text, "    {}", serde_json::to_string(&assignment).unwrap()).unwrap();

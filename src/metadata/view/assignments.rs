@@ -17,27 +17,27 @@ pub struct Compacted {
 }
 
 /// Returns all of the node's assignments, which are empty while the cluster is suspended. Returns `None` for an unknown node.
-pub fn assignments(state: &Metadata, node: &NodeId) -> Option<AssignmentsResponse> {
+pub fn full_assignments(state: &Metadata, node: &NodeId) -> Option<FullAssignments> {
     // A node would act on an assignment, and could overwrite other copies with an older one.
     let all = state.roles_of(node).filter(|_| !state.is_suspended()).map(|(shard, _)| shard);
     let assignments = all.filter_map(|shard| assignment(state, shard, node)).collect();
-    Some(AssignmentsResponse { full: true, assignments, ..nothing(state, node)? })
+    Some(complete(state, AssignmentsResponse { full: true, assignments, ..nothing(state, node)? }))
 }
 
 /// Returns the changes in the node's assignments after `since`, or `None` for an unknown node.
 ///
 /// # Errors
 /// [`Compacted`] if those changes are no longer retained.
-pub fn assignments_since(
+pub(crate) fn changed_assignments(
     state: &Metadata,
     node: &NodeId,
     since: Revision,
-) -> Result<Option<AssignmentsResponse>, Compacted> {
+) -> Result<Option<FullAssignments>, Compacted> {
     if state.is_suspended() {
-        return Ok(assignments(state, node));
+        return Ok(full_assignments(state, node));
     }
     let Some(mut answer) = nothing(state, node) else { return Ok(None) };
-    let Some(holdings) = state.holdings.get(node) else { return Ok(Some(answer)) };
+    let Some(holdings) = state.holdings.get(node) else { return Ok(Some(complete(state, answer))) };
     if since < holdings.known_since {
         return Err(Compacted { known_since: holdings.known_since });
     }
@@ -50,11 +50,11 @@ pub fn assignments_since(
             None => answer.removed.push(shard),
         }
     }
-    Ok(Some(answer))
+    Ok(Some(complete(state, answer)))
 }
 
-/// Adds the cuts and splits of the assigned shards, and `min_in_sync`.
-pub fn with_splits(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
+/// Adds the fields that the frozen part lacks.
+pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
     let splits = |&Assignment { shard, role, .. }: &Assignment| {
         let row = state.splits.rows.get(&shard)?;
         let dividing = row.active.as_ref().filter(|split| {
@@ -64,6 +64,7 @@ pub fn with_splits(state: &Metadata, assigned: AssignmentsResponse) -> FullAssig
     };
     let mut full = FullAssignments::from(assigned);
     full.splits = full.assigned.assignments.iter().filter_map(splits).collect();
+    full.state_id = state.state_id();
     full.min_in_sync = Some(state.min_in_sync()).filter(|copies| *copies > 1);
     full
 }

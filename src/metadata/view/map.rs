@@ -1,8 +1,8 @@
 //! Serializes the shard map directly from the replicated state, to avoid first building an intermediate list of up to a million
 //! shards.
 //!
-//! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_protocol::wire::ShardMap), and has the field order of that
-//! type.
+//! Invariant: the output parses as a [`FullShardMap`](ruvector_cluster_protocol::wire::FullShardMap), and has the field order of
+//! that type.
 
 use ruvector_cluster_protocol::hashing::{KEY_HASH, SHARD_HASH};
 use ruvector_cluster_protocol::ids::ShardId;
@@ -117,7 +117,7 @@ impl<'a> Shard<'a> {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_protocol::wire::{MapShard, ShardMap};
+    use ruvector_cluster_protocol::wire::{FullShardMap, MapShard};
 
     use super::*;
     use crate::metadata::tests::states_of;
@@ -127,8 +127,9 @@ mod tests {
         assert!(map(&Metadata::new()).is_none());
         for state in (0..4).flat_map(|seed| states_of(seed, 200, 13)) {
             let written = serde_json::to_string(&map(&state).unwrap()).unwrap();
-            let read: ShardMap = serde_json::from_str(&written).unwrap();
-            assert_eq!(serde_json::to_string(&read).unwrap(), written);
+            let full = FullShardMap::from_json(written.as_bytes()).unwrap();
+            assert_eq!(serde_json::to_string(&full).unwrap(), written);
+            let read = full.map;
             assert_eq!((read.revision, read.num_shards), (state.revision(), state.num_shards()));
             let shard = |row: &ShardRow| MapShard {
                 epoch: row.epoch,

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Answered, Backoff, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{AssignedSplits, FullAssignments};
-use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};
+use ruvector_cluster_protocol::wire::{Assignment, FullAssignments, Role};
 use tokio::sync::{Mutex, watch};
 
 use super::SplitsByShard;
@@ -157,7 +156,7 @@ impl Session<'_> {
     async fn install(&self, response: FullAssignments) -> Result<Installed, AgentError> {
         let made = response.assigned.full.then(|| self.agent.host.split_report()).flatten();
         let forgotten = made.and_then(|made| forgotten_cut(&response, &made));
-        let FullAssignments { assigned: answer, splits, state_id, min_in_sync, .. } = response;
+        let answer = &response.assigned;
         let mut applied = self.installer.applied.lock().await;
         if answer.incarnation > self.installer.incarnation {
             return Ok(Installed::Unknown);
@@ -167,7 +166,7 @@ impl Session<'_> {
         if !current || answer.revision < applied.revision {
             return Ok(Installed::Older);
         }
-        self.agent.lease.set_min_in_sync(min_in_sync.unwrap_or(1));
+        self.agent.lease.set_min_in_sync(response.min_in_sync.unwrap_or(1));
         if let Some(shard) = forgotten {
             tracing::error!(
                 node = %self.agent.config.node, %shard,
@@ -176,8 +175,8 @@ impl Session<'_> {
             );
             return Ok(Installed::Older);
         }
-        let splits = applied.merge_splits(&answer, splits);
-        let update = applied.merge(answer);
+        let state_id = response.state_id.clone();
+        let (update, splits) = applied.merge(response);
         let is_news = !update.changed.is_empty()
             || !update.removed.is_empty()
             || applied.revision == Revision(0)
@@ -221,27 +220,31 @@ impl Session<'_> {
 }
 
 impl Applied {
-    fn merge_splits(&self, answer: &AssignmentsResponse, listed: Vec<AssignedSplits>) -> SplitsByShard {
-        let mut all = if answer.full { BTreeMap::new() } else { self.splits.as_ref().clone() };
-        for shard in answer.assignments.iter().map(|assignment| &assignment.shard).chain(&answer.removed) {
-            all.remove(shard);
-        }
-        all.extend(listed.into_iter().map(|splits| (splits.shard, splits)));
-        Arc::new(all)
-    }
-
-    /// Merges `answer` into the installed assignments. A delta from an older revision works too, since it has the latest state of
-    /// each shard that it lists.
-    fn merge(&self, answer: AssignmentsResponse) -> AssignmentUpdate {
-        let mut all = if answer.full { BTreeMap::new() } else { self.assignments.as_ref().clone() };
+    /// Merges a response into the installed assignments and their splits. A delta from an older revision works too, since it has
+    /// the latest state of each shard that it lists.
+    fn merge(&self, response: FullAssignments) -> (AssignmentUpdate, SplitsByShard) {
+        let answer = response.assigned;
+        let (mut all, mut splits) = match answer.full {
+            true => (BTreeMap::new(), BTreeMap::new()),
+            false => (self.assignments.as_ref().clone(), self.splits.as_ref().clone()),
+        };
         for shard in &answer.removed {
             all.remove(shard);
+            splits.remove(shard);
         }
-        all.extend(answer.assignments.into_iter().map(|assignment| (assignment.shard, assignment)));
+        for assignment in answer.assignments {
+            // A listed shard without an entry in `splits` has neither cuts nor a split.
+            splits.remove(&assignment.shard);
+            all.insert(assignment.shard, assignment);
+        }
+        splits.extend(response.splits.into_iter().map(|entry| (entry.shard, entry)));
         let changed = all.iter().filter(|(shard, now)| self.assignments.get(shard) != Some(now));
         let changed = changed.map(|(shard, _)| *shard).collect();
         let removed = self.assignments.keys().filter(|shard| !all.contains_key(shard)).copied().collect();
-        AssignmentUpdate { revision: answer.revision, all: Arc::new(all), changed, removed }
+        (
+            AssignmentUpdate { revision: answer.revision, all: Arc::new(all), changed, removed },
+            Arc::new(splits),
+        )
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, NodeAddr, Phase, Role,
+    AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, FullAssignments, NodeAddr, Phase, Role,
 };
 
 use super::refusal::Refusal;
@@ -103,7 +103,7 @@ impl Rows {
         &self,
         node: &NodeId,
         since: Option<Revision>,
-    ) -> Result<AssignmentsResponse, Refusal> {
+    ) -> Result<FullAssignments, Refusal> {
         let missing = || Refusal::new(404, "not_found", format!("there is no node {node}"));
         let incarnation = self.nodes.get(node).ok_or_else(missing)?.incarnation;
         if since.is_some_and(|since| since < self.compacted) {
@@ -120,7 +120,7 @@ impl Rows {
                 None => {}
             }
         }
-        Ok(AssignmentsResponse {
+        Ok(FullAssignments::from(AssignmentsResponse {
             generation: GENERATION,
             revision: self.revision,
             node: node.clone(),
@@ -128,6 +128,6 @@ impl Rows {
             full: since.is_none(),
             assignments,
             removed,
-        })
+        }))
     }
 }

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use http::{Method, header};
 use ruvector_cluster_protocol::control::{Body, Exchange, ExchangeError};
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeatResponse, MigrateRequest, ReportsResponse};
+use ruvector_cluster_protocol::wire::{MigrateRequest, ReportsResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -235,10 +235,7 @@ impl Coordinator {
             ("GET", []) => json(200, &there(self.node(node))?),
             ("POST", ["heartbeat"]) => {
                 let request = read(&request.body)?;
-                let mut response =
-                    FullHeartbeatResponse::from(self.change(|rows| rows.heartbeat(node, &request))?);
-                response.without_quorum = self.rows().without_quorum;
-                json(200, &response)
+                json(200, &self.change(|rows| rows.heartbeat(node, &request))?)
             }
             ("GET", ["assignments"]) => self.poll_assignments(node, &request.query).await,
             ("POST", ["reports"]) => {

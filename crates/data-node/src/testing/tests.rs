@@ -123,7 +123,7 @@ fn registration(store_id: &str) -> RegisterRequest {
 
 async fn register(coordinator: &Coordinator, n: u64, store_id: &str) -> Result<(), ControlError> {
     let client = coordinator.client().unwrap();
-    let call = ControlClient::registration(&name(n), &registration(store_id)).unwrap();
+    let call = ControlClient::full_registration(&name(n), &registration(store_id).into()).unwrap();
     client.send::<ruvector_cluster_protocol::wire::RegisterResponse>(&call).await.map(drop)
 }
 
@@ -141,7 +141,10 @@ async fn assignments_are_deltas_until_compacted() {
     let coordinator = by_hand().await;
     let client = coordinator.client().unwrap();
     let ask = async |since| -> Result<AssignmentsResponse, ControlError> {
-        client.assignments(&name(1), Revision(since), 1_000, None).await.map(|answered| answered.body)
+        client
+            .full_assignments(&name(1), Revision(since), 1_000, None)
+            .await
+            .map(|answered| answered.body.assigned)
     };
     let whole = ask(0).await.unwrap();
     assert_eq!((whole.full, whole.assignments.len()), (true, 4));
@@ -177,7 +180,7 @@ async fn a_router_follows_the_watch() {
             || map.revision >= c.shard(SHARD).unwrap().revision
     };
     cluster.coordinator.until("what came meanwhile", caught_up).await;
-    let map = client.map(StaleReads::Allowed).await.unwrap();
+    let map = client.full_map(StaleReads::Allowed).await.unwrap().map;
     assert_eq!(map.shards.len(), 4);
     let view: ClusterView = client.send(&Call::get("/v1/cluster")).await.unwrap().body;
     assert_eq!((view.members.len(), view.num_shards), (1, 4));
@@ -213,7 +216,7 @@ async fn invalid_request_is_rejected_and_changes_nothing() {
 async fn retried_write_takes_effect_once() {
     let coordinator = by_hand().await;
     let client = coordinator.client().unwrap();
-    let call = ControlClient::registration(&name(1), &registration("s1")).unwrap();
+    let call = ControlClient::full_registration(&name(1), &registration("s1").into()).unwrap();
     let send = async || {
         client
             .send::<ruvector_cluster_protocol::wire::RegisterResponse>(&call)
@@ -231,7 +234,10 @@ async fn heartbeat_response_has_the_setting_without_quorum() {
     let coordinator = Coordinator::new(CoordinatorOptions::default());
     let (client, node) = (coordinator.client().unwrap(), name(1));
     let request = serde_json::from_str(r#"{"addr": "d1:1", "store_id": "s"}"#).unwrap();
-    client.send::<serde_json::Value>(&ControlClient::registration(&node, &request).unwrap()).await.unwrap();
+    client
+        .send::<serde_json::Value>(&ControlClient::full_registration(&node, &request).unwrap())
+        .await
+        .unwrap();
     let heartbeat = FullHeartbeat::new(Incarnation(1), Revision(0), Vec::new());
     let setting =
         async || client.send_heartbeat(&node, &heartbeat, 100, 100).await.unwrap().body.without_quorum;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    ClusterView, HeldShard, Intent, LeaderInfo, MapNode, MapShard, Member, MemberRole, Migration, Node,
-    NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
+    ClusterView, FullShardMap, HeldShard, Intent, LeaderInfo, MapNode, MapShard, Member, MemberRole,
+    Migration, Node, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
 };
 
 use super::rows::{GENERATION, MigrationRow, NodeRow, Rows, ShardRow};
@@ -145,7 +145,7 @@ impl Rows {
         self.nodes.get(node).map_or(Revision(0), |row| row.installed)
     }
 
-    pub(super) fn map(&self) -> ShardMap {
+    pub(super) fn map(&self) -> FullShardMap {
         let nodes = self.nodes.iter().map(|(id, row)| {
             let status = if row.down { NodeStatus::Down } else { NodeStatus::Alive };
             let (addr, zone, rack) =
@@ -158,7 +158,7 @@ impl Rows {
             replicas: row.replicas.clone(),
             in_sync: row.in_sync.clone(),
         });
-        ShardMap {
+        FullShardMap::from(ShardMap {
             generation: GENERATION,
             revision: self.revision,
             cluster_id: "test".to_owned(),
@@ -168,7 +168,7 @@ impl Rows {
             replication_factor: self.options.replication_factor,
             nodes: nodes.collect(),
             shards: shards.collect(),
-        }
+        })
     }
 
     /// Returns a cluster view with a single control node as the leader. `at` is the address that the client used.

@@ -13,10 +13,10 @@ use super::{Answered, Call, ClusterName, ControlClient, ControlError};
 use crate::ids::{Epoch, ShardId};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
-    AssignmentsResponse, ClusterView, FullHeartbeat, FullHeartbeatResponse, PatchSettingsRequest,
-    RebalancePolicy, RegisterRequest, ReportsRequest, RuntimeSettings, ShardMap, WatchResponse,
+    ClusterView, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration, FullShardMap,
+    PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails, SplitRequest,
+    WatchResponse,
 };
-use crate::wire::{FullAssignments, FullRegistration, FullShardMap, ShardDetails, SplitRequest};
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
 const MEMBERS_EVERY_MS: u64 = 60_000;
@@ -28,24 +28,8 @@ impl ControlClient {
     ///
     /// # Errors
     /// [`ControlError::Malformed`].
-    pub fn registration(node: &NodeId, request: &RegisterRequest) -> Result<Call, ControlError> {
-        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
-    }
-
-    /// Like [`ControlClient::registration`], for a node that can split its copies.
-    ///
-    /// # Errors
-    /// [`ControlError`].
-    pub fn registration_with_splits(node: &NodeId, request: &RegisterRequest) -> Result<Call, ControlError> {
-        Self::full_registration(node, &FullRegistration { splits: true, ..request.clone().into() })
-    }
-
-    /// Like [`ControlClient::registration`], with all fields.
-    ///
-    /// # Errors
-    /// [`ControlError`].
     pub fn full_registration(node: &NodeId, request: &FullRegistration) -> Result<Call, ControlError> {
-        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
+        registration_call(node, request)
     }
 
     /// Sends `POST /v1/nodes/{id}/heartbeat`. After `attempt_timeout_ms`, the next control node is tried too. A late response
@@ -60,27 +44,14 @@ impl ControlClient {
         attempt_timeout_ms: u64,
         deadline_ms: u64,
     ) -> Result<Answered<FullHeartbeatResponse>, ControlError> {
-        self.send(&heartbeat_call(node, heartbeat)?.within(attempt_timeout_ms, deadline_ms)).await
+        let call = Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?;
+        self.send(&call.unkeyed().urgent().hedged().within(attempt_timeout_ms, deadline_ms)).await
     }
 
     /// Sends `GET /v1/nodes/{id}/assignments`, and accepts a delta. `at` is the index of the control node to try first.
     ///
     /// # Errors
     /// [`ControlError`]. After 410 `compacted`, retry with `since` 0.
-    pub async fn assignments(
-        &self,
-        node: &NodeId,
-        since: Revision,
-        wait_ms: u64,
-        at: Option<usize>,
-    ) -> Result<Answered<AssignmentsResponse>, ControlError> {
-        self.assignments_as(node, since, None, wait_ms, at).await
-    }
-
-    /// Like [`ControlClient::assignments`], including the cuts of the shards.
-    ///
-    /// # Errors
-    /// [`ControlError`].
     pub async fn full_assignments(
         &self,
         node: &NodeId,
@@ -88,7 +59,7 @@ impl ControlClient {
         wait_ms: u64,
         at: Option<usize>,
     ) -> Result<Answered<FullAssignments>, ControlError> {
-        self.assignments_as(node, since, None, wait_ms, at).await
+        self.assignments_after(node, since, None, wait_ms, at).await
     }
 
     /// Like [`ControlClient::full_assignments`]. `state_id` comes from earlier assignments of this session.
@@ -103,17 +74,6 @@ impl ControlClient {
         wait_ms: u64,
         at: Option<usize>,
     ) -> Result<Answered<FullAssignments>, ControlError> {
-        self.assignments_as(node, since, state_id, wait_ms, at).await
-    }
-
-    async fn assignments_as<T: serde::de::DeserializeOwned>(
-        &self,
-        node: &NodeId,
-        since: Revision,
-        state_id: Option<&str>,
-        wait_ms: u64,
-        at: Option<usize>,
-    ) -> Result<Answered<T>, ControlError> {
         if wait_ms > 0 {
             // Only long polls refresh the members. A lease waits for the other calls, so they must not be delayed.
             self.keep_members().await;
@@ -147,30 +107,12 @@ impl ControlClient {
     ///
     /// # Errors
     /// [`ControlError`].
-    pub async fn map(&self, stale: StaleReads) -> Result<ShardMap, ControlError> {
-        Ok(self.send(&map_call(stale)).await?.body)
-    }
-
-    /// Like [`ControlClient::map`], including the split-off shards.
-    ///
-    /// # Errors
-    /// [`ControlError`].
     pub async fn full_map(&self, stale: StaleReads) -> Result<FullShardMap, ControlError> {
-        Ok(self.send(&map_call(stale)).await?.body)
+        let (raw, by) = self.send_raw(&map_call(stale)).await?;
+        self.parse_map(&raw.body, by)
     }
 
-    /// Like [`ControlClient::map`] with stale reads, but skips the download if the map still has the `ETag` in `tag`.
-    ///
-    /// # Errors
-    /// [`ControlError`].
-    pub async fn map_unless(&self, tag: Option<String>) -> Result<Changed<ShardMap>, ControlError> {
-        Ok(match self.full_map_unless(tag).await? {
-            Changed::No => Changed::No,
-            Changed::Yes { body, tag } => Changed::Yes { body: body.map, tag },
-        })
-    }
-
-    /// Like [`ControlClient::map_unless`], including the split-off shards.
+    /// Like [`ControlClient::full_map`] with stale reads, but skips the download if the map still has the `ETag` in `tag`.
     ///
     /// # Errors
     /// [`ControlError`].
@@ -181,9 +123,12 @@ impl ControlClient {
         if raw.status == StatusCode::NOT_MODIFIED {
             return Ok(Changed::No);
         }
-        let body = FullShardMap::from_json(&raw.body)
-            .map_err(|error| ControlError::Malformed { url: self.url_of(by), why: error.to_string() })?;
-        Ok(Changed::Yes { body, tag: raw.tag })
+        Ok(Changed::Yes { body: self.parse_map(&raw.body, by)?, tag: raw.tag })
+    }
+
+    fn parse_map(&self, body: &[u8], by: usize) -> Result<FullShardMap, ControlError> {
+        FullShardMap::from_json(body)
+            .map_err(|error| ControlError::Malformed { url: self.url_of(by), why: error.to_string() })
     }
 
     /// Sends `POST /v1/shards/{id}/split`, which queues a split of the shard.
@@ -297,11 +242,8 @@ impl ControlClient {
     }
 }
 
-fn heartbeat_call(node: &NodeId, heartbeat: &FullHeartbeat) -> Result<Call, ControlError> {
-    Ok(Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?
-        .unkeyed()
-        .urgent()
-        .hedged())
+fn registration_call(node: &NodeId, body: &impl serde::Serialize) -> Result<Call, ControlError> {
+    Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), body)?.urgent())
 }
 
 fn map_call(stale: StaleReads) -> Call {

@@ -4,7 +4,7 @@ use super::scripted::{Response, Scripted, problem};
 use super::*;
 use crate::ids::{NodeId, Revision};
 use crate::watch::tests::map_at;
-use crate::wire::{ClusterView, FullHeartbeat, LeaderInfo, Member, MemberRole, RegisterRequest};
+use crate::wire::{ClusterView, FullHeartbeat, FullRegistration, LeaderInfo, Member, MemberRole};
 use http::Method;
 use tokio::sync::watch;
 
@@ -257,11 +257,11 @@ async fn exhausted_budget_does_not_block_lease_calls() {
     let error = client.send_heartbeat(&id, &beat, 2_000, 2_000).await.unwrap_err();
     assert!(matches!(error, ControlError::Unavailable { .. }), "{error}");
     assert!(node.requests_for("/v1/nodes/d1/heartbeat").len() >= 2);
-    let error = client.assignments(&id, Revision(0), 0, None).await;
+    let error = client.full_assignments(&id, Revision(0), 0, None).await;
     assert!(matches!(error, Err(ControlError::Unavailable { .. })));
     assert!(node.requests_for("/v1/nodes/d1/assignments").len() >= 2);
-    let request: RegisterRequest = serde_json::from_str(r#"{"addr":"h:1","store_id":"s"}"#).unwrap();
-    let call = ControlClient::registration(&id, &request).unwrap().within(2_000, 2_000);
+    let request: FullRegistration = serde_json::from_str(r#"{"addr":"h:1","store_id":"s"}"#).unwrap();
+    let call = ControlClient::full_registration(&id, &request).unwrap().within(2_000, 2_000);
     assert!(matches!(client.send::<u64>(&call).await, Err(ControlError::Unavailable { .. })));
     assert!(node.requests_for("/v1/nodes/d1").len() >= 2);
 }
@@ -302,7 +302,7 @@ async fn map_timeout_grows_with_each_round() {
     let mut options = ControlOptions::new(vec![node.addr.to_string()]);
     (options.attempt_timeout_ms, options.deadline_ms) = (300, 3_000);
     let client = ControlClient::new(options).unwrap();
-    assert_eq!(client.map(StaleReads::Allowed).await.unwrap().revision, Revision(10));
+    assert_eq!(client.full_map(StaleReads::Allowed).await.unwrap().map.revision, Revision(10));
     assert!(node.requests_for("/v1/map").len() >= 2);
     let refused = client.send::<u64>(&Call::get("/v1/x")).await.unwrap_err();
     assert!(

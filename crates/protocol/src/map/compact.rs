@@ -4,7 +4,7 @@
 //! Invariant: applying all changes up to revision R yields the same map as fetching the whole map at revision R.
 //!
 //! Caveat: the order of a shard's in-sync set (`in_sync`) has no meaning. The compact form lists the set in the order of the
-//! shard's copies, while [`CompactMap::to_wire`] sorts the set by node id.
+//! shard's copies, while [`CompactMap::to_full`] sorts the set by node id.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub struct MapVersion {
     pub revision: Revision,
 }
 
-/// The content of a [`wire::ShardMap`](ShardMap), in about 32 bytes per shard. Clones share nearly all memory.
+/// The content of a [`FullShardMap`], in about 32 bytes per shard. Clones share nearly all memory.
 #[derive(Clone, Debug)]
 pub struct CompactMap {
     /// The cluster's generation, which increases with each restore.
@@ -75,11 +75,6 @@ impl CompactMap {
     }
 
     /// Converts a map from its wire form.
-    pub fn from_wire(map: ShardMap) -> Self {
-        Self::from_full(map.into())
-    }
-
-    /// Like [`CompactMap::from_wire`], including the split-off shards.
     pub fn from_full(FullShardMap { map, split_off }: FullShardMap) -> Self {
         let named = Named { cluster_id: map.cluster_id, key_hash: map.key_hash, shard_hash: map.shard_hash };
         let mut compact = Self {
@@ -104,8 +99,8 @@ impl CompactMap {
     }
 
     /// Converts the map to its wire form, with in-sync sets sorted by node id.
-    pub fn to_wire(&self) -> ShardMap {
-        ShardMap {
+    pub fn to_full(&self) -> FullShardMap {
+        let map = ShardMap {
             generation: self.generation,
             revision: self.revision,
             cluster_id: self.named.cluster_id.clone(),
@@ -115,15 +110,11 @@ impl CompactMap {
             replication_factor: self.replication_factor,
             nodes: self.nodes().filter_map(|node| Some((node.id.clone(), node.to_map_node()?))).collect(),
             shards: self.shards().take(self.row_count).map(map_shard).collect(),
-        }
-    }
-
-    /// Like [`CompactMap::to_wire`], including the split-off shards.
-    pub fn to_full(&self) -> FullShardMap {
+        };
         let split_off = self.splits.split_off.iter().filter_map(|(&id, &(_, from))| {
             Some(SplitOffShard { id, from, shard: map_shard(self.shard(id)?) })
         });
-        FullShardMap { map: self.to_wire(), split_off: split_off.collect() }
+        FullShardMap { map, split_off: split_off.collect() }
     }
 
     /// Returns the map's generation and revision.

@@ -4,7 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::{Epoch, Incarnation, NodeId, Thousandths};
-use crate::wire::{Intent, MapNode, MapShard, Node, NodeStatus, Shard, ShardStatus, WatchChange, WatchEvent};
+use crate::wire::{
+    Intent, MapNode, MapShard, Node, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
+};
 
 fn node(id: &str) -> NodeId {
     NodeId::new(id).unwrap()
@@ -88,11 +90,11 @@ fn registered(id: &NodeId, at: &MapNode) -> WatchChange {
 #[test]
 fn maps_are_ordered_by_generation_then_revision() {
     let cache = MapCache::new();
-    assert!(cache.install(map(1, 10)));
-    assert!(!cache.install(map(1, 9)));
-    assert!(!cache.install(map(1, 10)));
-    assert!(cache.install(map(2, 3)));
-    assert!(!cache.install(map(1, 99)));
+    assert!(cache.install_full(map(1, 10).into()));
+    assert!(!cache.install_full(map(1, 9).into()));
+    assert!(!cache.install_full(map(1, 10).into()));
+    assert!(cache.install_full(map(2, 3).into()));
+    assert!(!cache.install_full(map(1, 99).into()));
     assert_eq!(cache.get().unwrap().generation, 2);
 }
 
@@ -102,7 +104,7 @@ fn a_change_moves_the_route_and_is_applied_once() {
     let event = WatchEvent { revision: Revision(11), changes: (0..4).map(|id| moved(id, "d2")).collect() };
     assert!(!cache.apply(&event), "there is no map to apply it to");
     assert!(cache.route("k").is_none() && cache.version().is_none());
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     let before = cache.get().unwrap();
     assert_eq!(cache.route("k").unwrap().primary().unwrap().addr(), Some("h:1"));
     assert!(cache.apply(&event));
@@ -119,7 +121,7 @@ fn a_change_moves_the_route_and_is_applied_once() {
 #[test]
 fn route_borrows_from_the_map_and_has_an_owned_form() {
     let cache = MapCache::new();
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     // The type annotations check that ids and addresses are borrowed from the map, not copied.
     let routed: Routed = cache.route("k").unwrap();
     let (id, addr): (&NodeId, Option<&str>) = {
@@ -140,12 +142,12 @@ fn unknown_change_type_is_ignored() {
     let event: WatchEvent = serde_json::from_str(text).unwrap();
     assert_eq!(event.changes[0], WatchChange::Other);
     let cache = MapCache::new();
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     cache.apply(&event);
     assert_eq!(cache.get().unwrap().node_count(), 1);
     let routed = cache.route("k").unwrap();
     assert_eq!(routed.replicas().count(), 0, "a route omits a node without an address");
-    let row = cache.get().unwrap().to_wire().shards.remove(0);
+    let row = cache.get().unwrap().to_full().map.shards.remove(0);
     assert_eq!(row.replicas, [node("d2")], "but it stays in the row until that changes");
     cache.bookmark(Revision(15));
     assert_eq!(cache.get().unwrap().revision, Revision(15));
@@ -164,7 +166,7 @@ fn shard_change_copies_only_one_chunk() {
     wire.num_shards = 10_000;
     wire.shards = vec![wire.shards[0].clone(); 10_000];
     let cache = MapCache::new();
-    cache.install(wire);
+    cache.install_full(wire.into());
     let before = cache.get().unwrap();
     cache.apply(&WatchEvent { revision: Revision(11), changes: vec![moved(5_000, "d2")] });
     assert_eq!(cache.get().unwrap().unshared(&before), 1);
@@ -175,7 +177,7 @@ fn shard_change_copies_only_one_chunk() {
 #[test]
 fn node_churn_does_not_grow_the_map() {
     let cache = MapCache::new();
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     for turn in 0..5_000_u64 {
         let id = node(&format!("guest-{turn}"));
         let changes = vec![registered(&id, &place("h:3")), WatchChange::NodeRemoved { id }];
@@ -183,14 +185,14 @@ fn node_churn_does_not_grow_the_map() {
     }
     let held = cache.get().unwrap();
     assert!(held.bytes() < 1 << 20, "{} bytes", held.bytes());
-    assert_eq!(held.to_wire().shards, map(1, 10).shards);
+    assert_eq!(held.to_full().map.shards, map(1, 10).shards);
     assert_eq!(held.revision, Revision(5_010));
 }
 
 #[test]
 fn reader_is_not_blocked_by_writer_locks() {
     let cache = MapCache::new();
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     let update_guard = cache.inner.update_lock.lock().unwrap();
     let freshness_guard = cache.inner.freshness_state.lock().unwrap();
     let reader = cache.clone();
@@ -206,7 +208,7 @@ fn reader_is_not_blocked_by_writer_locks() {
 #[test]
 fn concurrent_readers_see_consistent_maps() {
     let cache = MapCache::new();
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -293,8 +295,8 @@ proptest! {
         whole.num_shards = u32::try_from(rows.len()).unwrap();
         whole.shards = rows;
         let cache = MapCache::new();
-        cache.install(whole.clone());
-        prop_assert_eq!(&cache.get().unwrap().to_wire(), &whole);
+        cache.install_full(whole.clone().into());
+        prop_assert_eq!(&cache.get().unwrap().to_full().map, &whole);
         let mut published = Vec::new();
         for changes in events {
             whole.revision.0 += 1;
@@ -324,14 +326,14 @@ proptest! {
         }
         // A long poll may repeat events that were applied already, which changes nothing.
         cache.apply_all(&published, whole.revision);
-        prop_assert_eq!(&cache.get().unwrap().to_wire(), &whole);
-        prop_assert_eq!(&CompactMap::from_wire(whole.clone()).to_wire(), &whole);
+        prop_assert_eq!(&cache.get().unwrap().to_full().map, &whole);
+        prop_assert_eq!(&CompactMap::from_full(whole.clone().into()).to_full().map, &whole);
     }
 }
 
 #[test]
 fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
-    let mut split = CompactMap::from_wire(map(1, 10));
+    let mut split = CompactMap::from_full(map(1, 10).into());
     let event = WatchEvent { revision: Revision(11), changes: vec![moved(7, "d2"), moved(1 << 20, "d2")] };
     assert!(split.lacks_shard_of(&event));
     for (from, into) in [(1, 7), (1, 7), (7, 1 << 20)] {
@@ -340,7 +342,7 @@ fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
     assert!(!split.lacks_shard_of(&event));
     split.apply(&event);
     for map in [CompactMap::from_full(split.to_full()), split] {
-        assert_eq!((map.shard_count(), map.to_wire().shards.len()), (6, 4));
+        assert_eq!((map.shard_count(), map.to_full().map.shards.len()), (6, 4));
         assert_eq!(map.parts_of(ShardId(1), 0), [1, 7, 1 << 20].map(ShardId));
         assert_eq!(map.shard(ShardId(1 << 20)).unwrap().epoch, Epoch(2));
         assert!(map.shard(ShardId(4)).is_none());
@@ -359,8 +361,18 @@ fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
 #[test]
 fn only_a_later_generation_drops_split_off_shards() {
     let cache = MapCache::new();
-    cache.install(map(1, 10));
+    cache.install_full(map(1, 10).into());
     cache.apply_with_cuts(&[], Revision(11), &[(ShardId(1), ShardId(7))]);
-    assert!(!cache.install(map(1, 12)));
-    assert!(cache.install(map(2, 12)));
+    assert!(!cache.install_full(map(1, 12).into()));
+    assert!(cache.install_full(map(2, 12).into()));
+}
+
+#[test]
+#[allow(deprecated, reason = "tests the adapters")]
+fn released_methods_handle_the_shards_from_bootstrap() {
+    let cache = MapCache::new();
+    assert!(cache.install(map(1, 10)));
+    cache.apply_with_cuts(&[], Revision(11), &[(ShardId(1), ShardId(7))]);
+    assert_eq!(cache.get().unwrap().to_wire(), map(1, 11));
+    assert_eq!(CompactMap::from_wire(map(1, 10)).to_full(), map(1, 10).into());
 }

@@ -115,7 +115,7 @@ async fn router_without_control_nodes() -> Router {
     let silent = Scripted::start(|_| Response::Silence).await;
     let control = ControlClient::new(ControlOptions::new(vec![silent.addr.to_string()])).unwrap();
     let router = Router::start(control, CancellationToken::new());
-    assert!(router.cache().install(serde_json::from_value(map).unwrap()));
+    assert!(router.cache().install_full(serde_json::from_value(map).unwrap()));
     router
 }
 

@@ -201,10 +201,11 @@ impl World {
         if !self.may_install(at) {
             return false;
         }
-        let Some(answer) = view::assignments(&self.control.metadata, &self.nodes[at].name) else {
+        let Some(answer) = view::unstable::full_assignments(&self.control.metadata, &self.nodes[at].name)
+        else {
             return false;
         };
-        self.take_assignments(at, &view::with_splits(&self.control.metadata, answer));
+        self.take_assignments(at, &answer);
         true
     }
 
