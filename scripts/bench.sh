@@ -3,6 +3,7 @@
 # Unless one is named, runs all benchmarks except availability, split and search, which take about an hour each:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
+#   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
 #   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
 #   scripts/bench.sh tls          writes, reads and failover, with and without TLS and tokens
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
@@ -14,9 +15,13 @@
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
-#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability)
+#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch has
+#                                 only rounds); the order of the systems alternates, so an even number of rounds favours none
+#   --per-connection N,...        how many clients share a connection, with both systems: by default 1,4,256 (writes, reads) or
+#                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
+#   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
-#                                 (writes, reads, failover)
+#                                 (writes, reads, watch, failover)
 #   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
@@ -43,12 +48,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | failover | tls | steady | scale | migration | availability | split | search | routing | planner) part=$1 && shift ;;
+    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | search | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() steady=() scale=() migration=() availability=() split=() search=() bin="" other_build="" only="" data=""
+control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() search=() bin="" other_build="" only="" data=""
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
     case "$2" in /*) path=$2 ;; *) path=$started_in/$2 ;; esac
@@ -78,6 +83,8 @@ while [ $# -gt 0 ]; do
             case "$2" in *[!0-9,]*) usage >&2 && exit 2 ;; esac
             case "$1" in
                 --rounds | --seconds) control+=("$1" "$2") ;;
+                --per-connection) sharing+=("$1" "$2") ;;
+                --watchers | --changes) watch+=("$1" "$2") ;;
                 --minutes) steady+=("$1" "$2") ;;
                 --shards) scale+=("$1" "$2") ;;
                 --migrations | --vectors | --load) migration+=("$1" "$2") ;;
@@ -89,7 +96,7 @@ while [ $# -gt 0 ]; do
 done
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
-if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
+if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
 if [ "$part" = search ]; then
     [ "$(uname -s)" = Linux ] || fail "the search benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
     need_python 11
@@ -129,9 +136,11 @@ run() {
     run_program "$bin/$1" "${@:2}" --bin-dir "$bin" --work-dir "$work" || status=$?
 }
 
+compared=(${control[@]+"${control[@]}"} ${compare[@]+"${compare[@]}"} ${sharing[@]+"${sharing[@]}"})
 for each in writes reads failover; do
-    if wants "$each"; then run bench-control "$each" ${control[@]+"${control[@]}"} ${compare[@]+"${compare[@]}"}; fi
+    if wants "$each"; then run bench-control "$each" ${compared[@]+"${compared[@]}"}; fi
 done
+if wants watch; then run bench-control watch ${compared[@]+"${compared[@]}"} ${watch[@]+"${watch[@]}"}; fi
 if wants tls; then run bench-control tls ${control[@]+"${control[@]}"}; fi
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi

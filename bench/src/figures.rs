@@ -33,6 +33,14 @@ pub fn median(figures: &[f64]) -> f64 {
     Spread::of(figures.to_vec()).p50
 }
 
+/// Returns the median of one figure of each round.
+///
+/// # Panics
+/// If `rounds` is empty.
+pub fn median_of<T>(rounds: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+    median(&rounds.iter().map(figure).collect::<Vec<f64>>())
+}
+
 /// Returns the `percent`-th percentile by nearest rank.
 ///
 /// # Panics

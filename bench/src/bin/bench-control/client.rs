@@ -40,7 +40,8 @@ impl Client {
     /// # Errors
     /// If the request fails, the status is not 2xx, or the body is not JSON.
     pub(crate) async fn call(&self, method: Method, url: &str, body: Option<&Value>) -> Result<Value> {
-        let mut request = self.http.request(method, url).timeout(TIMEOUT);
+        let mut request =
+            self.http.request(method, url).header("accept", "application/json").timeout(TIMEOUT);
         if let Some(body) = body {
             request = request.json(body);
         }
@@ -52,15 +53,6 @@ impl Client {
             bail!("{url} returned {status}: {text}");
         }
         serde_json::from_str(&text).with_context(|| format!("{url} returned invalid JSON: {text}"))
-    }
-
-    /// Opens a stream of server-sent events.
-    ///
-    /// # Errors
-    /// If the request fails or returns an error status.
-    pub(crate) async fn stream(&self, url: &str) -> Result<reqwest::Response> {
-        let request = self.http.get(url).header("accept", "text/event-stream").timeout(TIMEOUT * 10);
-        Ok(request.send().await?.error_for_status()?)
     }
 
     /// Fetches `url` as text.

@@ -19,12 +19,6 @@ pub(crate) const DATA_NODES: usize = 1_000;
 /// The number of shards that are read.
 pub(crate) const SHARDS: usize = 64;
 
-/// The index of the control cluster in the result of [`start_all`], and in [`TITLES`].
-pub(crate) const CONTROL: usize = 0;
-/// The same for etcd.
-pub(crate) const ETCD: usize = 1;
-/// The names of the two clusters in tables.
-pub(crate) const TITLES: [&str; 2] = ["ruvector-cluster", "etcd"];
 /// The pause before a load, so that the previous load's background writes can finish.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 
@@ -34,11 +28,27 @@ pub(crate) fn control_args_for(shards: usize) -> Vec<String> {
     ["--failure-timeout", "1h", "--num-shards", &shards.to_string()].map(str::to_owned).to_vec()
 }
 
+/// The API that a cluster serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum System {
+    Control,
+    Etcd,
+}
+
+impl System {
+    /// Returns its name in tables.
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Self::Control => "ruvector-cluster",
+            Self::Etcd => "etcd",
+        }
+    }
+}
+
 /// A running cluster under test.
 #[derive(Clone)]
 pub(crate) struct Cluster {
-    /// Its name in tables.
-    pub(crate) title: &'static str,
+    pub(crate) system: System,
     /// The names of its processes, the leader first.
     pub(crate) names: Vec<String>,
     /// Their client URLs, in the same order.
@@ -53,12 +63,15 @@ impl Cluster {
         self
     }
 
-    /// Moves the current leader of a control cluster to the front.
+    /// Moves the current leader to the front.
     ///
     /// # Errors
     /// If the nodes don't agree on a leader in time.
     pub(crate) async fn update_leader(&mut self, client: &Client) -> Result<()> {
-        *self = find_leader(client, self.names.clone(), self.urls.clone()).await?;
+        *self = match self.system {
+            System::Control => find_leader(client, self.names.clone(), self.urls.clone()).await?,
+            System::Etcd => find_etcd_leader(client, self.clone()).await?,
+        };
         Ok(())
     }
 
@@ -77,27 +90,6 @@ impl Cluster {
     pub(crate) fn cpu_times(&self, processes: &Processes) -> Result<Vec<Duration>> {
         self.names.iter().map(|name| machine::cpu_time(processes.pid(name)?)).collect()
     }
-}
-
-/// Starts this build, etcd and the builds in `others`, in that order, and registers the data nodes. While one cluster is under
-/// load, the others only send Raft heartbeats.
-///
-/// # Errors
-/// If a cluster does not start or elects no leader, or a registration fails.
-pub(crate) async fn start_all(
-    client: &Client,
-    others: &[PathBuf],
-    processes: &mut Processes,
-) -> Result<Vec<Cluster>> {
-    let control = start_control_cluster(client, processes).await?;
-    register(client, &control, DATA_NODES).await?;
-    let mut running = vec![control, start_etcd(client, processes).await?];
-    for (build, program) in others.iter().enumerate() {
-        let other = start_other_build(client, processes, build, program).await?;
-        register(client, &other, DATA_NODES).await?;
-        running.push(other);
-    }
-    Ok(running)
 }
 
 /// Returns the indexes `0..count` in the order of measurement, which is reversed on every other turn.
@@ -131,7 +123,7 @@ pub(crate) async fn find_control_leader(client: &Client, processes: &Processes) 
 ///
 /// # Errors
 /// If they don't start, or elect no leader.
-pub(crate) async fn start_other_build(
+pub(crate) async fn start_build(
     client: &Client,
     processes: &mut Processes,
     build: usize,
@@ -140,7 +132,7 @@ pub(crate) async fn start_other_build(
     let (urls, peer_urls) = free_urls()?;
     let addr = |url: &String| url.trim_start_matches("http://").to_owned();
     let seeds = urls.iter().map(addr).collect::<Vec<String>>().join(",");
-    let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}-other{build}")).collect();
+    let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}-build{build}")).collect();
     for ((name, url), peer_url) in names.iter().zip(&urls).zip(&peer_urls) {
         let folder = processes.folder(name);
         remove_if_exists(&folder)?;
@@ -178,7 +170,7 @@ async fn find_leader(client: &Client, names: Vec<String>, urls: Vec<String>) -> 
             .context("the nodes report no leader, or one that this benchmark did not start")
     });
     let leader = leader.await?;
-    Ok(Cluster { title: TITLES[0], names, urls }.with_leader_first(leader))
+    Ok(Cluster { system: System::Control, names, urls }.with_leader_first(leader))
 }
 
 /// Returns the leader's Raft term.
@@ -214,6 +206,20 @@ pub(crate) async fn register(client: &Client, cluster: &Cluster, nodes: usize) -
     let responses: Vec<Result<Value>> =
         futures::stream::iter(0..nodes).map(register_one).buffer_unordered(32).collect().await;
     responses.into_iter().try_for_each(|response| response.map(|_| ()))
+}
+
+/// Waits until the last shard has a primary, and returns that shard as JSON.
+///
+/// # Errors
+/// If that takes too long.
+pub(crate) async fn wait_for_shards(client: &Client, control: &Cluster) -> Result<String> {
+    let url = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], SHARDS - 1);
+    until("the shards to be assigned", async || {
+        let shard = client.call(Method::GET, &url, None).await?;
+        ensure!(shard["primary"].is_string(), "the last shard has no primary yet: {shard}");
+        Ok(shard.to_string())
+    })
+    .await
 }
 
 /// Finds the etcd binary on the `PATH`.
@@ -252,7 +258,7 @@ pub(crate) async fn start_etcd(client: &Client, processes: &mut Processes) -> Re
         let args = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value.to_owned()]).collect();
         processes.start_program(name, client_url, &program, args)?;
     }
-    find_etcd_leader(client, Cluster { title: TITLES[1], names, urls: client_urls }).await
+    find_etcd_leader(client, Cluster { system: System::Etcd, names, urls: client_urls }).await
 }
 
 /// Returns the etcd cluster with its current leader first.

@@ -1,20 +1,23 @@
 //! The load generator for both this project and etcd. All clients run on one thread, each with one request in flight.
 //!
-//! Only the protocol differs. `http` uses HTTP/1.1 with one connection per client, as clients of control nodes do. `grpc` uses
-//! gRPC, as clients of etcd do. The generator shares the machine with the system under test, so both do as little work per
-//! request as the protocol allows, and the generator's CPU time is measured too.
+//! Both systems get the same number of clients per connection. etcd gets gRPC, which is HTTP/2. A control node gets HTTP/2 if the
+//! clients share connections, and otherwise HTTP/1.1, as most of its clients use. The generator shares the machine with the
+//! system under test, so it does as little work per request as the protocol allows, and its CPU time is measured too.
 //!
 //! Connections are opened before timing starts. A latency runs from before the request is written until the whole response is
 //! read.
 
 pub(crate) mod grpc;
 mod http;
+mod http2;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
+use reqwest::Method;
+use ruvector_cluster_bench::figures::percentile;
 use ruvector_cluster_bench::machine;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind};
 use tokio::time::Instant;
@@ -22,59 +25,63 @@ use tokio::time::Instant;
 /// How long to wait for in-flight requests after the load ends.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Writes the `n`-th request into an empty buffer.
-pub(crate) type Write = Box<dyn Fn(usize, &mut Vec<u8>) + Send + Sync>;
+/// Returns the `n`-th request of a load.
+type Nth<T> = Box<dyn Fn(usize) -> T + Send + Sync>;
 
-/// The requests of a load, and their protocol.
+/// A request to our API.
+pub(crate) struct HttpRequest {
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    /// JSON, or empty for a request without a body.
+    pub(crate) body: String,
+}
+
+/// The requests of a load.
 pub(crate) enum Requests {
-    /// Complete HTTP/1.1 requests, see [`http_request`].
-    Http(Write),
-    /// Complete HTTP/1.1 requests over TLS.
-    Https(Https, Write),
-    /// Messages for one gRPC method, see [`grpc`].
-    Grpc {
-        /// `/service/method`.
-        method: &'static str,
-        /// The number of HTTP/2 connections that the clients share.
-        connections: usize,
-        /// Writes the message.
-        message: Write,
-    },
+    /// Requests to our API. With `secure`, they use TLS and carry that bearer token.
+    Http { nth: Nth<HttpRequest>, secure: Option<(Https, String)> },
+    /// Messages for one gRPC method, whose form is `/service/method`.
+    Grpc { method: &'static str, nth: Nth<Vec<u8>> },
 }
 
 impl Requests {
+    pub(crate) fn http(nth: impl Fn(usize) -> HttpRequest + Send + Sync + 'static) -> Self {
+        Self::Http { nth: Box::new(nth), secure: None }
+    }
+
+    pub(crate) fn grpc(method: &'static str, nth: impl Fn(usize) -> Vec<u8> + Send + Sync + 'static) -> Self {
+        Self::Grpc { method, nth: Box::new(nth) }
+    }
+
     /// Adds TLS and a bearer token to HTTP requests. Returns them unchanged if `access` is `None`.
     pub(crate) fn secured(self, access: Option<&Access>) -> Result<Self> {
         let Some(access) = access else { return Ok(self) };
-        let Self::Http(write) = self else {
-            anyhow::bail!("TLS and tokens can only be added to plain HTTP requests")
-        };
-        let header = format!(
-            "\r\nauthorization: Bearer {}",
-            access.token.as_ref().context("the access file has no token")?.expose()
-        );
-        let with_token = move |n, into: &mut Vec<u8>| {
-            write(n, into);
-            let end_of_line = into.iter().position(|byte| *byte == b'\r').unwrap_or(0);
-            into.splice(end_of_line..end_of_line, header.bytes());
-        };
-        Ok(Self::Https(Https::new(&Credentials::of_client(access)?, NodeKind::Control), Box::new(with_token)))
+        let Self::Http { nth, .. } = self else { bail!("TLS and tokens can only be added to HTTP requests") };
+        let token = access.token.as_ref().context("the access file has no token")?.expose().to_owned();
+        let tls = Https::new(&Credentials::of_client(access)?, NodeKind::Control);
+        Ok(Self::Http { nth, secure: Some((tls, token)) })
     }
 }
 
-/// Encodes an HTTP/1.1 request. An empty `body` omits the content headers.
-pub(crate) fn http_request(into: &mut Vec<u8>, method: &str, path: &str, body: &str) {
-    for part in [method, " ", path, " HTTP/1.1\r\nhost: localhost\r\n"] {
-        into.extend_from_slice(part.as_bytes());
+/// A number of clients, and how many of them share a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Clients {
+    pub(crate) count: usize,
+    pub(crate) per_connection: usize,
+}
+
+impl Clients {
+    /// Returns `count` clients with a connection each.
+    pub(crate) const fn unshared(count: usize) -> Self {
+        Self { count, per_connection: 1 }
     }
-    if !body.is_empty() {
-        let length = body.len().to_string();
-        for part in ["content-type: application/json\r\ncontent-length: ", &length, "\r\n"] {
-            into.extend_from_slice(part.as_bytes());
-        }
+
+    /// Returns the number of clients on each connection. The last connection may have fewer.
+    pub(crate) fn on_each_connection(self) -> impl Iterator<Item = usize> {
+        (0..self.count)
+            .step_by(self.per_connection)
+            .map(move |first| self.per_connection.min(self.count - first))
     }
-    into.extend_from_slice(b"\r\n");
-    into.extend_from_slice(body.as_bytes());
 }
 
 /// The result of one load.
@@ -116,14 +123,55 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
 }
 
 enum Connection {
-    Http(http::Connection),
-    Grpc(grpc::Connection),
+    Http(Box<http::Connection>),
+    Http2(http2::Connection),
+}
+
+/// One client of a server.
+pub(crate) struct Caller {
+    connection: Connection,
+    requests: Arc<Requests>,
+}
+
+impl Caller {
+    /// Connects a single client.
+    ///
+    /// # Errors
+    /// If the connection cannot be opened.
+    pub(crate) async fn open(addr: &str, requests: Requests) -> Result<Self> {
+        open(addr, requests, Clients::unshared(1)).await?.pop().context("no connection was opened")
+    }
+
+    /// Sends the `n`-th request, and reads the whole response.
+    ///
+    /// # Errors
+    /// If the request fails or is rejected.
+    pub(crate) async fn call(&mut self, n: usize) -> Result<()> {
+        match self.try_call(n).await {
+            Ok(()) => Ok(()),
+            Err(Failure::Refused(why)) => bail!("the request was rejected: {why}"),
+            Err(Failure::Broken(error)) => Err(error),
+        }
+    }
+
+    async fn try_call(&mut self, n: usize) -> Result<(), Failure> {
+        match (&mut self.connection, &*self.requests) {
+            (Connection::Http(connection), Requests::Http { nth, secure }) => {
+                connection.call(&nth(n), secure.as_ref().map(|(_, token)| token.as_str())).await
+            }
+            (Connection::Http2(connection), Requests::Http { nth, .. }) => connection.call(nth(n)).await,
+            (Connection::Http2(connection), Requests::Grpc { method, nth }) => {
+                grpc::call(connection, method, &nth(n)).await
+            }
+            (Connection::Http(_), Requests::Grpc { .. }) => unreachable!("`open` uses HTTP/2 for gRPC"),
+        }
+    }
 }
 
 /// The latencies and failures that a client recorded.
 #[derive(Default)]
 struct Samples {
-    micros: Vec<u32>,
+    latencies: Vec<Duration>,
     failures: Vec<String>,
 }
 
@@ -131,33 +179,44 @@ struct Samples {
 ///
 /// # Errors
 /// If a connection cannot be opened, or no request succeeds.
-pub(crate) async fn run(url: &str, requests: Requests, clients: usize, time: Duration) -> Result<Measured> {
-    let addr =
-        url.strip_prefix("http://").with_context(|| format!("{url} does not start with http://"))?.to_owned();
-    let load = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime
-            .block_on(load(&addr, requests, clients, time))
-            .with_context(|| format!("cannot run the load against {addr}"))
-    };
-    tokio::task::spawn_blocking(load).await.context("the load generator failed")?
+pub(crate) async fn run(url: &str, requests: Requests, clients: Clients, time: Duration) -> Result<Measured> {
+    let addr = addr_of(url)?;
+    let measured = on_own_thread(async move || load(&addr, requests, clients, time).await).await;
+    measured.with_context(|| format!("cannot run the load against {url}"))
 }
 
-async fn load(addr: &str, requests: Requests, clients: usize, time: Duration) -> Result<Measured> {
-    let (connections, write) = open(addr, requests, clients).await?;
-    let (write, next) = (Arc::new(write), Arc::new(AtomicUsize::new(0)));
+/// Returns the host and port of a node's URL.
+///
+/// # Errors
+/// If the scheme is not `http`.
+pub(crate) fn addr_of(url: &str) -> Result<String> {
+    Ok(url.strip_prefix("http://").with_context(|| format!("{url} does not start with http://"))?.to_owned())
+}
+
+/// Runs `work` and the tasks that it spawns on one thread, whose CPU time is then theirs alone.
+///
+/// # Errors
+/// If `work` fails or panics.
+pub(crate) async fn on_own_thread<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let run = move || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work());
+    tokio::task::spawn_blocking(run).await.context("the load generator failed")?
+}
+
+async fn load(addr: &str, requests: Requests, clients: Clients, time: Duration) -> Result<Measured> {
+    let callers = open(addr, requests, clients).await?;
+    let next = Arc::new(AtomicUsize::new(0));
     let (began, cpu_before) = (Instant::now(), machine::cpu_time_of_thread());
     let end = began + time;
-    let tasks: Vec<_> = connections
-        .into_iter()
-        .map(|connection| tokio::spawn(client(connection, write.clone(), next.clone(), end)))
-        .collect();
+    let tasks: Vec<_> =
+        callers.into_iter().map(|caller| tokio::spawn(client(caller, next.clone(), end))).collect();
     let mut all = Samples::default();
     for task in tasks {
         match tokio::time::timeout_at(end + GRACE_PERIOD, task).await {
             Ok(samples) => {
                 let samples = samples.context("a client of the load generator failed")?;
-                all.micros.extend(samples.micros);
+                all.latencies.extend(samples.latencies);
                 all.failures.extend(samples.failures);
             }
             Err(_) => all.failures.push(format!("no response within {GRACE_PERIOD:?} after the load ended")),
@@ -167,66 +226,49 @@ async fn load(addr: &str, requests: Requests, clients: usize, time: Duration) ->
     if let Some(first) = all.failures.first() {
         eprintln!("failed requests to {addr}: {}, for example: {first}", all.failures.len());
     }
-    all.micros.sort_unstable();
-    let percentile = |percent: usize| {
-        let rank = (all.micros.len() * percent).div_ceil(100).max(1);
-        let micros = all.micros.get(rank - 1).context("no request succeeded")?;
-        anyhow::Ok(Duration::from_micros(u64::from(*micros)))
-    };
-    let (p50, p99) = (percentile(50)?, percentile(99)?);
-    Ok(Measured { requests: all.micros.len() as f64, time, p50, p99, errors: all.failures.len() as u64, cpu })
+    ensure!(!all.latencies.is_empty(), "no request succeeded");
+    let (p50, p99) = (percentile(&all.latencies, 50), percentile(&all.latencies, 99));
+    Ok(Measured {
+        requests: all.latencies.len() as f64,
+        time,
+        p50,
+        p99,
+        errors: all.failures.len() as u64,
+        cpu,
+    })
 }
 
-/// Returns one connection per client. gRPC clients may share the underlying connections.
-async fn open(addr: &str, requests: Requests, clients: usize) -> Result<(Vec<Connection>, Write)> {
-    let mut opened = Vec::new();
-    let write = match requests {
-        Requests::Http(write) => {
-            for _ in 0..clients {
-                opened.push(Connection::Http(http::Connection::open(addr).await?));
+/// Connects the clients.
+async fn open(addr: &str, requests: Requests, clients: Clients) -> Result<Vec<Caller>> {
+    let (requests, mut connections) = (Arc::new(requests), Vec::new());
+    for sharing in clients.on_each_connection() {
+        match (&*requests, clients.per_connection) {
+            (Requests::Http { secure: None, .. }, 1) => {
+                connections.push(Connection::Http(Box::new(http::Connection::open(addr).await?)));
             }
-            write
-        }
-        Requests::Https(tls, write) => {
-            for _ in 0..clients {
+            (Requests::Http { secure: Some((tls, _)), .. }, 1) => {
                 let stream = tls.connect(format!("https://{addr}").parse()?).await?;
-                opened.push(Connection::Http(http::Connection::over(stream)));
+                connections.push(Connection::Http(Box::new(http::Connection::over(stream))));
             }
-            write
-        }
-        Requests::Grpc { method, connections, message } => {
-            let mut shared = Vec::new();
-            for _ in 0..connections.clamp(1, clients) {
-                shared.push(grpc::Connection::open(addr, method).await?);
+            (Requests::Http { secure: Some(_), .. }, _) => bail!("clients cannot share a TLS connection"),
+            (Requests::Http { secure: None, .. } | Requests::Grpc { .. }, _) => {
+                let shared = http2::Connection::open(addr).await?;
+                connections.extend(std::iter::repeat_n(shared, sharing).map(Connection::Http2));
             }
-            opened.extend(shared.iter().cycle().take(clients).cloned().map(Connection::Grpc));
-            message
         }
-    };
-    Ok((opened, write))
+    }
+    Ok(connections.into_iter().map(|connection| Caller { connection, requests: requests.clone() }).collect())
 }
 
 /// Sends requests one at a time until `end`. A success that arrives after `end` is not counted.
-async fn client(
-    mut connection: Connection,
-    write: Arc<Write>,
-    next: Arc<AtomicUsize>,
-    end: Instant,
-) -> Samples {
-    let (mut samples, mut request) = (Samples::default(), Vec::new());
+async fn client(mut caller: Caller, next: Arc<AtomicUsize>, end: Instant) -> Samples {
+    let mut samples = Samples::default();
     let mut began = Instant::now();
     while began < end {
-        request.clear();
-        write(next.fetch_add(1, Ordering::Relaxed), &mut request);
-        let result = match &mut connection {
-            Connection::Http(connection) => connection.call(&request).await,
-            Connection::Grpc(connection) => connection.call(&request).await,
-        };
+        let result = caller.try_call(next.fetch_add(1, Ordering::Relaxed)).await;
         let now = Instant::now();
         match result {
-            Ok(()) if now <= end => {
-                samples.micros.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
-            }
+            Ok(()) if now <= end => samples.latencies.push(now - began),
             Ok(()) => {}
             Err(Failure::Refused(why)) => samples.failures.push(why),
             Err(Failure::Broken(error)) => {
@@ -241,9 +283,14 @@ async fn client(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::net::SocketAddr;
+    use std::sync::Mutex;
+
     use super::*;
     use axum::Router;
-    use axum::http::StatusCode;
+    use axum::extract::ConnectInfo;
+    use axum::http::{StatusCode, Version};
     use axum::routing::{get, post};
 
     /// Delays a response, to limit the number of requests that a test sends.
@@ -260,7 +307,11 @@ mod tests {
     }
 
     fn gets(paths: &'static [&'static str]) -> Requests {
-        Requests::Http(Box::new(|n, into| http_request(into, "GET", paths[n % paths.len()], "")))
+        Requests::http(|n| HttpRequest {
+            method: Method::GET,
+            path: paths[n % paths.len()].to_owned(),
+            body: String::new(),
+        })
     }
 
     #[tokio::test]
@@ -271,12 +322,42 @@ mod tests {
             .route("/bad", get(|| slow((StatusCode::CONFLICT, "taken"))));
         let url = serve(router).await;
         let time = Duration::from_secs(2);
-        let good = run(&url, gets(&["/good"]), 4, time).await.unwrap();
-        assert!(good.requests > 4.0 && good.errors == 0, "{good:?}");
-        assert!(good.p50 >= Duration::from_millis(1) && good.p99 >= good.p50, "{good:?}");
-        let mixed = run(&url, gets(&["/good", "/bad"]), 4, time).await.unwrap();
-        assert!(mixed.requests > 1.0 && mixed.errors > 1, "{mixed:?}");
-        assert!(run(&url, gets(&["/bad"]), 1, time).await.is_err(), "no request succeeded");
+        for per_connection in [1, 2] {
+            let clients = Clients { count: 4, per_connection };
+            let good = run(&url, gets(&["/good"]), clients, time).await.unwrap();
+            assert!(good.requests > 4.0 && good.errors == 0, "{good:?}");
+            assert!(good.p50 >= Duration::from_millis(1) && good.p99 >= good.p50, "{good:?}");
+            let mixed = run(&url, gets(&["/good", "/bad"]), clients, time).await.unwrap();
+            assert!(mixed.requests > 1.0 && mixed.errors > 1, "{mixed:?}");
+            assert!(run(&url, gets(&["/bad"]), clients, time / 10).await.is_err(), "no request succeeded");
+        }
+    }
+
+    #[tokio::test]
+    async fn clients_share_http2_connections() {
+        let seen = Arc::new(Mutex::new(BTreeSet::new()));
+        let record = {
+            let seen = seen.clone();
+            move |ConnectInfo(from): ConnectInfo<SocketAddr>, version: Version, body: String| {
+                seen.lock().unwrap().insert((from, version, body));
+                slow(())
+            }
+        };
+        let service =
+            Router::new().route("/", post(record)).into_make_service_with_connect_info::<SocketAddr>();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async { axum::serve(listener, service).await });
+        let posts =
+            Requests::http(|_| HttpRequest { method: Method::POST, path: "/".into(), body: "{}".into() });
+        let callers = open(&addr, posts, Clients { count: 9, per_connection: 4 }).await.unwrap();
+        assert_eq!(callers.len(), 9);
+        for mut caller in callers {
+            caller.call(0).await.unwrap();
+        }
+        let seen = seen.lock().unwrap();
+        assert_eq!(seen.len(), 3);
+        assert!(seen.iter().all(|(_, version, body)| *version == Version::HTTP_2 && body == "{}"));
     }
 
     #[tokio::test]
@@ -285,13 +366,10 @@ mod tests {
             .route("/good", post(|| slow([("grpc-status", "0")])))
             .route("/bad", post(|| slow([("grpc-status", "14"), ("grpc-message", "no leader")])));
         let url = serve(router).await;
-        let calls = |method| Requests::Grpc {
-            method,
-            connections: 2,
-            message: Box::new(|_, into| grpc::write_put(into, b"key", b"value")),
-        };
-        let good = run(&url, calls("/good"), 5, Duration::from_secs(2)).await.unwrap();
+        let calls = |method| Requests::grpc(method, |_| grpc::put(b"key", b"value"));
+        let clients = Clients { count: 5, per_connection: 3 };
+        let good = run(&url, calls("/good"), clients, Duration::from_secs(2)).await.unwrap();
         assert!(good.requests > 5.0 && good.errors == 0, "{good:?}");
-        assert!(run(&url, calls("/bad"), 5, Duration::from_millis(200)).await.is_err());
+        assert!(run(&url, calls("/bad"), clients, Duration::from_millis(200)).await.is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! The benchmarks behind `scripts/bench.sh writes|reads|failover|tls|steady|scale`. They run three control nodes of the built
-//! binary on loopback, and etcd in the same run under the same load generator.
+//! The benchmarks behind `scripts/bench.sh writes|reads|watch|failover|tls|steady|scale`. They run three control nodes of the
+//! built binary on loopback, and etcd in the same run under the same load generator.
 //!
 //! Each benchmark prints its results as a Markdown table. All child processes are stopped when the run ends, even after an
 //! error or an interrupt.
@@ -7,22 +7,28 @@
 mod client;
 mod clusters;
 mod failover;
+mod lineup;
 mod load;
 mod reads;
 mod scale;
 mod steady;
 mod tls;
+mod watch;
+mod watchers;
 mod writes;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use ruvector_cluster_bench::machine;
-use ruvector_cluster_bench::program::{Dirs, exit_code};
+use ruvector_cluster_bench::program::{Dirs, at_least, exit_code};
 use ruvector_cluster_local::interruption::run_and_stop;
 use ruvector_cluster_local::processes::{Processes, Setup};
+
+use crate::load::Clients;
 
 /// Runs one benchmark with a prebuilt binary. `scripts/bench.sh` builds the binary and calls this program.
 #[derive(Debug, Parser)]
@@ -36,8 +42,9 @@ struct Options {
 struct Common {
     #[command(flatten)]
     dirs: Dirs,
-    /// The number of rounds of `writes`, `reads` and `tls`. The median over the rounds is reported.
-    #[arg(long, default_value_t = 5)]
+    /// The number of rounds of `writes`, `reads`, `watch` and `tls`. The median over the rounds is reported. The order of the
+    /// systems alternates, so an odd number favours some of them.
+    #[arg(long, default_value_t = 6, value_parser = at_least::<1>)]
     rounds: usize,
     /// The duration of each timed load, in seconds.
     #[arg(long, default_value_t = 4)]
@@ -52,6 +59,20 @@ struct Compared {
     /// The `ruvector-cluster` binary of another build, to measure in the same run. May be repeated.
     #[arg(long, value_name = "FILE")]
     compare: Vec<PathBuf>,
+    /// The numbers of clients that share a connection in `writes`, `reads` and `watch`, separated by commas. A control node gets
+    /// HTTP/1.1 for 1, and otherwise HTTP/2.
+    #[arg(long, value_delimiter = ',', value_parser = at_least::<1>)]
+    per_connection: Vec<usize>,
+}
+
+impl Compared {
+    /// Returns the distinct ways in which `count` clients share connections. `default` applies without `--per-connection`.
+    fn clients(&self, count: usize, default: &[usize]) -> Vec<Clients> {
+        let chosen = if self.per_connection.is_empty() { default } else { &self.per_connection };
+        let distinct: BTreeSet<usize> =
+            chosen.iter().map(|per_connection| count.min(*per_connection)).collect();
+        distinct.into_iter().map(|per_connection| Clients { count, per_connection }).collect()
+    }
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -60,6 +81,8 @@ enum Benchmark {
     Writes(Compared),
     /// Measures reads of a shard's metadata, compared with etcd's range requests and a bare axum handler.
     Reads(Compared),
+    /// Measures how long a change takes to reach many watchers, compared with etcd's watch.
+    Watch(watch::Options),
     /// Measures how long writes are unavailable after a leader is killed, and during a leadership transfer.
     Failover(Compared),
     /// Measures writes, reads and leader failover, with and without TLS and tokens.
@@ -98,15 +121,19 @@ async fn main() -> ExitCode {
         Benchmark::Bare { listen, body } => {
             reads::serve_bare(&listen, &body).await.map(|()| ExitCode::SUCCESS)
         }
-        Benchmark::Writes(Compared { common, compare }) => {
-            run_benchmark(&common, async |common, processes| writes::run(common, &compare, processes).await)
-                .await
+        Benchmark::Writes(options) => {
+            run_benchmark(&options.common, async |_, processes| writes::run(&options, processes).await).await
         }
-        Benchmark::Reads(Compared { common, compare }) => {
-            run_benchmark(&common, async |common, processes| reads::run(common, &compare, processes).await)
-                .await
+        Benchmark::Reads(options) => {
+            run_benchmark(&options.common, async |_, processes| reads::run(&options, processes).await).await
         }
-        Benchmark::Failover(Compared { common, compare }) => {
+        Benchmark::Watch(options) => {
+            run_benchmark(&options.compared.common, async |_, processes| {
+                watch::run(&options, processes).await
+            })
+            .await
+        }
+        Benchmark::Failover(Compared { common, compare, .. }) => {
             run_benchmark(&common, async |_, processes| failover::run(&compare, processes).await).await
         }
         Benchmark::Tls(common) => {

@@ -1,7 +1,7 @@
 //! The read benchmark: 64 clients fetch a shard. The baselines are etcd's range requests, and a bare axum handler that returns
 //! the same bytes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,21 +12,17 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::routing::get;
 use bytes::Bytes;
 use reqwest::Method;
-use ruvector_cluster_bench::figures::{median, ms, print_ratio, rounded, table};
+use ruvector_cluster_bench::figures::{median_of, ms, print_ratio, rounded, table};
 use ruvector_cluster_local::processes::Processes;
 
-use crate::Common;
 use crate::client::{Client, until};
-use crate::clusters::{self, Cluster, DATA_NODES, SHARDS};
-use crate::load::{self, Measured, Requests, grpc, http_request};
-use crate::writes;
+use crate::clusters::{self, Cluster, SHARDS, System};
+use crate::lineup::{self, ETCD, Lineup, THIS_BUILD};
+use crate::load::{self, Clients, HttpRequest, Measured, Requests, grpc};
+use crate::{Common, Compared, writes};
 
+/// The number of reading clients. When reads are measured under write load, as many others write.
 const CLIENTS: usize = 64;
-/// The number of writing clients, when reads are measured under write load.
-const WRITERS: usize = 64;
-/// The number of HTTP/2 connections that etcd's clients share. Sharing one costs etcd a third less CPU time per read than a
-/// connection per client.
-const ETCD_CONNECTIONS: usize = 1;
 
 /// A kind of read that is measured on both clusters.
 struct ReadMode {
@@ -56,49 +52,47 @@ struct Cost {
 
 pub(crate) fn shard_reads(is_stale: bool) -> Requests {
     let query = if is_stale { "?consistency=stale" } else { "" };
-    Requests::Http(Box::new(move |n, into| {
-        http_request(into, "GET", &format!("/v1/shards/{}{query}", n % SHARDS), "");
-    }))
+    Requests::http(move |n| HttpRequest {
+        method: Method::GET,
+        path: format!("/v1/shards/{}{query}", n % SHARDS),
+        body: String::new(),
+    })
 }
 
 fn etcd_ranges(is_serializable: bool) -> Requests {
-    let message = move |n, into: &mut Vec<u8>| {
-        grpc::write_range(into, format!("shards/{}", n % SHARDS).as_bytes(), is_serializable);
-    };
-    Requests::Grpc { method: grpc::RANGE, connections: ETCD_CONNECTIONS, message: Box::new(message) }
+    Requests::grpc(grpc::RANGE, move |n| {
+        grpc::range(format!("shards/{}", n % SHARDS).as_bytes(), is_serializable)
+    })
 }
 
 /// Runs the benchmark and prints the results.
 ///
 /// # Errors
 /// If a cluster or a request fails.
-pub(crate) async fn run(common: &Common, others: &[PathBuf], processes: &mut Processes) -> Result<()> {
-    let client = Client::new()?;
-    let mut bare = Vec::new();
-    let builds = others.iter().map(|program| program.display().to_string());
-    let titles: Vec<String> = clusters::TITLES.map(str::to_owned).into_iter().chain(builds).collect();
-    let mut costs = MODES.map(|_| titles.iter().map(|_| Vec::new()).collect::<Vec<Vec<Cost>>>());
+pub(crate) async fn run(options: &Compared, processes: &mut Processes) -> Result<()> {
+    let (common, client, lineup) = (&options.common, Client::new()?, Lineup::new(options)?);
+    let sharings = options.clients(CLIENTS, &writes::PER_CONNECTION);
+    let cases: Vec<(&ReadMode, Clients)> =
+        MODES.iter().flat_map(|mode| sharings.iter().map(move |clients| (mode, *clients))).collect();
+    let (mut costs, mut bare) = (lineup.results(cases.len()), Vec::new());
     for round in 0..common.rounds {
-        let running = clusters::start_all(&client, others, processes).await?;
-        for other in &running[clusters::TITLES.len()..] {
-            wait_for_shards(&client, other).await?;
-        }
-        let shard = wait_for_shards(&client, &running[0]).await?;
+        let mut running = lineup.start(round, &client, processes).await?;
+        let shard = clusters::wait_for_shards(&client, &running[THIS_BUILD]).await?;
         for n in 0..SHARDS {
-            clusters::etcd_put(&client, &running[1].urls[0], &format!("shards/{n}"), &shard).await?;
+            clusters::etcd_put(&client, &running[ETCD].urls[0], &format!("shards/{n}"), &shard).await?;
         }
-        let handler = start_bare(common, &client, processes, &running[0]).await?;
-        bare.push(measure(common, processes, &handler, &MODES[0], clusters::CONTROL).await?);
+        let handler = start_bare(common, &client, processes, &running[THIS_BUILD]).await?;
+        tokio::time::sleep(clusters::PAUSE).await;
+        bare.push(measure(common, processes, &handler, cases[0]).await?);
         handler.kill(processes)?;
-        for (n, mode) in MODES.iter().enumerate() {
-            for which in clusters::alternating_order(round + n, running.len()) {
-                costs[n][which].push(measure(common, processes, &running[which], mode, which).await?);
-            }
+        for (case, system) in lineup.schedule(round, cases.len()) {
+            lineup::settle(&client, &mut running[system]).await?;
+            costs[case][system].push(measure(common, processes, &running[system], cases[case]).await?);
         }
         running.iter().try_for_each(|cluster| cluster.kill(processes))?;
         eprintln!("round {} of {} done", round + 1, common.rounds);
     }
-    print(&titles, &bare, &costs);
+    print(&lineup.titles, &cases, &bare, &costs);
     Ok(())
 }
 
@@ -106,39 +100,26 @@ async fn measure(
     common: &Common,
     processes: &Processes,
     cluster: &Cluster,
-    mode: &ReadMode,
-    which: usize,
+    (mode, clients): (&ReadMode, Clients),
 ) -> Result<Cost> {
-    let (reads, writes) = if which != clusters::ETCD {
-        (shard_reads(mode.is_stale), writes::label_updates(DATA_NODES))
-    } else {
-        (etcd_ranges(mode.is_stale), writes::etcd_puts(ETCD_CONNECTIONS))
+    let reads = match cluster.system {
+        System::Control => shard_reads(mode.is_stale),
+        System::Etcd => etcd_ranges(mode.is_stale),
     };
-    tokio::time::sleep(clusters::PAUSE).await;
     let cpu = || anyhow::Ok(cluster.cpu_times(processes)?.iter().sum::<Duration>());
     let before = cpu()?;
     let time = Duration::from_secs(common.seconds);
-    let read = load::run(&cluster.urls[mode.node], reads, CLIENTS, time);
+    let read = load::run(&cluster.urls[mode.node], reads, clients, time);
     let (measured, written) = if mode.has_write_load {
-        let (read, written) = tokio::join!(read, load::run(&cluster.urls[0], writes, WRITERS, time));
+        let (read, written) =
+            tokio::join!(read, load::run(&cluster.urls[0], writes::updates(cluster.system), clients, time));
         (read?, Some(written?))
     } else {
         (read.await?, None)
     };
     let errors = measured.errors + written.map_or(0, |written| written.errors);
-    ensure!(errors == 0, "{}, {}: failed requests: {errors}", cluster.title, mode.title);
+    ensure!(errors == 0, "{}, {}: failed requests: {errors}", cluster.names[0], mode.title);
     Ok(Cost { measured, cpu: cpu()?.saturating_sub(before), written })
-}
-
-/// Waits until the last shard has a primary, and returns that shard as JSON.
-pub(crate) async fn wait_for_shards(client: &Client, control: &Cluster) -> Result<String> {
-    let url = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], SHARDS - 1);
-    until("the shards to be assigned", async || {
-        let shard = client.call(Method::GET, &url, None).await?;
-        ensure!(shard["primary"].is_string(), "the last shard has no primary yet: {shard}");
-        Ok(shard.to_string())
-    })
-    .await
 }
 
 /// Starts this program as the bare handler, which serves a copy of the leader's response.
@@ -157,7 +138,7 @@ async fn start_bare(
     processes.start_program("bare", &addr, &std::env::current_exe()?, args)?;
     let url = format!("http://{addr}");
     until("the bare handler to start", async || client.text(&format!("{url}/v1/shards/1")).await).await?;
-    Ok(Cluster { title: "bare axum handler", names: vec!["bare".to_owned()], urls: vec![url] })
+    Ok(Cluster { system: System::Control, names: vec!["bare".to_owned()], urls: vec![url] })
 }
 
 /// Serves the bare handler: an axum router with the shard route, which returns a precomputed body and headers.
@@ -179,12 +160,7 @@ pub(crate) async fn serve_bare(listen: &str, body: &Path) -> Result<()> {
     axum::serve(listener, router).await.context("the bare handler failed")
 }
 
-/// Returns the median of a figure over the rounds.
-fn median_of(costs: &[Cost], of: impl Fn(&Cost) -> f64) -> f64 {
-    median(&costs.iter().map(of).collect::<Vec<f64>>())
-}
-
-fn row(mode: &str, title: &str, costs: &[Cost]) -> Vec<String> {
+fn row(mode: &str, clients: Clients, title: &str, costs: &[Cost]) -> Vec<String> {
     let time = |of: &dyn Fn(&Measured) -> Duration| {
         ms(Duration::from_secs_f64(median_of(costs, |cost| of(&cost.measured).as_secs_f64())))
     };
@@ -195,6 +171,7 @@ fn row(mode: &str, title: &str, costs: &[Cost]) -> Vec<String> {
     let written = median_of(costs, |cost| cost.written.map_or(0.0, |written| written.per_s()));
     vec![
         mode.to_owned(),
+        clients.per_connection.to_string(),
         title.to_owned(),
         rounded(median_of(costs, |cost| cost.measured.per_s())),
         time(&|measured| measured.p50),
@@ -205,13 +182,14 @@ fn row(mode: &str, title: &str, costs: &[Cost]) -> Vec<String> {
     ]
 }
 
-fn print(titles: &[String], bare: &[Cost], costs: &[Vec<Vec<Cost>>]) {
-    let mut rows = vec![row("constant", "bare axum handler", bare)];
-    for (mode, systems) in MODES.iter().zip(costs) {
-        rows.extend(titles.iter().zip(systems).map(|(title, costs)| row(mode.title, title, costs)));
+fn print(titles: &[String], cases: &[(&ReadMode, Clients)], bare: &[Cost], costs: &[Vec<Vec<Cost>>]) {
+    let mut rows = vec![row("constant", cases[0].1, "bare axum handler", bare)];
+    for ((mode, clients), systems) in cases.iter().zip(costs) {
+        rows.extend(titles.iter().zip(systems).map(|(title, costs)| row(mode.title, *clients, title, costs)));
     }
     let head = [
         "read",
+        "per connection",
         "system",
         "reads/s",
         "p50",
@@ -223,10 +201,11 @@ fn print(titles: &[String], bare: &[Cost], costs: &[Vec<Vec<Cost>>]) {
     table(&format!("Reads of a shard by {CLIENTS} clients"), &head, &rows);
     let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
     println!();
-    print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][0]) / per_s(bare));
-    for (mode, systems) in MODES.iter().zip(costs).filter(|(mode, _)| !mode.has_write_load) {
+    print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][THIS_BUILD]) / per_s(bare));
+    for ((mode, clients), systems) in cases.iter().zip(costs).filter(|((mode, _), _)| !mode.has_write_load) {
         for (title, other) in titles.iter().zip(systems).skip(1) {
-            print_ratio(&format!("{}, ratio to {title}", mode.title), per_s(&systems[0]) / per_s(other));
+            let what = format!("{}, {} per connection, ratio to {title}", mode.title, clients.per_connection);
+            print_ratio(&what, per_s(&systems[THIS_BUILD]) / per_s(other));
         }
     }
 }

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 use crate::Common;
 use crate::client::Client;
 use crate::clusters::{self, Cluster};
-use crate::load;
+use crate::load::{self, Clients};
+use crate::watchers::{self, Plan};
 use crate::writes;
 use follower::Installed;
 use requests::Map;
@@ -26,6 +27,8 @@ use snapshots::SnapshotCost;
 /// The number of shards per data node.
 const SHARDS_PER_NODE: usize = 100;
 const CLIENTS: usize = 64;
+/// All watchers are on one follower, with a connection each.
+const WATCH: Plan = Plan { watchers: Clients::unshared(5_000), nodes: &[1], changes: 5, etcd_value_bytes: 0 };
 /// The three nodes share one disk, and store the first assignment of a million shards at the same time. That can stall the log
 /// syncs of all nodes for longer than the default election timeout.
 const ELECTION_TIMEOUT: &str = "1s";
@@ -113,10 +116,11 @@ async fn measure(common: &Common, client: &Client, shards: usize, processes: &mu
         requests::measure_heartbeats(common, processes, &control, nodes, revision).await?;
     step("measured the shard map and heartbeats");
     let time = Duration::from_secs(common.seconds);
-    let writes = load::run(&control.urls[0], writes::label_updates(nodes), CLIENTS, time).await?;
+    let writes =
+        load::run(&control.urls[0], writes::label_updates(nodes), Clients::unshared(CLIENTS), time).await?;
     let snapshot_cost = snapshots::measure(client, processes, &control, nodes).await?;
     step("measured writes and snapshots");
-    let watch_latencies = requests::measure_watchers(client, &control).await?;
+    let watch_latencies = watchers::measure(client, processes, &control, WATCH).await?.latencies.concat();
     ensure!(
         clusters::term(client, &control).await? == term,
         "an election took place although no node failed: a follower timed out waiting for the leader under load"

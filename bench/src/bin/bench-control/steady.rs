@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::clusters::{self, DATA_NODES};
-use crate::load;
+use crate::load::{self, Clients};
 use crate::writes;
 
 const CLIENTS: usize = 256;
@@ -25,7 +25,9 @@ pub(crate) async fn run(minutes: u64, processes: &mut Processes) -> Result<()> {
     let before = clusters::term(&client, &control).await?;
     let began = Instant::now();
     let time = Duration::from_secs(60 * minutes);
-    let measured = load::run(&control.urls[0], writes::label_updates(DATA_NODES), CLIENTS, time).await?;
+    let measured =
+        load::run(&control.urls[0], writes::label_updates(DATA_NODES), Clients::unshared(CLIENTS), time)
+            .await?;
     let after = clusters::term(&client, &control).await?;
     let row = vec![
         format!("{:.0} s", began.elapsed().as_secs_f64()),

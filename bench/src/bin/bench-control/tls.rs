@@ -9,7 +9,7 @@ use ruvector_cluster_security::{Access, SecurityDir, now_ms};
 
 use crate::client::Client;
 use crate::clusters::{self, DATA_NODES, SHARDS};
-use crate::load::{self, Requests};
+use crate::load::{self, Clients, Requests};
 use crate::{Common, failover, reads, writes};
 
 /// How many times the leader is killed in each round.
@@ -75,12 +75,17 @@ async fn measure(
     let client = Client::with(access)?;
     let mut cluster = clusters::start_control_cluster(&client, processes).await?;
     clusters::register(&client, &cluster, DATA_NODES).await?;
-    reads::wait_for_shards(&client, &cluster).await?;
+    clusters::wait_for_shards(&client, &cluster).await?;
     for ((title, requests, clients), per_s) in LOADS.iter().zip(&mut into.per_s) {
         tokio::time::sleep(clusters::PAUSE).await;
         let requests = requests().secured(access)?;
-        let measured =
-            load::run(&cluster.urls[0], requests, *clients, Duration::from_secs(common.seconds)).await?;
+        let measured = load::run(
+            &cluster.urls[0],
+            requests,
+            Clients::unshared(*clients),
+            Duration::from_secs(common.seconds),
+        )
+        .await?;
         ensure!(measured.errors == 0, "{title}: failed requests: {}", measured.errors);
         per_s.push(measured.per_s());
     }

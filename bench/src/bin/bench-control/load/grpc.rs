@@ -1,40 +1,45 @@
-//! A minimal gRPC client over HTTP/2, for the two etcd requests that are measured.
+//! A minimal gRPC client over HTTP/2, for the three etcd requests that are measured.
 //!
-//! The etcd-client crate would require `protoc` of everyone who builds the workspace. Encoding two messages directly does not.
+//! The etcd-client crate would require `protoc` of everyone who builds the workspace. Encoding three messages directly does not.
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md> specifies the protocol, etcd's `rpc.proto` the messages.
 
-use std::future::poll_fn;
-
-use anyhow::{Context, Result};
-use bytes::{BufMut, Bytes, BytesMut};
-use h2::client::SendRequest;
 use http::header::{CONTENT_TYPE, TE};
-use http::{HeaderMap, Request};
-use tokio::net::TcpStream;
+use http::{HeaderMap, HeaderValue, Method};
 
-use super::Failure;
+use super::{Failure, http2};
 
 /// `Put` of etcd's key-value service.
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 /// `Range` of etcd's key-value service.
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+/// `Watch` of etcd's watch service.
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// The HTTP/2 flow-control window. Responses are read immediately, so it is large enough never to block the server.
-const WINDOW_BYTES: u32 = 1 << 20;
-
-/// Writes a `PutRequest`.
-pub(crate) fn write_put(into: &mut Vec<u8>, key: &[u8], value: &[u8]) {
-    write_bytes(into, 1, key);
-    write_bytes(into, 2, value);
+/// Encodes a `PutRequest`.
+pub(crate) fn put(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut message = Vec::with_capacity(key.len() + value.len() + 8);
+    write_bytes(&mut message, 1, key);
+    write_bytes(&mut message, 2, value);
+    message
 }
 
-/// Writes a `RangeRequest` of one key.
-pub(crate) fn write_range(into: &mut Vec<u8>, key: &[u8], is_serializable: bool) {
-    write_bytes(into, 1, key);
+/// Encodes a `RangeRequest` of one key.
+pub(crate) fn range(key: &[u8], is_serializable: bool) -> Vec<u8> {
+    let mut message = Vec::with_capacity(key.len() + 8);
+    write_bytes(&mut message, 1, key);
     // Field 7 is a varint. Protobuf omits a false value.
     if is_serializable {
-        into.extend_from_slice(&[7 << 3, 1]);
+        message.extend_from_slice(&[7 << 3, 1]);
     }
+    message
+}
+
+/// Encodes a `WatchRequest` with a `WatchCreateRequest` for one key.
+pub(crate) fn watch(key: &[u8]) -> Vec<u8> {
+    let (mut create, mut message) = (Vec::new(), Vec::new());
+    write_bytes(&mut create, 1, key);
+    write_bytes(&mut message, 1, &create);
+    message
 }
 
 /// Writes a length-delimited field: the tag, the length as a varint, then the bytes.
@@ -49,48 +54,24 @@ fn write_bytes(into: &mut Vec<u8>, field: u8, bytes: &[u8]) {
     into.extend_from_slice(bytes);
 }
 
-/// One client's handle to a connection, which other clients may share.
-#[derive(Clone)]
-pub(super) struct Connection {
-    sender: SendRequest<Bytes>,
-    head: Request<()>,
+/// Prepends gRPC's header to a message: a compression flag (one byte) and the length (four bytes).
+pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
+    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat()
 }
 
-impl Connection {
-    pub(super) async fn open(addr: &str, method: &str) -> Result<Self> {
-        let stream = TcpStream::connect(addr).await.context("cannot connect")?;
-        stream.set_nodelay(true)?;
-        let mut settings = h2::client::Builder::new();
-        settings.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-        let (sender, connection) = settings.handshake(stream).await.context("the HTTP/2 handshake failed")?;
-        // A connection error also reaches the pending requests, so it can be ignored here.
-        tokio::spawn(async { connection.await.ok() });
-        let head = Request::post(format!("http://{addr}{method}"))
-            .header(CONTENT_TYPE, "application/grpc")
-            .header(TE, "trailers")
-            .body(())?;
-        Ok(Self { sender, head })
-    }
-
-    /// Sends a message and reads the whole response.
-    pub(super) async fn call(&mut self, message: &[u8]) -> Result<(), Failure> {
-        // The gRPC frame header is a compression flag (one byte) and the message length (four bytes).
-        let mut framed = BytesMut::with_capacity(5 + message.len());
-        framed.put_u8(0);
-        framed.put_u32(message.len() as u32);
-        framed.put_slice(message);
-        poll_fn(|context| self.sender.poll_ready(context)).await?;
-        let (response, mut body) = self.sender.send_request(self.head.clone(), false)?;
-        body.send_data(framed.freeze(), true)?;
-        let (head, mut body) = response.await?.into_parts();
-        while let Some(data) = body.data().await {
-            let length = data?.len();
-            body.flow_control().release_capacity(length)?;
-        }
-        // A trailers-only response carries its status in the headers.
-        let trailers = body.trailers().await?;
-        check(trailers.as_ref().unwrap_or(&head.headers))
-    }
+/// Sends a message and reads the whole response.
+pub(super) async fn call(
+    connection: &mut http2::Connection,
+    method: &str,
+    message: &[u8],
+) -> Result<(), Failure> {
+    let head = connection
+        .head(Method::POST, method.to_owned())?
+        .header(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+        .header(TE, HeaderValue::from_static("trailers"));
+    let (response, trailers) = connection.exchange(head, framed(message).into()).await?;
+    // A trailers-only response carries its status in the headers.
+    check(trailers.as_ref().unwrap_or(&response.headers))
 }
 
 fn check(headers: &HeaderMap) -> Result<(), Failure> {
@@ -106,12 +87,10 @@ mod tests {
 
     #[test]
     fn messages_match_the_protobuf_encoding() {
-        let mut put = Vec::new();
-        write_put(&mut put, b"k", &[b'v'; 300]);
+        let put = put(b"k", &[b'v'; 300]);
         assert_eq!(put[..6], [0x0a, 1, b'k', 0x12, 0xac, 0x02]);
         assert_eq!(put.len(), 6 + 300);
-        let mut range = Vec::new();
-        write_range(&mut range, b"k", true);
-        assert_eq!(range, [0x0a, 1, b'k', 0x38, 1]);
+        assert_eq!(range(b"k", true), [0x0a, 1, b'k', 0x38, 1]);
+        assert_eq!(framed(&watch(b"k")), [0, 0, 0, 0, 5, 0x0a, 3, 0x0a, 1, b'k']);
     }
 }

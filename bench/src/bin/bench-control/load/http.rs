@@ -5,7 +5,7 @@ use ruvector_cluster_security::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::Failure;
+use super::{Failure, HttpRequest};
 
 /// The initial buffer size, enough for the response about one shard or node. A longer response grows the buffer.
 const RESPONSE_BYTES: usize = 16 << 10;
@@ -13,6 +13,7 @@ const MAX_HEADERS: usize = 32;
 
 pub(super) struct Connection {
     stream: Stream,
+    request: Vec<u8>,
     response: Vec<u8>,
 }
 
@@ -24,12 +25,14 @@ impl Connection {
     }
 
     pub(super) fn over(stream: Stream) -> Self {
-        Self { stream, response: Vec::with_capacity(RESPONSE_BYTES) }
+        Self { stream, request: Vec::new(), response: Vec::with_capacity(RESPONSE_BYTES) }
     }
 
-    /// Sends an encoded request and reads the whole response.
-    pub(super) async fn call(&mut self, request: &[u8]) -> Result<(), Failure> {
-        self.stream.write_all(request).await?;
+    /// Sends a request, with a bearer token if there is one, and reads the whole response.
+    pub(super) async fn call(&mut self, request: &HttpRequest, token: Option<&str>) -> Result<(), Failure> {
+        self.request.clear();
+        encode(&mut self.request, request, token);
+        self.stream.write_all(&self.request).await?;
         self.stream.flush().await?;
         self.response.clear();
         loop {
@@ -47,6 +50,22 @@ impl Connection {
             }
         }
     }
+}
+
+fn encode(into: &mut Vec<u8>, request: &HttpRequest, token: Option<&str>) {
+    let mut write = |parts: &[&str]| parts.iter().for_each(|part| into.extend_from_slice(part.as_bytes()));
+    write(&[request.method.as_str(), " ", &request.path, " HTTP/1.1\r\nhost: localhost\r\n"]);
+    if let Some(token) = token {
+        write(&["authorization: Bearer ", token, "\r\n"]);
+    }
+    if !request.body.is_empty() {
+        write(&[
+            "content-type: application/json\r\ncontent-length: ",
+            &request.body.len().to_string(),
+            "\r\n",
+        ]);
+    }
+    write(&["\r\n", &request.body]);
 }
 
 /// Returns the status of a response, or `None` if the response is still incomplete.

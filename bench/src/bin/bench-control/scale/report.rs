@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use ruvector_cluster_bench::figures::{mib, ms, percentile, print_ratio, rounded, table};
 
-use super::requests::WATCHERS;
-use super::{Memory, Size};
+use super::{Memory, Size, WATCH};
 
 /// The heartbeat rate for which the leader's CPU use is reported: 10,000 data nodes, each sending one per second.
 const HEARTBEATS_PER_S: f64 = 10_000.0;
@@ -169,7 +168,7 @@ pub(super) fn print(empty: Memory, sizes: &[Size]) {
     table(
         &format!(
             "Scaling with 100 shards per data node, 3 copies and {} watchers. Memory is in addition to an empty cluster's: {} on the leader, {} on a follower",
-            rounded(WATCHERS as f64),
+            rounded(WATCH.watchers.count as f64),
             mib(empty.leader as f64),
             mib(empty.follower as f64)
         ),
