@@ -116,6 +116,9 @@ computing_steps() {
     # The same features as for the lints, whose dependencies it reuses.
     RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked \
         --features=ruvector-cluster-interop/rustls
+    check "export check" verify/released/test_exports.py
+    # Reuses what the documentation has compiled, and only runs rustdoc again on the released crates.
+    check exports scripts/exports.sh --features=ruvector-cluster-interop/rustls
     check packages scripts/package.sh --no-build
 }
 

@@ -3,7 +3,7 @@
 
     verify/released/freeze.py FOLDER [KNOWN.api ...] > verify/released/api/COMMIT.api
 
-FOLDER has rustdoc's JSON of the release's crates (CONTRIBUTING.md, "Release"). Lines that a KNOWN file has are left out.
+FOLDER has rustdoc's JSON of the release's crates (`scripts/exports.sh --freeze` does all this). Lines that a KNOWN file has are left out.
 The JSON must include hidden items, and the crates that the client re-exports. Their items are frozen under the client's paths.
 
 Each line of the output uses one item as a program could: it imports a path, matches an exhaustive type without a wildcard, reads
@@ -25,6 +25,8 @@ Json = Any
 CLIENT = "ruvector_cluster_client"
 # Programs reach these crates only through the client's re-exports.
 BEHIND_CLIENT = {"ruvector_cluster_data_node", "ruvector_cluster_protocol"}
+# A module of this name exports internals to verify/ and bench/, and is outside the compatibility promise.
+UNSTABLE = "unstable"
 AUTO_TRAITS = {"Send", "Sync", "Unpin"}
 # Implemented for the compiler or by a feature's derive, and not named by programs.
 UNNAMED_TRAITS = {"StructuralPartialEq", "TrivialClone", "Drop"}
@@ -91,7 +93,7 @@ class Release:
                 # The module may be private, and then has no path.
                 self.walk(crate, crate["index"][str(use["id"])], path)
                 continue
-            if str(use["id"] if use else item_id) not in crate["paths"]:
+            if str(use["id"] if use else item_id) not in crate["paths"] or (use or item)["name"] == UNSTABLE:
                 continue
             key = self.key(crate, use["id"] if use else item_id)
             inner = path if use and use["is_glob"] else f"{path}::{use['name'] if use else item['name']}"
@@ -307,8 +309,8 @@ def implementor(writer: Writer, path: str, trait: Json) -> Iterator[str]:
         elif kind == "assoc_type":
             required.append(f"type {name} = U{name};")
             parameters[f"U{name}"] = writer.bounds(inner["bounds"])
-        elif inner["value"] is None:
-            required.append(f"const {name}: {writer.type(inner['type'])} = loop {{}};")
+        else:
+            (required if inner["value"] is None else provided).append(f"const {name}: {writer.type(inner['type'])} = loop {{}};")
     declared = ", ".join(f"{name}: {bounds}".removesuffix(": ") for name, bounds in parameters.items())
     head = f"struct P<U>(U); impl<{declared}> {path} for P<({', '.join(parameters)},)> where Self: {writer.bounds(trait['bounds'])}"
     for members in [required, required + provided] if provided else [required]:
