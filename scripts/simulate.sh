@@ -61,6 +61,9 @@ any-disk-responds old-disk 100000
 adopt-before-cut split 100000
 keys-unchecked split-reads 100000
 promise-binds-one-half split-promises 100000
+condition-ignores-pending conditions 100000
+failed-condition-unconfirmed conditions-replaced 100000
+failed-condition-before-ack conditions-failover 100000
 MUTANTS
 # The simulation spends minutes on each mutant that it misses, and it misses most of those above.
 say "== simulation (the remaining mutants)"

@@ -1,8 +1,8 @@
 //! Runs replication for all copies on a data node. This module provides the tasks, queues, timers and I/O.
 //!
 //! This module makes no decisions. Each copy, including a primary, has a state machine that makes the decisions: a
-//! [`Replica`](crate::replica::Replica), which takes events and returns effects. [`Copies`] holds all copies of a node, and runs
-//! a task for each copy. The task feeds events to the copy's state machine, and executes the effects. An effect is an operation
+//! [`Replica`](crate::replica::Replica), which takes inputs and returns outputs. [`Copies`] holds all copies of a node, and runs
+//! a task for each copy. The task feeds inputs to the copy's state machine, and executes the outputs. An output is an operation
 //! on the copy's storage (a *store action*), a message to another copy, a report to the control plane, or a response.
 //!
 //! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that the same code runs on a real data node and in a
@@ -12,9 +12,9 @@
 //! [`ShardHost`](crate::agent::ShardHost).
 //!
 //! Invariants:
-//! 1. A state machine receives events one at a time, in arrival order. As an exception, the results of earlier effects take
+//! 1. A state machine receives inputs one at a time, in arrival order. As an exception, the results of earlier outputs take
 //!    priority over incoming requests. Store actions are executed in the order in which the state machine returns them.
-//! 2. Before each event, the state machine is told when the node's lease expires, unless the event is the loss of the lease.
+//! 2. Before each input that may start a request, the state machine is told when the node's lease expires.
 //! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the assignment for its shard. From
 //!    then on nothing is served under older assignments.
 //! 4. When the node's registration with the control plane (its *session*) ends, some reports to the control plane may still be in
@@ -44,7 +44,7 @@ mod store;
 mod suspects;
 mod task;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,8 +59,10 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::agent::{HostError, LeaseWatch, Reporter};
 use crate::replica::Status;
-use crate::replica::event::{Operation, Refusal, Reply};
+use crate::replica::event::Refusal;
 use crate::replica::fencing::Confirmation;
+use crate::replica::input::{ClientWrite, Input, Operation};
+use crate::replica::output::Reply;
 use crate::replica::wire::{Answer, Request, Write};
 pub use blocking::{Blocking, BlockingStore};
 pub use failing::Failing;
@@ -70,7 +72,7 @@ pub use outcome::Outcome;
 pub use outside::{Addressee, ConfirmCall, ConfirmError, Messenger, Spawn, TokioSpawn};
 pub use store::{Carried, CopySize, CopyStore, DiskAge, Halves, Idle, NodeStore, PutOff, group_of};
 pub(crate) use suspects::Suspects;
-use task::Input;
+use task::TaskInput;
 
 /// The maximum attempts of a read. An attempt fails if the primary loses its authority between reading and responding.
 const MAX_READ_TRIES: usize = 3;
@@ -137,7 +139,7 @@ impl<N: NodeStore> Copies<N> {
         Ok(copies)
     }
 
-    /// Returns the status of each replica as of its last event, ordered by shard.
+    /// Returns the status of each replica as of its last input, ordered by shard.
     pub fn statuses(&self) -> Vec<(ShardId, Status)> {
         self.all().into_iter().map(|(shard, handle)| (shard, handle.published.status())).collect()
     }
@@ -172,7 +174,7 @@ impl<N: NodeStore> Copies<N> {
             return Answer::NoCopy;
         };
         let (answer, answered) = oneshot::channel();
-        handle.send(Input::Message(task::Message { from, to, request, answer })).await;
+        handle.send(TaskInput::Message(task::Message { from, to, request, answer })).await;
         answered.await.unwrap_or(Answer::NoCopy)
     }
 
@@ -213,10 +215,10 @@ impl<N: NodeStore> Copies<N> {
         }
     }
 
-    /// See [`Replica::check_copy`](crate::replica::Replica::check_copy).
+    /// Makes the copy's state machine check whether the store has lost the copy.
     pub(crate) async fn check_copy(&self, shard: ShardId) {
         if let Some(handle) = self.get(shard) {
-            handle.send(Input::CheckCopy).await;
+            handle.send(TaskInput::Replica(Input::CheckCopy)).await;
         }
     }
 
@@ -233,31 +235,31 @@ impl<N: NodeStore> Copies<N> {
         epoch: Option<Epoch>,
         writes: Vec<Write>,
     ) -> Vec<Outcome<Position>> {
-        let Some(handle) = self.get(shard) else {
-            return writes.iter().map(|_| Outcome::nowhere()).collect();
-        };
-        let operation = |write: Write| Operation::Write { key: write.key, value: write.value };
+        let unconditional = |write: Write| ClientWrite::new(write.key, write.value);
+        self.submit_writes(shard, epoch, writes.into_iter().map(unconditional).collect()).await
+    }
+
+    /// Like [`Copies::write`], for writes that may have a condition. A write whose condition fails is done, with the position
+    /// (0, 0).
+    pub(crate) async fn submit_writes(
+        &self,
+        shard: ShardId,
+        epoch: Option<Epoch>,
+        writes: Vec<ClientWrite>,
+    ) -> Vec<Outcome<Position>> {
+        let Some(handle) = self.get(shard) else { return vec![Outcome::nowhere(); writes.len()] };
+        let has_conditions = writes.iter().any(|write| write.if_stamp.is_some());
         let replies: Vec<PendingReply> =
-            writes.into_iter().map(|write| handle.request(epoch, operation(write))).collect();
+            writes.into_iter().map(|write| handle.request(epoch, Operation::Write(write))).collect();
         let mut outcomes = Vec::with_capacity(replies.len());
         for reply in replies {
             outcomes.push(Outcome::of_write(reply.receive().await));
         }
+        // The reason may be a failed read of stamps, which the task that executes store actions does not see.
+        if has_conditions && outcomes.contains(&Outcome::Unavailable) {
+            handle.check_store();
+        }
         outcomes
-    }
-
-    /// Whether `shard` is or was assigned to this node, or has a copy here.
-    pub(crate) fn knows(&self, shard: ShardId) -> bool {
-        self.get(shard).is_some()
-    }
-
-    /// Waits until no write to `shard` is queued or in flight on this node. That includes writes whose outcome was unknown.
-    pub(crate) async fn until_no_writes(&self, shard: ShardId) {
-        let Some(handle) = self.get(shard) else { return };
-        let (done, acknowledged) = oneshot::channel();
-        handle.send(Input::Barrier(done)).await;
-        // A task that has exited writes nothing.
-        acknowledged.await.unwrap_or_default();
     }
 
     /// Runs `read` on the store of `shard`, if this node is primary. The result is returned only if the replica confirms it.
@@ -274,7 +276,7 @@ impl<N: NodeStore> Copies<N> {
                 // A read changes nothing, so its outcome is never unknown.
                 Reply::Refused(Refusal::OutcomeUnknown) => return Outcome::Unavailable,
                 Reply::Refused(refusal) => return refusal.into(),
-                Reply::Written { .. } => {
+                Reply::Written { .. } | Reply::ConditionFailed { .. } => {
                     debug_assert!(false, "a read got the reply to a write");
                     return Outcome::Unavailable;
                 }

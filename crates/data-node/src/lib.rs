@@ -46,6 +46,8 @@ pub mod security;
 mod system_memory;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+#[doc(hidden)]
+pub mod unstable;
 
 ruvector_cluster_protocol::debug_with_causes!(
     agent::AgentError,

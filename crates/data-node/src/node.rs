@@ -77,7 +77,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, AgentError, HostError, LeaseWatch};
 use crate::copies::CopySize;
-use crate::replica::wire::Write;
+use crate::replica::input::ClientWrite;
 use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
@@ -276,8 +276,7 @@ impl<S: ShardStore> DataNode<S> {
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, BatchError> {
         let begun = tokio::time::Instant::now();
-        let writes =
-            writes.into_iter().map(|(key, value)| Write { position: Position::default(), key, value });
+        let writes = writes.into_iter().map(|(key, value)| ClientWrite::new(key, value));
         let written = self.inner.gateway.write(writes.collect(), epoch).await?;
         self.inner.write_seconds.observe(begun.elapsed().as_secs_f64());
         Ok(written)
@@ -297,14 +296,14 @@ impl<S: ShardStore> DataNode<S> {
     }
 
     /// Deletes each key that still has the given stamp, which a search got from [`View::stamp`]. A key that was written since
-    /// then is left alone. Other writes to a shard wait meanwhile. A primary before version 0.1.4 ignores the condition.
+    /// then is left alone. A primary before version 0.1.4 ignores the condition.
     ///
     /// # Errors
     /// The same as for [`DataNode::try_delete`].
     pub async fn try_delete_unchanged(&self, keys: Vec<(Key, Position)>) -> Result<(), RequestError> {
-        // No write has the default position, and the gateway would take it for the absence of a condition.
+        // No write has the default position, and on the wire it means that there is no condition.
         let stamped = keys.into_iter().filter(|(_, position)| *position != Position::default());
-        let deletes = stamped.map(|(key, position)| Write { position, key, value: None });
+        let deletes = stamped.map(|(key, stamp)| ClientWrite { key, value: None, if_stamp: Some(stamp) });
         self.inner.gateway.write(deletes.collect(), None).await.map(drop).map_err(|failed| failed.error)
     }
 

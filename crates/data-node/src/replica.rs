@@ -3,10 +3,10 @@
 //! copy, including the primary and learner copies.
 //!
 //! The protocol is PacificA (Lin et al., 2008). For each epoch of a shard, the coordinator names a primary and an in-sync set.
-//! The copies handle everything else among themselves. A [`Replica`] takes events ([`event::Event`]) and returns effects
-//! ([`event::Effect`]), which its caller executes. A `Replica` does no I/O and reads no clock, so the model checker and the
-//! simulation can run the same code as a real node. docs/reference/protocol.md describes the protocol for authors of other data
-//! nodes.
+//! The copies handle everything else among themselves. A [`Replica`] has one entry point, `handle`, which takes an input
+//! (`input.rs`) and returns outputs (`output.rs`) for its caller to execute. A `Replica` does no I/O and reads no clock, so the
+//! model checker and the simulation can run the same code as a real node. Programs run it through
+//! [`Copies`](crate::copies::Copies). docs/reference/protocol.md describes the protocol for authors of other data nodes.
 //!
 //! Invariants, each depending on the earlier ones:
 //! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.
@@ -27,6 +27,8 @@
 //!    epoch.
 //! 8. A copy may lose acknowledged writes if its disk is rolled back. Once such a loss is detected, the copy neither acts as
 //!    primary nor serves requests (see the module `rollback`).
+//! 9. A conditional write gets a position only if its key's last write in the primary's log has the expected stamp. A failed
+//!    condition is a read, so invariants 4 and 5 apply to its reply (see the module `conditions`).
 //!
 //! Caveats:
 //! - The caller passes in the time, from a clock that must keep running while the machine is suspended.
@@ -37,6 +39,8 @@ mod assigned;
 mod assignment;
 mod clients;
 mod compare;
+mod compat;
+mod conditions;
 mod copy;
 pub mod cutting;
 pub mod digest;
@@ -49,10 +53,13 @@ mod fill;
 mod follow;
 mod hand_over;
 mod in_sync;
+pub(crate) mod input;
 mod lead;
 mod limits;
 pub mod memory;
 mod min_in_sync;
+mod ops;
+pub(crate) mod output;
 mod pace;
 mod payload;
 mod peer;
@@ -72,12 +79,14 @@ use serde::{Deserialize, Serialize};
 use assignment::CurrentAssignment;
 pub(crate) use clients::ReadPermit;
 use copy::CopyState;
-use event::{Effect, Event, Reply};
+use input::Input;
 use lead::Lead;
 pub use limits::Limits;
+use ops::{Op, Then};
+use output::{Output, Reply};
 use pace::Pace;
-use store::{StoreAction, StoreResult, StoreState};
-use wire::{Alignment, Answer, OwnRange, Request};
+use store::{StoreAction, StoreState};
+use wire::Request;
 
 /// A key, such as a vector's id.
 pub type Key = Arc<str>;
@@ -99,95 +108,43 @@ numbers! {
     Ticket,
     /// A request to another copy, numbered by the replica.
     CallId,
-    /// A store action, numbered by the replica.
+    /// A store action or a read of stamps, numbered by the replica.
     OpId,
     /// A report, numbered by the replica.
     ReportId
 }
 
-/// The continuation to run once a store action is durable.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Then {
-    Nothing,
-    /// Start leading this epoch, which is now adopted.
-    Lead {
-        epoch: Epoch,
-        /// The previously adopted epoch.
-        before: Epoch,
-    },
-    /// Align a peer, using the entries that were read.
-    Align {
-        node: NodeId,
-        expect: Position,
-        common: Position,
-        /// The number of keys requested.
-        keys: usize,
-    },
-    /// Respond to a chunk request with the range that was read, or with its difference from the requester's range.
-    GiveChunk {
-        ticket: Ticket,
-        epoch: Epoch,
-        have: Option<Box<OwnRange>>,
-    },
-    /// Compare the range that was read from the local copy with the source.
-    CompareOwn,
-    RangeFilled,
-}
-
-impl Then {
-    /// Returns the ticket of the chunk request that waits for the action, if any.
-    fn chunk_request(&self) -> Option<Ticket> {
-        match self {
-            Self::GiveChunk { ticket, .. } => Some(*ticket),
-            Self::Nothing | Self::Lead { .. } | Self::Align { .. } | Self::CompareOwn | Self::RangeFilled => {
-                None
-            }
-        }
-    }
-}
-
-/// A store action in flight.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Op {
-    id: OpId,
-    /// The copy's last position after the action.
-    last: Position,
-    then: Then,
-    /// Responses to send once the action is durable.
-    answers: Vec<(Ticket, Answer)>,
-}
-
-/// The effects of a step, and the counter that numbers them.
+/// The outputs of a step, and the counter that numbers them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Out {
-    effects: Vec<Effect>,
-    counted: u64,
+    outputs: Vec<Output>,
+    last_id: u64,
     now_ms: u64,
 }
 
 impl Out {
     fn next(&mut self) -> u64 {
-        self.counted += 1;
-        self.counted
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn push(&mut self, effect: Effect) {
-        self.effects.push(effect);
+    fn push(&mut self, output: Output) {
+        self.outputs.push(output);
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        self.push(Effect::Reply { ticket, reply });
+        self.push(Output::Reply { ticket, reply });
     }
 
     fn send(&mut self, to: NodeAddr, request: Request) -> CallId {
         let call = CallId(self.next());
-        self.push(Effect::Send { call, to, request });
+        self.push(Output::Send { call, to, request });
         call
     }
 
     fn report(&mut self, body: Report) -> ReportId {
         let report = ReportId(self.next());
-        self.push(Effect::Report { report, body });
+        self.push(Output::Report { report, body });
         report
     }
 }
@@ -229,7 +186,7 @@ pub struct Replica {
     /// The lease expiry for this shard, frozen while the primary role is handed over.
     frozen_until_ms: Option<u64>,
     /// The node is about to end its lease, and starts no request until then.
-    finishes: bool,
+    is_finishing: bool,
     /// `None` if only the lease fences the primary.
     fencing: Option<fencing::Fencing>,
     lead: Option<Lead>,
@@ -261,7 +218,7 @@ impl Replica {
             health: failing::Health::default(),
             granted_until_ms: 0,
             frozen_until_ms: None,
-            finishes: false,
+            is_finishing: false,
             fencing: None,
             lead: None,
             fill: None,
@@ -276,40 +233,60 @@ impl Replica {
         replica
     }
 
-    /// Processes an event and returns its effects, in order. `now_ms` must be monotonic.
-    pub fn step(&mut self, now_ms: u64, event: Event) -> Vec<Effect> {
+    /// Processes an input and returns its outputs, in order. `now_ms` must be monotonic.
+    pub(crate) fn handle(&mut self, now_ms: u64, input: Input) -> Vec<Output> {
         self.out.now_ms = self.out.now_ms.max(now_ms);
-        match event {
-            Event::Assigned(assignment) => self.on_assigned(*assignment),
-            Event::Unassigned => self.on_unassigned(),
-            Event::LeaseUntil(until_ms) => self.granted_until_ms = self.granted_until_ms.max(until_ms),
-            Event::LeaseLost => {
-                self.granted_until_ms = 0;
-                self.frozen_until_ms = self.frozen_until_ms.map(|_| 0);
-                self.finishes = false;
-            }
-            Event::Client { ticket, epoch, operation } => self.on_client(ticket, epoch, operation),
-            Event::ClientGone(ticket) => self.on_client_gone(ticket),
-            Event::Request { ticket, request, .. } => self.on_request(ticket, request),
-            Event::Answer { call, answer } => self.on_answer(call, answer),
-            Event::CallFailed(call) => self.on_call_failed(call),
-            Event::Stored { op, result } => self.on_stored(op, result),
-            Event::Reported { report, outcome } => self.on_reported(report, &outcome),
-            Event::Tick => {}
+        let is_passive = input.is_passive();
+        match input {
+            Input::Tick => {}
+            Input::Assigned { assignment, cuts } => self.on_assigned_with_cuts(*assignment, cuts),
+            Input::Unassigned => self.on_unassigned(),
+            Input::LeaseUntil(until_ms) => self.granted_until_ms = self.granted_until_ms.max(until_ms),
+            Input::LeaseLost => self.on_lease_lost(),
+            Input::Finish => self.is_finishing = true,
+            Input::WithoutQuorum(setting) => self.on_without_quorum(setting),
+            Input::MinInSync(copies) => self.min_in_sync = copies,
+            Input::Checkpoint(checkpoint) => self.on_checkpoint(checkpoint),
+            Input::RolledBack => self.mark_rolled_back(),
+            Input::Reported { report, outcome } => self.on_reported(report, &outcome),
+            Input::Client { ticket, epoch, operation } => self.on_client(ticket, epoch, operation),
+            Input::ClientGone(ticket) => self.on_client_gone(ticket),
+            Input::Request { ticket, request, .. } => self.on_request(ticket, request),
+            Input::Answer { call, answer } => self.on_answer(call, answer),
+            Input::CallFailed(call) => self.on_call_failed(call),
+            Input::Confirm { from, epoch } => self.on_confirm(from, epoch),
+            Input::Confirmed { call, result } => self.on_confirmed(call, result),
+            Input::Suspected(nodes) => self.on_suspected(nodes),
+            Input::Lossy(nodes) => self.on_lossy(nodes),
+            Input::Stored { op, result } => self.on_stored(op, result),
+            Input::StampsRead { op, stamps } => self.on_stamps_read(op, stamps),
+            Input::StoreFails => self.on_store_fails(),
+            Input::StoreWorks => self.on_store_works(),
+            Input::CutsFound(cuts) => self.on_cuts_found(cuts),
+            Input::StoreFound(found) => self.on_store_found(found),
+            Input::CheckCopy => self.check_copy(),
+            Input::CutSeen(epoch) => self.on_cut_seen(epoch),
+            Input::CloseFor { cut, assigned } => self.begin_closing(cut, assigned),
+            Input::CutMade(cut) => self.on_cut_made(cut),
+            Input::Inherit(inherited) => self.on_inherit(inherited.0, inherited.1),
         }
-        self.advance();
-        std::mem::take(&mut self.out.effects)
+        if !is_passive {
+            self.advance();
+        }
+        std::mem::take(&mut self.out.outputs)
     }
 
-    /// Whether a value that was read after a [`Reply::ReadAt`] with `epoch` may be returned to the client at `now_ms`.
+    fn on_lease_lost(&mut self) {
+        self.granted_until_ms = 0;
+        // During a hand-over the expiry stays frozen, so that the next session's lease can't revive the primary.
+        self.frozen_until_ms = self.frozen_until_ms.map(|_| 0);
+        self.is_finishing = false;
+    }
+
+    /// Whether a value that was read after the reply `ReadAt` with `epoch` may be returned to the client at `now_ms`.
     pub fn confirms_read(&self, epoch: Epoch, now_ms: u64) -> bool {
         let led = self.lead.as_ref().is_some_and(|lead| lead.epoch == epoch);
         led && self.has_authority() && self.may_serve(now_ms)
-    }
-
-    /// Prepares for the node to end its lease. Until then, new requests wait and only those in flight complete.
-    pub fn finish(&mut self) {
-        self.finishes = true;
     }
 
     /// Whether a client is waiting for a write in flight.
@@ -346,17 +323,18 @@ impl Replica {
     fn serves_until_ms(&self) -> u64 {
         match self.fencing.as_ref().map(|fencing| fencing.without_quorum) {
             Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 => u64::MAX,
+            // The copies fence this primary, so a hand-over need not freeze its lease.
             Some(_) => self.granted_until_ms,
             None => self.frozen_until_ms.unwrap_or(self.granted_until_ms),
         }
     }
 
-    /// Makes all the progress that the last event may have enabled.
+    /// Makes all the progress that the last input may have enabled.
     fn advance(&mut self) {
         self.update_fencing();
         self.send_delayed_answers();
         self.hand_over();
-        self.answer_writes();
+        self.acknowledge_writes();
         self.close_if_due();
         let now_ms = self.out.now_ms;
         // Without the control cluster, a proposal would stay undecided. Its members would stay required, and it would be outdated when
@@ -370,6 +348,7 @@ impl Replica {
                 [].into()
             };
         }
+        // Requests start before the steps below, so that a new write is forwarded in this step.
         let reads = self.release_held();
         self.request_confirmations(reads);
         if may_propose {
@@ -394,6 +373,7 @@ impl Replica {
 
     fn pump_peers(&mut self) {
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
+        // A primary that yields must not align or refill the copy whose longer log it wants to preserve.
         if lead.yielding.to.is_some() {
             return;
         }
@@ -407,70 +387,12 @@ impl Replica {
             let request = lead.next_request(&node, copy, now_ms, &self.limits);
             if let (Some(request), Some(peer)) = (request, lead.peers.get_mut(&node)) {
                 let (bytes, required) = (request.size_bytes(), lead.in_sync.requires(&node));
+                // These requests change the peer's log, so its later responses are no evidence for yielding.
                 if matches!(request, Request::Align { .. } | Request::Open { .. }) {
                     lead.yielding.altered.insert(node.clone());
                 }
                 let call = self.out.send(peer.at.clone(), request);
                 peer.sent(call, now_ms, bytes, required);
-            }
-        }
-    }
-
-    /// Emits a store action, and applies it to the in-memory state of the copy.
-    fn store(&mut self, action: StoreAction, then: Then) -> OpId {
-        match (&action, &mut self.copy) {
-            (StoreAction::Create, copy) => *copy = Some(CopyState::empty()),
-            (StoreAction::Delete, copy) => *copy = None,
-            (action, Some(copy)) => copy.apply(action),
-            (_, None) => {}
-        }
-        let last = self.copy.as_ref().map_or(Position::default(), CopyState::last);
-        let id = OpId(self.out.next());
-        self.ops.push_back(Op { id, last, then, answers: Vec::new() });
-        self.out.push(Effect::Store { op: id, action });
-        id
-    }
-
-    fn on_stored(&mut self, id: OpId, result: StoreResult) {
-        let Some(op) = self.ops.pop_front_if(|op| op.id == id) else { return };
-        if result == StoreResult::Failed {
-            self.ops.push_front(op);
-            return self.on_copy_lost();
-        }
-        if let Some(copy) = &mut self.copy {
-            copy.durable = op.last;
-        }
-        for (ticket, answer) in op.answers {
-            self.out.push(Effect::Answer { ticket, answer });
-        }
-        match (op.then, result) {
-            (Then::Lead { epoch, before }, _) => self.on_adopted(epoch, before),
-            (Then::Align { node, expect, common, keys }, StoreResult::Writes(writes)) => {
-                let is_whole = writes.len() == keys;
-                let alignment = Alignment { expect, common, tail: Vec::new(), writes, last: op.last };
-                self.align_peer(id, &node, alignment, is_whole);
-            }
-            (Then::GiveChunk { ticket, epoch, have }, StoreResult::Chunk(chunk)) => {
-                let answer = compare::answer(epoch, have.as_deref(), chunk);
-                self.out.push(Effect::Answer { ticket, answer });
-            }
-            (Then::CompareOwn, StoreResult::Chunk(chunk)) => self.on_own_read(id, chunk),
-            (Then::RangeFilled, _) => self.on_range_filled(id),
-            (Then::Nothing | Then::Align { .. } | Then::GiveChunk { .. } | Then::CompareOwn, _) => {}
-        }
-    }
-
-    /// Handles a permanent store failure. The copy is treated and reported as lost.
-    fn on_copy_lost(&mut self) {
-        self.step_down();
-        self.lost_upto = self.known_epoch();
-        self.copy = None;
-        self.fill = None;
-        self.forget_checkpoint();
-        for op in std::mem::take(&mut self.ops) {
-            let chunk = op.then.chunk_request();
-            for ticket in op.answers.into_iter().map(|(ticket, _)| ticket).chain(chunk) {
-                self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
             }
         }
     }

@@ -125,6 +125,12 @@ mutants! {
     RestoreForgetsCuts = "restore-forgets-cuts",
     /// A promise that a copy made before a cut does not bind the split-off half.
     PromiseBindsOneHalf = "promise-binds-one-half",
+    /// A write's condition is compared with the store, although its key has a write in flight.
+    ConditionIgnoresPending = "condition-ignores-pending",
+    /// A failed condition is reported without a confirmation of the primary's epoch.
+    FailedConditionUnconfirmed = "failed-condition-unconfirmed",
+    /// A failed condition is reported before the write that made it fail is acknowledged.
+    FailedConditionBeforeAck = "failed-condition-before-ack",
 }
 
 impl Mutant {

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
+use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 
 use crate::copy::CopyId;
 use crate::ghost::Rule;
@@ -33,6 +33,10 @@ pub enum Action {
     Repeat(usize),
     /// A client writes a key at a copy.
     Write(CopyId, Key),
+    /// A client writes a key at a copy, on the condition that the key has this stamp.
+    WriteIf(CopyId, Key, Position),
+    /// A copy's oldest read of stamps takes its next step.
+    ReadStamps(CopyId),
     /// A client reads a key at a copy.
     Read(CopyId, Key),
     /// A data node crashes. The flag is whether its store's queued actions reach the disk.
@@ -94,7 +98,7 @@ pub enum SplitAction {
 impl World {
     /// Appends the enabled actions, in a fixed order.
     pub(crate) fn actions(&self, actions: &mut Vec<Action>) {
-        if self.ghost.broken.is_some() {
+        if self.ghost.violation.is_some() {
             return;
         }
         self.message_actions(actions);
@@ -121,8 +125,8 @@ impl World {
     }
 
     fn message_actions(&self, actions: &mut Vec<Action>) {
-        for (place, message) in self.net.iter().enumerate() {
-            if self.net[..place].contains(message) {
+        for (index, message) in self.net.iter().enumerate() {
+            if self.net[..index].contains(message) {
                 continue;
             }
             let is_cut = match **message {
@@ -132,14 +136,14 @@ impl World {
                 Message::Confirm { .. } | Message::Confirmed { .. } => false,
             };
             if !is_cut {
-                actions.push(Action::Deliver(place));
+                actions.push(Action::Deliver(index));
             }
             if self.left.losses > 0 {
-                actions.push(Action::Lose(place));
+                actions.push(Action::Lose(index));
             }
             let may_repeat = matches!(**message, Message::Report { .. } | Message::Request(_));
             if may_repeat && !is_cut && self.left.repeats > 0 {
-                actions.push(Action::Repeat(place));
+                actions.push(Action::Repeat(index));
             }
         }
     }
@@ -159,6 +163,9 @@ impl World {
             return;
         }
         actions.extend(self.copies_on(at).filter(|id| !self[*id].queue.is_empty()).map(Action::Store));
+        actions.extend(
+            self.copies_on(at).filter(|id| !self[*id].stamp_reads.is_empty()).map(Action::ReadStamps),
+        );
         if !self.at_once.installs && self.may_install(at) {
             actions.push(Action::Install(at));
         }
@@ -169,6 +176,11 @@ impl World {
             for key in self.keys().filter(|key| self.ever_had(id.shard, *key)) {
                 actions.extend((self.left.writes > 0).then_some(Action::Write(id, key)));
                 actions.extend((self.left.reads > 0).then_some(Action::Read(id, key)));
+                if self.left.conditional_writes > 0 {
+                    actions.extend(
+                        self.known_stamps(key).into_iter().map(|stamp| Action::WriteIf(id, key, stamp)),
+                    );
+                }
             }
         }
         if self.left.crashes > 0 {
@@ -256,7 +268,7 @@ impl World {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
             let mut next = self.clone();
-            next.ghost.broke(Rule::StateHolds, text.unwrap_or_else(|| "it panics".to_owned()));
+            next.ghost.violate(Rule::StateHolds, text.unwrap_or_else(|| "it panics".to_owned()));
             Some(next)
         })
     }
@@ -272,21 +284,26 @@ impl World {
             Action::Store(at) => return self.carry_out_store(at),
             Action::Decide => return self.decide(),
             Action::Commit => return self.propose_next(),
-            Action::Deliver(place) => self.deliver_at(place),
-            Action::Lose(place) => {
+            Action::Deliver(index) => self.deliver_at(index),
+            Action::Lose(index) => {
                 self.left.losses -= 1;
-                let message = self.net.remove(place);
+                let message = self.net.remove(index);
                 self.lose(&message);
             }
-            Action::Repeat(place) => {
+            Action::Repeat(index) => {
                 self.left.repeats -= 1;
-                let message = Arc::clone(&self.net[place]);
+                let message = Arc::clone(&self.net[index]);
                 self.deliver(&message);
             }
             Action::Write(at, key) => {
                 self.left.writes -= 1;
                 self.write(at, key, format!("w{}", self.left.writes));
             }
+            Action::WriteIf(at, key, stamp) => {
+                self.left.conditional_writes -= 1;
+                self.write_if(at, key, format!("c{}", self.left.conditional_writes), stamp);
+            }
+            Action::ReadStamps(at) => return self.continue_stamp_read(at),
             Action::Read(at, key) => {
                 self.left.reads -= 1;
                 self.read(at, key);

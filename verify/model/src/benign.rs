@@ -15,7 +15,7 @@ pub(crate) const MAX_TICKS: usize = 40;
 
 impl World {
     /// Heals all faults, and runs every step that does not need time to pass.
-    pub(crate) fn calm(&mut self) {
+    pub(crate) fn heal_all(&mut self) {
         self.heal_data_nodes();
         if self.is_outage {
             self.end_outage();
@@ -43,10 +43,10 @@ impl World {
     }
 
     /// Checks liveness: if there are no more faults, each key is eventually served, and no hand-over or cut stays unfinished.
-    pub(crate) fn can_do_good(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         let mut world = self.clone();
         world.whole = true;
-        world.calm();
+        world.heal_all();
         let mut unserved: Vec<Key> = self.keys().collect();
         for _ in 0..MAX_TICKS {
             let is_handing_over =
@@ -55,10 +55,10 @@ impl World {
                 unserved.retain(|key| !world.primary_of(*key).is_some_and(|at| world.serves(at, *key)));
             }
             if unserved.is_empty() {
-                return world.ghost.broken.is_none();
+                return world.ghost.violation.is_none();
             }
             world.tick();
-            world.calm();
+            world.heal_all();
         }
         unserved.into_iter().all(|key| world.has_lost_all_stores(key))
     }

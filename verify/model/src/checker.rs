@@ -7,11 +7,11 @@ use crate::ghost::Rule;
 use crate::scenario::Scenario;
 use crate::world::World;
 
-const GOOD: &str = "without further faults, each key is served again, and hand-overs and cuts end";
-const GOOD_IN_OUTAGE: &str = "the shard keeps serving if the control cluster never returns";
+const LIVE: &str = "without further faults, each key is served again, and hand-overs and cuts end";
+const LIVE_IN_OUTAGE: &str = "the shard keeps serving if the control cluster never returns";
 
 /// The names of the liveness properties.
-pub(crate) const LIVENESS: [&str; 2] = [GOOD, GOOD_IN_OUTAGE];
+pub(crate) const LIVENESS: [&str; 2] = [LIVE, LIVE_IN_OUTAGE];
 
 /// The state space of one scenario.
 pub struct Space {
@@ -23,18 +23,18 @@ impl Space {
     /// Builds a scenario's state space. Returns `None` if an initial state can't be reached, which is itself a bug.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Option<Self> {
-        let begin = scenario.builds.combinations().map(|fenced| World::begin_of(scenario, fenced).ok());
+        let begin = scenario.builds.combinations().map(|fenced| World::initial(scenario, fenced).ok());
         Some(Self { scenario: *scenario, begin: begin.collect::<Option<_>>()? })
     }
 
     /// Whether this state is sampled for the liveness checks.
-    fn is_asked(&self, world: &World) -> bool {
-        world.ghost.broken.is_none() && world.fingerprint().is_multiple_of(self.scenario.good_every.max(1))
+    fn is_sampled(&self, world: &World) -> bool {
+        world.ghost.violation.is_none() && world.fingerprint().is_multiple_of(self.scenario.good_every.max(1))
     }
 }
 
-fn keeps(world: &World, rule: Rule) -> bool {
-    world.ghost.broken.as_ref().is_none_or(|broken| broken.rule != rule)
+fn holds(world: &World, rule: Rule) -> bool {
+    world.ghost.violation.as_ref().is_none_or(|violation| violation.rule != rule)
 }
 
 impl Model for Space {
@@ -58,51 +58,57 @@ impl Model for Space {
         vec![
             always(
                 "one primary serves in each epoch, and none serves a request that began after a newer one served",
-                |_, world| keeps(world, Rule::OnePrimary),
+                |_, world| holds(world, Rule::OnePrimary),
             ),
             always("no read is stale, and no write that was acknowledged or read is lost", |_, world| {
-                keeps(world, Rule::NothingVanishes)
+                holds(world, Rule::NothingIsLost)
             }),
             always("each in-sync copy is full and has all that was acknowledged or read", |_, world| {
-                keeps(world, Rule::InSyncHasAll)
+                holds(world, Rule::InSyncHasAll)
             }),
             always("a primary was in sync when it was promoted", |_, world| {
-                keeps(world, Rule::PromotedInSync)
+                holds(world, Rule::PromotedInSync)
             }),
             always("a failover replaces only a primary that is down or fenced", |_, world| {
-                keeps(world, Rule::FailedOverWhenDownOrFenced)
+                holds(world, Rule::FailedOverWhenDownOrFenced)
             }),
             always("with the setting `stop`, a primary serves only while it has a lease", |_, world| {
-                keeps(world, Rule::StopsWithoutLease)
+                holds(world, Rule::StopsWithoutLease)
             }),
             always("an accepted in-sync set names its members' current incarnations", |_, world| {
-                keeps(world, Rule::MembersAreCurrent)
+                holds(world, Rule::MembersAreCurrent)
             }),
             always("a primary persists its epoch before it serves", |_, world| {
-                keeps(world, Rule::EpochStored)
+                holds(world, Rule::EpochStored)
             }),
             always("an acknowledged write is on min_in_sync disks", |_, world| {
-                keeps(world, Rule::EnoughCopies)
+                holds(world, Rule::EnoughCopies)
             }),
-            always("the last in-sync copy is not given up", |_, world| keeps(world, Rule::LastCopyStays)),
+            always("the last in-sync copy is not given up", |_, world| holds(world, Rule::LastCopyStays)),
             always("the replicated state's invariants hold, and nothing panics", |_, world| {
-                keeps(world, Rule::StateHolds)
+                holds(world, Rule::StateHolds)
             }),
             always("a command that is repeated changes nothing", |_, world| {
-                keeps(world, Rule::RepeatsChangeNothing)
+                holds(world, Rule::RepeatsChangeNothing)
             }),
             always("each key has one shard, and no copy stores another shard's key", |_, world| {
-                keeps(world, Rule::OneShardPerKey)
+                holds(world, Rule::OneShardPerKey)
             }),
             always("a copy makes its shard's cuts in order, before it adopts a later epoch", |_, world| {
-                keeps(world, Rule::CutsBeforeEpoch)
+                holds(world, Rule::CutsBeforeEpoch)
             }),
             always("without faults, a split fails no request and drops no copy", |_, world| {
-                keeps(world, Rule::SplitFailsNothing)
+                holds(world, Rule::SplitFailsNothing)
             }),
-            always(GOOD, |space, world| !space.is_asked(world) || world.can_do_good()),
-            always(GOOD_IN_OUTAGE, |space, world| {
-                !world.is_outage || !space.is_asked(world) || world.can_serve_in_outage()
+            always("a conditional write directly follows the write that it expected", |_, world| {
+                holds(world, Rule::ConditionHeld)
+            }),
+            always("a condition fails only if its key has another stamp", |_, world| {
+                holds(world, Rule::FailureJustified)
+            }),
+            always(LIVE, |space, world| !space.is_sampled(world) || world.is_live()),
+            always(LIVE_IN_OUTAGE, |space, world| {
+                !world.is_outage || !space.is_sampled(world) || world.can_serve_in_outage()
             }),
         ]
     }

@@ -97,7 +97,7 @@ impl Control {
             let mut again = self.metadata.clone();
             apply(&mut again, self.index + 1, now_ms, &envelope);
             if !is_same(&self.metadata, &again) {
-                ghost.broke(
+                ghost.violate(
                     Rule::RepeatsChangeNothing,
                     format!("applying {:?} a second time has an effect", envelope.command),
                 );
@@ -116,7 +116,7 @@ impl Control {
 
     fn check_state(&self, ghost: &mut Ghost) {
         if let Some(violation) = check(&self.metadata).first() {
-            ghost.broke(Rule::StateHolds, violation.to_string());
+            ghost.violate(Rule::StateHolds, violation.to_string());
         }
     }
 
@@ -146,8 +146,10 @@ impl Control {
         let mut again = self.metadata.clone();
         apply_entry(&mut again, self.index + 1, now_ms, &entry);
         if !is_same(&self.metadata, &again) {
-            ghost
-                .broke(Rule::RepeatsChangeNothing, format!("applying {entry:?} a second time has an effect"));
+            ghost.violate(
+                Rule::RepeatsChangeNothing,
+                format!("applying {entry:?} a second time has an effect"),
+            );
         }
         self.check_state(ghost);
     }
@@ -209,7 +211,7 @@ fn is_yield(command: &Command) -> bool {
 fn check_promotion(was: &ShardRow, now: &ShardRow, ghost: &mut Ghost) {
     let is_named = now.primary != was.primary && was.primary.is_some() && !was.founding;
     if is_named && now.primary.as_ref().is_some_and(|primary| !was.in_sync.contains(primary)) {
-        ghost.broke(Rule::PromotedInSync, format!("{:?} leads, of {:?} in sync", now.primary, was.in_sync));
+        ghost.violate(Rule::PromotedInSync, format!("{:?} leads, of {:?} in sync", now.primary, was.in_sync));
     }
 }
 
@@ -227,7 +229,7 @@ fn check_failover(
     let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !before.is_fenced_by_copies(primary);
     if fails_over && was.primary.as_ref().is_some_and(may_hold_lease) && was.primary != now.primary {
         let how = format!("{:?} is alive and not fenced by copies, but {command:?} replaced it", was.primary);
-        ghost.broke(Rule::FailedOverWhenDownOrFenced, how);
+        ghost.violate(Rule::FailedOverWhenDownOrFenced, how);
     }
 }
 

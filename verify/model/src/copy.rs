@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ruvector_cluster_data_node::replica::memory::MemoryCopy;
 use ruvector_cluster_data_node::replica::store::StoreAction;
-use ruvector_cluster_data_node::replica::{OpId, Replica, Ticket, Value};
+use ruvector_cluster_data_node::replica::{self, OpId, Replica, Ticket, Value};
 use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, HeldShard, Role};
 
 use crate::ghost::{Began, Seen};
@@ -41,6 +41,7 @@ pub(crate) enum Waiter {
     Client {
         key: Key,
         value: Option<Value>,
+        if_stamp: Option<Position>,
         began: Began,
     },
 }
@@ -53,6 +54,16 @@ pub(crate) struct Reading {
     pub(crate) began: Began,
     /// `None` until the store has been read.
     pub(crate) found: Option<Seen>,
+}
+
+/// A replica's read of stamps, whose result it has not received yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct StampRead {
+    pub(crate) op: OpId,
+    pub(crate) keys: Vec<replica::Key>,
+    /// Whether the disk has been read.
+    pub(crate) is_done: bool,
+    pub(crate) stamps: Option<Vec<Option<Position>>>,
 }
 
 /// An assignment, with its shard's cuts.
@@ -83,6 +94,7 @@ pub struct LocalCopy {
     pub(crate) awaiting_cut: Vec<(PeerRequest, u64)>,
     pub(crate) waiters: BTreeMap<Ticket, Waiter>,
     pub(crate) readings: Vec<Reading>,
+    pub(crate) stamp_reads: Vec<StampRead>,
     last_ticket: u64,
 }
 

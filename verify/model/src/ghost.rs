@@ -1,6 +1,6 @@
 //! Ghost state: what an omniscient observer has recorded, and the safety properties over it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
@@ -12,7 +12,7 @@ use crate::key::Key;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rule {
     OnePrimary,
-    NothingVanishes,
+    NothingIsLost,
     InSyncHasAll,
     EnoughCopies,
     PromotedInSync,
@@ -26,11 +26,13 @@ pub(crate) enum Rule {
     OneShardPerKey,
     CutsBeforeEpoch,
     SplitFailsNothing,
+    ConditionHeld,
+    FailureJustified,
 }
 
 /// A violated property, with a description of the violation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Broken {
+pub(crate) struct Violation {
     pub(crate) rule: Rule,
     pub(crate) how: String,
 }
@@ -57,6 +59,10 @@ pub(crate) struct Began {
 pub(crate) struct History {
     /// The newest value that was acknowledged or read.
     pub(crate) seen: Seen,
+    /// The stamp of the first write, which precedes the exploration.
+    pub(crate) first_stamp: Position,
+    /// The conditions of the acknowledged conditional writes.
+    pub(crate) met_conditions: BTreeSet<Position>,
     /// Each epoch under which a request was served, with the copy that served it.
     pub(crate) answered: BTreeMap<Epoch, CopyId>,
 }
@@ -71,12 +77,12 @@ pub(crate) struct Ghost {
     /// Whether the shard has ever been initialized.
     pub(crate) opened: bool,
     /// The first violation.
-    pub(crate) broken: Option<Broken>,
+    pub(crate) violation: Option<Violation>,
 }
 
 impl Ghost {
-    pub(crate) fn broke(&mut self, rule: Rule, how: impl Into<String>) {
-        self.broken.get_or_insert_with(|| Broken { rule, how: how.into() });
+    pub(crate) fn violate(&mut self, rule: Rule, how: impl Into<String>) {
+        self.violation.get_or_insert_with(|| Violation { rule, how: how.into() });
     }
 
     /// Returns the highest epoch under which the key was served, or 0.
@@ -86,13 +92,13 @@ impl Ghost {
 
     /// Records that the copy `at` served `key` under `epoch`. No other copy may serve under that epoch, and the epoch must not
     /// be below `floor`.
-    pub(crate) fn answered_under(&mut self, key: Key, epoch: Epoch, at: CopyId, floor: Epoch) {
+    pub(crate) fn served_under(&mut self, key: Key, epoch: Epoch, at: CopyId, floor: Epoch) {
         let by = *self.keys[key.0].answered.entry(epoch).or_insert(at);
         if epoch < floor {
             let how = format!("{at:?} serves {key:?} at epoch {epoch}, after a node served at epoch {floor}");
-            self.broke(Rule::OnePrimary, how);
+            self.violate(Rule::OnePrimary, how);
         } else if by != at {
-            self.broke(Rule::OnePrimary, format!("{by:?} and {at:?} both serve {key:?} at epoch {epoch}"));
+            self.violate(Rule::OnePrimary, format!("{by:?} and {at:?} both serve {key:?} at epoch {epoch}"));
         }
     }
 
@@ -100,9 +106,9 @@ impl Ghost {
     pub(crate) fn wrote(&mut self, key: Key, began: Position, seen: Seen) {
         if seen.position <= began {
             let how = format!("a write at {:?} comes before what was seen at {began:?}", seen.position);
-            self.broke(Rule::NothingVanishes, how);
+            self.violate(Rule::NothingIsLost, how);
         }
-        self.sees(key, seen);
+        self.observe(key, seen);
     }
 
     /// Records a read. `began` is the newest position that had been observed when it was called.
@@ -110,14 +116,18 @@ impl Ghost {
         if seen.position < began {
             let how =
                 format!("a read of {key:?} finds {:?}, although {began:?} had been seen", seen.position);
-            self.broke(Rule::NothingVanishes, how);
+            self.violate(Rule::NothingIsLost, how);
         }
-        self.sees(key, seen);
+        self.observe(key, seen);
     }
 
-    fn sees(&mut self, key: Key, seen: Seen) {
-        if seen.position > self.keys[key.0].seen.position {
-            self.keys[key.0].seen = seen;
+    fn observe(&mut self, key: Key, seen: Seen) {
+        let history = &mut self.keys[key.0];
+        if history.first_stamp == Position::default() {
+            history.first_stamp = seen.position;
+        }
+        if seen.position > history.seen.position {
+            history.seen = seen;
         }
     }
 }

@@ -19,6 +19,8 @@
 //!   served in an older one. A released build does not even finish an earlier request.
 //! - No read is stale, and no write is lost once it was acknowledged or read.
 //! - A write is on at least `min_in_sync` disks when it is acknowledged.
+//! - A conditional write directly follows the write that it expected, so two with the same condition never both succeed. A
+//!   condition fails only if the key has another stamp, and that counts as a read.
 //! - A failover replaces only a primary that is down or fenced.
 //! - With the setting `stop`, a primary serves only while it has a lease.
 //! - A primary persists its epoch before serving.

@@ -19,24 +19,24 @@ impl World {
     ///
     /// # Errors
     /// The last state reached, if the prefix can't be completed.
-    pub(crate) fn begin_of(scenario: &Scenario, fenced: [bool; NODES]) -> Result<Self, Box<Self>> {
+    pub(crate) fn initial(scenario: &Scenario, fenced: [bool; NODES]) -> Result<Self, Box<Self>> {
         let mut world = Self::new(scenario, fenced);
-        let came = catch_unwind(AssertUnwindSafe(|| world.come_to_begin(scenario)));
+        let came = catch_unwind(AssertUnwindSafe(|| world.run_prefix(scenario)));
         if came.is_err() {
-            world.ghost.broke(Rule::StateHolds, "it panics before the exploration begins");
+            world.ghost.violate(Rule::StateHolds, "it panics before the exploration begins");
         }
         world.at_once = scenario.at_once;
         world.whole = scenario.whole;
         world.left = scenario.bounds;
         world.is_fault_free_split = scenario.is_fault_free_split();
-        let is_there = matches!(came, Ok(Some(()))) || world.ghost.broken.is_some();
+        let is_there = matches!(came, Ok(Some(()))) || world.ghost.violation.is_some();
         if is_there { Ok(world) } else { Err(Box::new(world)) }
     }
 
-    fn come_to_begin(&mut self, scenario: &Scenario) -> Option<()> {
+    fn run_prefix(&mut self, scenario: &Scenario) -> Option<()> {
         let world = self;
         for _ in 0..MAX_TICKS {
-            world.calm();
+            world.heal_all();
             if world.leader_of_shard().is_some() && world.ghost.opened {
                 break;
             }
@@ -54,7 +54,7 @@ impl World {
         world.at_once = scenario.at_once;
         world.whole = scenario.whole;
         for step in scenario.prefix {
-            world.come_to(*step)?;
+            world.run_prefix_step(*step)?;
         }
         Some(())
     }
@@ -72,9 +72,9 @@ impl World {
     }
 
     /// Delivers the first message that matches.
-    fn deliver_first(&mut self, is_meant: impl Fn(&Message) -> bool) -> Option<()> {
-        let place = self.net.iter().position(|message| is_meant(message))?;
-        self.deliver_at(place);
+    fn deliver_first(&mut self, is_match: impl Fn(&Message) -> bool) -> Option<()> {
+        let index = self.net.iter().position(|message| is_match(message))?;
+        self.deliver_at(index);
         self.settle();
         Some(())
     }
@@ -95,8 +95,8 @@ impl World {
         };
         while self.deliver_first(is_adopt).is_some() {}
         // Reject the report, as an older control node that doesn't support yielding would.
-        let place = self.net.iter().position(|message| matches!(**message, Message::Report { .. }))?;
-        let Message::Report { from, run, id, .. } = *self.net.remove(place) else { return None };
+        let index = self.net.iter().position(|message| matches!(**message, Message::Report { .. }))?;
+        let Message::Report { from, run, id, .. } = *self.net.remove(index) else { return None };
         self.reported(from, run, id, ReportOutcome::Refused("invalid".to_owned()));
         self.settle();
         Some(())
@@ -185,7 +185,7 @@ impl World {
         self.start_stopped(self.at_once)
     }
 
-    fn come_to(&mut self, step: Before) -> Option<()> {
+    fn run_prefix_step(&mut self, step: Before) -> Option<()> {
         let leader = self.leader_of_shard()?;
         match step {
             Before::MoveToSpare => self.move_to_spare(),
@@ -221,7 +221,7 @@ impl World {
                 self.settle();
                 Some(())
             }
-            Before::AlignUnderWay => self.begin_to_align(leader),
+            Before::AlignInFlight => self.begin_to_align(leader),
             Before::Snapshots => self.write_after_snapshots(leader),
             Before::ReplicaDropped => self.drop_replica(),
             Before::NoAssignments => {

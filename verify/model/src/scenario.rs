@@ -1,5 +1,6 @@
 //! The scenarios. Each stresses one part of the protocol, within its own bounds.
 
+mod conditions;
 mod fencing;
 mod leases;
 mod min_in_sync;
@@ -16,6 +17,8 @@ pub struct Bounds {
     pub ticks: u8,
     /// Clients' writes.
     pub writes: u8,
+    /// Clients' conditional writes.
+    pub conditional_writes: u8,
     /// Clients' reads.
     pub reads: u8,
     /// Crashes of data nodes.
@@ -83,7 +86,8 @@ pub struct AtOnce {
     pub stores: bool,
     /// Requests for confirmation and their responses. They are also interleaved if other requests or responses are.
     pub confirmations: bool,
-    /// The two steps of a read that the primary has admitted: reading the store, and the final check.
+    /// The two steps of a read that the primary has admitted: reading the store, and the final check. Likewise the two
+    /// steps of a read of stamps.
     pub reads: bool,
     /// A node's steps of a cut: closing the copy, and the two disk steps.
     pub splitter: bool,
@@ -170,7 +174,8 @@ impl Scenario {
     /// Whether nothing happens besides one split and clients' requests.
     pub(crate) fn is_fault_free_split(&self) -> bool {
         self.prefix.is_empty()
-            && Bounds { writes: 0, reads: 0, ..self.bounds } == Bounds { splits: 1, ..NONE }
+            && Bounds { writes: 0, conditional_writes: 0, reads: 0, ..self.bounds }
+                == Bounds { splits: 1, ..NONE }
     }
 }
 
@@ -182,7 +187,7 @@ pub enum Before {
     /// A migration to the node without a copy has its first chunk request in flight.
     MoveToSpareCopying,
     /// Only the replicas have a write. The primary has restarted, may not yield, and is about to tell them to discard the write.
-    AlignUnderWay,
+    AlignInFlight,
     /// The primary has sent no heartbeat for half a lease; all others have.
     SilentPrimary,
     /// The primary fetches no assignments, and is partitioned from the other data nodes but not from the control nodes.
@@ -218,6 +223,7 @@ pub enum Before {
 const NONE: Bounds = Bounds {
     ticks: 0,
     writes: 0,
+    conditional_writes: 0,
     reads: 0,
     crashes: 0,
     wipes: 0,
@@ -316,6 +322,11 @@ pub const ALL: &[Scenario] = &[
     splits::MOVES,
     splits::SET_BACK,
     splits::TWICE,
+    conditions::RACES,
+    conditions::FAILOVER,
+    conditions::REPLACED_PRIMARY,
+    conditions::HAND_OVER,
+    conditions::SPLIT,
 ];
 
 /// Looks up a scenario by name.

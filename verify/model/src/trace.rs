@@ -77,8 +77,8 @@ impl World {
         for message in &self.net {
             text.push_str(&format!("      in flight: {message:?}\n"));
         }
-        if let Some(broken) = &self.ghost.broken {
-            text.push_str(&format!("    BROKEN {:?}: {}\n", broken.rule, broken.how));
+        if let Some(violation) = &self.ghost.violation {
+            text.push_str(&format!("    BROKEN {:?}: {}\n", violation.rule, violation.how));
         }
         text
     }
@@ -86,8 +86,8 @@ impl World {
     /// Describes an action, including the message or proposal that it refers to.
     pub(crate) fn describe_action(&self, action: Action) -> String {
         match action {
-            Action::Deliver(place) | Action::Lose(place) | Action::Repeat(place) => {
-                format!("{action:?} {:?}", self.net.get(place))
+            Action::Deliver(index) | Action::Lose(index) | Action::Repeat(index) => {
+                format!("{action:?} {:?}", self.net.get(index))
             }
             Action::Commit => format!("{action:?} {:?}", self.control.proposals.front()),
             Action::Fencing(action) => format!("{action:?}"),
@@ -98,6 +98,8 @@ impl World {
             | Action::Store(_)
             | Action::Decide
             | Action::Write(..)
+            | Action::WriteIf(..)
+            | Action::ReadStamps(_)
             | Action::Read(..)
             | Action::Crash(..)
             | Action::Start(_)

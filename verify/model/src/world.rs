@@ -1,5 +1,6 @@
 //! The model's state: the control cluster, the data nodes, the messages in flight, the remaining bounds, and the ghost state.
 
+mod condition_steps;
 mod control_steps;
 mod fencing_steps;
 mod invariants;
@@ -227,13 +228,13 @@ impl World {
     /// Runs the atomic follow-up steps until none is left.
     pub(crate) fn settle(&mut self) {
         for _ in 0..MAX_AT_ONCE {
-            if self.ghost.broken.is_some() || !self.settle_one() {
+            if self.ghost.violation.is_some() || !self.settle_one() {
                 self.check();
                 return;
             }
         }
         let how = format!("the immediate steps do not terminate: {:?}", self.decided());
-        self.ghost.broke(crate::ghost::Rule::StateHolds, how);
+        self.ghost.violate(crate::ghost::Rule::StateHolds, how);
     }
 
     fn settle_one(&mut self) -> bool {
@@ -241,11 +242,12 @@ impl World {
         if at_once.stores && self.copies().any(|id| self.carry_out_store(id)) {
             return true;
         }
-        if at_once.reads && self.copies().any(|id| self.continue_read(id, 0)) {
+        if at_once.reads && self.copies().any(|id| self.continue_read(id, 0) || self.continue_stamp_read(id))
+        {
             return true;
         }
-        if let Some(place) = self.net.iter().position(|message| self.is_at_once(message)) {
-            self.deliver_at(place);
+        if let Some(index) = self.net.iter().position(|message| self.is_at_once(message)) {
+            self.deliver_at(index);
             return true;
         }
         if at_once.installs && (0..NODES).any(|at| self.install(at)) {
@@ -273,8 +275,8 @@ impl World {
     }
 
     /// Removes the message with this index from the network, and delivers it.
-    pub(crate) fn deliver_at(&mut self, place: usize) {
-        let message = self.net.remove(place);
+    pub(crate) fn deliver_at(&mut self, index: usize) {
+        let message = self.net.remove(index);
         self.deliver(&message);
     }
 
@@ -288,7 +290,7 @@ impl World {
                     self.inform_of_lease(to);
                 }
             }
-            Message::Request(request) => self.ask(request),
+            Message::Request(request) => self.deliver_request(request),
             Message::Confirm { from, run, sent_ms, request } => self.confirm((from, run), sent_ms, &request),
             Message::Confirmed { to, run, call, result } => self.confirmed(to, run, call, result),
             Message::Answer { to, answer } => self.answered(to, answer),

@@ -8,6 +8,7 @@
 
 pub mod client;
 pub mod clock;
+pub mod conditions;
 pub mod failures;
 pub mod keys;
 pub mod message;

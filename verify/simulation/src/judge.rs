@@ -6,6 +6,7 @@ use ruvector_cluster_check::key_set::KeySet;
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
+use crate::data::conditions;
 use crate::data::record::{Record, Recorded, WriteOutcome, wrong_reads_of_own_keys};
 use crate::record::History;
 use ruvector_cluster_check::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Span, WatchRecord};
@@ -27,15 +28,16 @@ pub fn judge(
     found.extend(linearizable::check(&history.metadata));
     found.extend(linearizable::check_read_back(&history.metadata));
     found.extend(wgl::check_metadata(&history.metadata, Bounds::default()));
-    let kept: Vec<Record> =
+    let checked: Vec<Record> =
         records.iter().filter(|record| !lost.iter().any(|keys| record.key.is_in(*keys))).cloned().collect();
     // Own keys are checked separately, because they can be deleted.
     let ops: Vec<DataOp> =
-        kept.iter().filter(|record| record.key.owner.is_none()).filter_map(data_op).collect();
+        checked.iter().filter(|record| record.key.owner.is_none()).filter_map(data_op).collect();
     found.extend(data::check_with_cuts(&ops, cuts));
     found.extend(data::check_read_back(&ops));
     found.extend(wgl::check_data(&ops, Bounds::default()));
-    let own = wrong_reads_of_own_keys(&kept).into_iter();
+    found.extend(conditions::check(&checked));
+    let own = wrong_reads_of_own_keys(&checked).into_iter();
     found.extend(own.map(|detail| Violation { rule: "own keys hold what their owner wrote", detail }));
     let generation = watches.iter().map(|record| record.generation).max().unwrap_or(0);
     found.extend(watch::check(
@@ -63,7 +65,7 @@ fn data_op(record: &Record) -> Option<DataOp> {
                     DataWriteOutcome::Acknowledged { by: by.clone(), position: *position }
                 }
                 WriteOutcome::Unknown => DataWriteOutcome::Unknown,
-                WriteOutcome::NotDone => DataWriteOutcome::NotDone,
+                WriteOutcome::NotDone | WriteOutcome::ConditionFailed => DataWriteOutcome::NotDone,
             },
         },
         Recorded::Read(found) => DataAct::Read(found.as_ref().map(|found| DataRead {

@@ -25,6 +25,8 @@ pub struct Stats {
     pub reads: u64,
     /// Data writes that were acknowledged, and those with an unknown outcome.
     pub data_writes: (u64, u64),
+    /// Conditional data writes that were acknowledged, and those whose condition failed.
+    pub conditional_writes: (u64, u64),
     /// Successful data reads.
     pub data_reads: u64,
     /// Successful stale data reads.
@@ -81,6 +83,10 @@ impl Stats {
             }
         }
         for record in data {
+            if let (Some(_), Recorded::Write { outcome, .. }) = (record.if_stamp, &record.act) {
+                stats.conditional_writes.0 += u64::from(matches!(outcome, DataOutcome::Acknowledged { .. }));
+                stats.conditional_writes.1 += u64::from(*outcome == DataOutcome::ConditionFailed);
+            }
             match &record.act {
                 Recorded::Write { outcome: DataOutcome::Acknowledged { .. }, .. } => stats.data_writes.0 += 1,
                 Recorded::Write { outcome: DataOutcome::Unknown, .. } => stats.data_writes.1 += 1,
@@ -107,6 +113,8 @@ impl AddAssign<&Self> for Stats {
         self.reads += other.reads;
         self.data_writes.0 += other.data_writes.0;
         self.data_writes.1 += other.data_writes.1;
+        self.conditional_writes.0 += other.conditional_writes.0;
+        self.conditional_writes.1 += other.conditional_writes.1;
         self.data_reads += other.data_reads;
         self.stale_reads += other.stale_reads;
         self.served_without_lease += other.served_without_lease;

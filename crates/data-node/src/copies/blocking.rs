@@ -6,6 +6,7 @@
 //! - A call runs to completion even if its caller stops waiting for the result. The caller in this crate, `Copies`, always waits.
 
 use ruvector_cluster_protocol::hashing::Cuts;
+use ruvector_cluster_protocol::ids::Position;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -13,12 +14,18 @@ use tokio::task::JoinError;
 
 use super::failing::Failing;
 use super::store::{Carried, CopySize, CopyStore, Idle, PutOff};
+use crate::replica::Key;
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 
 /// A [`ReplicaStore`] for the shell. All calls but [`size`](BlockingStore::size) may block.
 pub trait BlockingStore: ReplicaStore + 'static {
     /// See [`CopyStore::size`].
     fn size(&self) -> Option<CopySize>;
+
+    /// See [`CopyStore::read_stamps`].
+    fn read_stamps(&self, _keys: &[Key]) -> Option<Vec<Option<Position>>> {
+        None
+    }
 
     /// See [`CopyStore::cuts`].
     fn cuts(&self) -> Cuts {
@@ -128,6 +135,10 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
         // The state that a panic left behind can't be trusted.
         let failed = || Carried { results: vec![StoreResult::Failed; count], left: Vec::new() };
         carried.await.unwrap_or_else(failed)
+    }
+
+    async fn read_stamps(&self, keys: Vec<Key>) -> Option<Vec<Option<Position>>> {
+        self.run(move |store| store.read_stamps(&keys)).await.flatten()
     }
 
     async fn tend(&self, idle: Idle) -> PutOff {

@@ -11,10 +11,12 @@ use super::health::Health;
 use super::links::Links;
 use super::published::Published;
 use super::store::CopyStore;
-use super::task::{CopyTask, Input};
+use super::task::{CopyTask, TaskInput};
 use super::worker::{self, MonitoredStore};
-use crate::replica::event::{Operation, Refusal, Reply, ReportOutcome};
+use crate::replica::event::{Refusal, ReportOutcome};
 use crate::replica::fencing::Confirmation;
+use crate::replica::input::{Input, Operation};
+use crate::replica::output::Reply;
 use crate::replica::{Limits, Replica, ReportId};
 
 /// The capacity of a task's request queue. The replica has its own bounded queue in addition.
@@ -29,9 +31,9 @@ pub(super) struct CopyHandle<S> {
     pub(super) published: Arc<Published>,
     pub(super) health: Arc<Health>,
     pub(super) changes: watch::Sender<()>,
-    requests: mpsc::Sender<Input>,
-    /// Results of the replica's own effects, which the task processes first.
-    completions: mpsc::UnboundedSender<Input>,
+    requests: mpsc::Sender<TaskInput>,
+    /// Results of the replica's own outputs, which the task processes first.
+    completions: mpsc::UnboundedSender<TaskInput>,
 }
 
 impl<S: CopyStore> CopyHandle<S> {
@@ -57,7 +59,7 @@ impl<S: CopyStore> CopyHandle<S> {
         let replica = Replica::new(parts.node.clone(), shard, limits, found);
         let replica = if is_unread { replica.unread() } else { replica };
         let mut replica = replica.fenced_by_copies(parts.clock.boot_ms(), found_under);
-        replica.set_found_cuts(store.cuts());
+        replica.handle(parts.clock.boot_ms(), Input::CutsFound(store.cuts()));
         let store = Arc::new(store);
         let (requests, queued) = mpsc::channel(MAX_QUEUED);
         let (completions, completed) = mpsc::unbounded_channel();
@@ -90,13 +92,13 @@ impl<S: CopyStore> CopyHandle<S> {
 
     /// Passes the outcome of a report on to the task, ahead of requests.
     pub(super) fn reported(&self, report: ReportId, outcome: ReportOutcome) {
-        if self.completions.send(Input::Reported(report, outcome)).is_err() {
+        if self.completions.send(TaskInput::Reported(report, outcome)).is_err() {
             tracing::debug!("the shard's task has exited");
         }
     }
 
     /// Queues `input`, waiting for capacity. If the task has exited, `input` is dropped together with its response channel.
-    pub(super) async fn send(&self, input: Input) {
+    pub(super) async fn send(&self, input: TaskInput) {
         if self.requests.send(input).await.is_err() {
             tracing::debug!("the shard's task has exited");
         }
@@ -105,7 +107,7 @@ impl<S: CopyStore> CopyHandle<S> {
     /// Queues a client's operation. It is refused if the queue is full.
     pub(super) fn request(&self, epoch: Option<Epoch>, operation: Operation) -> PendingReply {
         let (reply, answered) = oneshot::channel();
-        let queued = self.requests.try_send(Input::Client { epoch, operation, reply });
+        let queued = self.requests.try_send(TaskInput::Client { epoch, operation, reply });
         PendingReply(queued.is_ok().then_some(answered))
     }
 
@@ -118,7 +120,7 @@ impl<S: CopyStore> CopyHandle<S> {
         epoch: Epoch,
     ) -> oneshot::Receiver<Confirmation> {
         let (answer, answered) = oneshot::channel();
-        if self.completions.send(Input::Confirm { from, named, epoch, answer }).is_err() {
+        if self.completions.send(TaskInput::Confirm { from, named, epoch, answer }).is_err() {
             tracing::debug!("the shard's task has exited");
         }
         answered
@@ -127,7 +129,7 @@ impl<S: CopyStore> CopyHandle<S> {
     /// Returns [`Replica::stale_read_version`].
     pub(super) async fn stale_read_version(&self) -> Option<(Epoch, u64)> {
         let (answer, answered) = oneshot::channel();
-        self.send(Input::StaleReadVersion(answer)).await;
+        self.send(TaskInput::StaleReadVersion(answer)).await;
         answered.await.ok().flatten()
     }
 
@@ -145,7 +147,7 @@ impl<S: CopyStore> CopyHandle<S> {
             return true;
         }
         let (answer, answered) = oneshot::channel();
-        self.send(Input::ConfirmRead { epoch, answer }).await;
+        self.send(TaskInput::ConfirmRead { epoch, answer }).await;
         answered.await.unwrap_or(false)
     }
 }

@@ -9,8 +9,9 @@ use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy};
 use tokio::sync::mpsc;
 
 use super::failing::Failing;
-use super::task::Input;
+use super::task::TaskInput;
 use crate::agent::LeaseWatch;
+use crate::replica::input::Input;
 
 /// The initial and maximum backoff for retrying a failing store.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
@@ -37,7 +38,7 @@ impl Waits {
 pub(super) struct Health {
     shard: ShardId,
     lease: LeaseWatch,
-    task: mpsc::UnboundedSender<Input>,
+    task: mpsc::UnboundedSender<TaskInput>,
     faults: Mutex<Faults>,
 }
 
@@ -57,7 +58,11 @@ impl Faults {
 
 impl Health {
     /// Creates the health tracker for the store of `shard`. `task` is the queue of the copy's task.
-    pub(super) fn new(shard: ShardId, lease: LeaseWatch, task: mpsc::UnboundedSender<Input>) -> Arc<Self> {
+    pub(super) fn new(
+        shard: ShardId,
+        lease: LeaseWatch,
+        task: mpsc::UnboundedSender<TaskInput>,
+    ) -> Arc<Self> {
         Arc::new(Self { shard, lease, task, faults: Mutex::default() })
     }
 
@@ -99,7 +104,8 @@ impl Health {
             Some(_) | None => {}
         }
         let is_failing = now.is_some();
-        if is_failing != before.is_some() && self.task.send(Input::StoreFails(is_failing)).is_err() {
+        let input = if is_failing { Input::StoreFails } else { Input::StoreWorks };
+        if is_failing != before.is_some() && self.task.send(TaskInput::Replica(input)).is_err() {
             tracing::trace!(%shard, "the shard's task has exited");
         }
         if has_changed {

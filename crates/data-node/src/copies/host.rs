@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::handle::CopyHandle;
 use super::store::{CopySize, CopyStore, DiskAge, NodeStore};
-use super::task::Input;
+use super::task::TaskInput;
 use super::{Copies, unpoison};
 use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, OUTCOME_UNKNOWN, ShardHost};
@@ -30,7 +30,7 @@ pub(super) struct Counted {
 
 /// Inputs to several tasks that are sent together, each with an acknowledgement.
 pub(super) struct Round<S> {
-    inputs: Vec<(Arc<CopyHandle<S>>, Input)>,
+    inputs: Vec<(Arc<CopyHandle<S>>, TaskInput)>,
     acknowledged: Vec<(ShardId, oneshot::Receiver<()>)>,
 }
 
@@ -43,7 +43,7 @@ impl<S: CopyStore> Round<S> {
         &mut self,
         shard: ShardId,
         handle: Arc<CopyHandle<S>>,
-        input: impl FnOnce(oneshot::Sender<()>) -> Input,
+        input: impl FnOnce(oneshot::Sender<()>) -> TaskInput,
     ) {
         let (done, acknowledge) = oneshot::channel();
         self.inputs.push((handle, input(done)));
@@ -83,7 +83,7 @@ impl<N: NodeStore> Copies<N> {
     async fn revoke_lease(&self) {
         let mut round = Round::new();
         for (shard, handle) in self.all() {
-            round.add(shard, handle, Input::LeaseLost);
+            round.add(shard, handle, TaskInput::LeaseLost);
         }
         if let Err(ended) = round.send().await {
             // A task that has exited serves nothing anyway.
@@ -114,7 +114,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     async fn finish(&self, _is_followed: bool) {
         let mut round = Round::new();
         for (shard, handle) in self.all() {
-            round.add(shard, handle, Input::Finish);
+            round.add(shard, handle, TaskInput::Finish);
         }
         if let Err(ended) = round.send().await {
             tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
@@ -146,7 +146,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             unpoison(&self.assigned).insert(checkpoint.shard);
             let is_set_back = age.as_ref().is_some_and(|age| age.is_set_back(checkpoint.shard, remembered));
             let position = Some(checkpoint.position).filter(|_| !is_set_back);
-            round.add(checkpoint.shard, handle, |done| Input::Checkpoint(position, done));
+            round.add(checkpoint.shard, handle, |done| TaskInput::Checkpoint(position, done));
         }
         if let Err(ended) = round.send().await {
             tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
@@ -206,7 +206,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             assigned.iter().filter(|shard| !update.all.contains_key(shard)).copied().collect()
         };
         for (shard, handle) in left.into_iter().filter_map(|shard| Some((shard, self.get(shard)?))) {
-            round.add(shard, handle, Input::Unassigned);
+            round.add(shard, handle, TaskInput::Unassigned);
         }
         self.deliver(&mut assignments, round).await?;
         self.splits.changed.notify_one();

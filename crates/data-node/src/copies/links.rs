@@ -16,9 +16,10 @@ use tokio::sync::{Notify, mpsc};
 
 use super::outside::{Addressee, ConfirmCall, ConfirmError};
 use super::suspects::Suspects;
-use super::task::Input;
+use super::task::TaskInput;
 use super::{Parts, unpoison};
 use crate::replica::fencing::{ConfirmationRequest, ConfirmationResult};
+use crate::replica::input::Input;
 use crate::replica::wire::{Answer, Request};
 
 /// The timeout of a message with requests for confirmation. A primary drops a silent copy after the same time.
@@ -29,7 +30,7 @@ type Route = (NodeId, String, Incarnation, Incarnation);
 
 /// The requests that wait for the next message on one route. A shard's new request replaces one of an earlier epoch.
 struct Batch {
-    requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<Input>)>,
+    requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<TaskInput>)>,
     /// The earliest due time of the requests.
     due_ms: u64,
     /// Notified when `due_ms` becomes earlier.
@@ -79,7 +80,7 @@ impl Links {
         self: &Arc<Self>,
         shard: ShardId,
         request: ConfirmationRequest,
-        task: mpsc::UnboundedSender<Input>,
+        task: mpsc::UnboundedSender<TaskInput>,
     ) {
         let to = request.to.clone();
         let route = (to.node, to.addr, request.to_incarnation, request.from_incarnation);
@@ -125,7 +126,7 @@ impl Links {
     async fn send_batch(
         &self,
         (node, addr, to_incarnation, incarnation): &Route,
-        requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<Input>)>,
+        requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<TaskInput>)>,
     ) {
         let to = NodeAddr { node: node.clone(), addr: addr.clone() };
         let call = ConfirmCall {
@@ -149,7 +150,7 @@ impl Links {
                 Ok(_) | Err(ConfirmError::NoResponse) => ConfirmationResult::Failed,
                 Err(ConfirmError::Unsupported) => ConfirmationResult::Unsupported,
             };
-            if task.send(Input::Confirmed(request.call, result)).is_err() {
+            if task.send(TaskInput::Replica(Input::Confirmed { call: request.call, result })).is_err() {
                 tracing::trace!("a confirmation arrived after the shard's task exited");
             }
         }

@@ -5,7 +5,8 @@ use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use serde::{Deserialize, Serialize};
 
-use crate::replica::event::{Refusal, Reply};
+use crate::replica::event::Refusal;
+use crate::replica::output::Reply;
 
 /// The outcome of a client's request to one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,8 @@ impl Outcome<Position> {
     pub(super) fn of_write(reply: Reply) -> Self {
         match reply {
             Reply::Written { position } => Self::Done { epoch: position.epoch, body: position },
+            // Released nodes know no other outcome for a skipped write.
+            Reply::ConditionFailed { epoch } => Self::Done { epoch, body: Position::default() },
             Reply::Refused(refusal) => refusal.into(),
             Reply::ReadAt { .. } => {
                 debug_assert!(false, "a write got the reply to a read");

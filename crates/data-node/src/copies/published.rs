@@ -31,7 +31,7 @@ impl Published {
         }
     }
 
-    /// Returns the replica's status as of the last event.
+    /// Returns the replica's status as of the last input.
     pub(super) fn status(&self) -> Status {
         unpoison(&self.status).clone()
     }

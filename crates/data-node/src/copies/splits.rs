@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::Failing;
 use super::host::Round;
-use super::task::{CutStep, Input};
+use super::task::{CutStep, TaskInput};
 use super::{Copies, CopyStore, Halves, Idle, NodeStore, unpoison};
 use crate::agent::{AssignmentUpdate, HostError, SplitsByShard};
 use crate::replica::cutting::{Local, Obstacle, obstacle};
@@ -134,11 +134,12 @@ impl<N: NodeStore> Copies<N> {
             if let Some(Obstacle::Cut(cut)) = obstacle
                 && let Some(outdated) = self.get(cut.from).filter(|_| epoch.0 > cut.epoch.0 + 1)
             {
-                outdated.send(Input::Cut(CutStep::Close(cut, epoch, None))).await;
+                outdated.send(TaskInput::Cut(CutStep::Close(cut, epoch, None))).await;
             }
             let waits = obstacle.is_some() || (!cuts.is_empty() && self.store.allow_cuts().await.is_err());
             if !waits {
-                round.add(shard, handle, |done| Input::Assigned(Box::new(assignment.clone()), cuts, done));
+                round
+                    .add(shard, handle, |done| TaskInput::Assigned(Box::new(assignment.clone()), cuts, done));
             }
             held_back.extend((waits || is_unread).then_some(shard));
         }
@@ -301,7 +302,7 @@ impl<N: NodeStore> Copies<N> {
             if !is_next(&assignments) {
                 return Ok(());
             }
-            whole.send(Input::Cut(CutStep::Close(cut, assigned, Some(done)))).await;
+            whole.send(TaskInput::Cut(CutStep::Close(cut, assigned, Some(done)))).await;
         }
         let Ok(Ok(())) = timeout(RETRY * 5, closed).await else { return Ok(()) };
         let mut assignments = self.splits.assignments.lock().await;
@@ -313,11 +314,11 @@ impl<N: NodeStore> Copies<N> {
         halves.cut(cut).await?;
         fail_point::pass("split", "cut");
         let (done, made) = oneshot::channel();
-        whole.send(Input::Cut(CutStep::Made(cut, done))).await;
+        whole.send(TaskInput::Cut(CutStep::Made(cut, done))).await;
         let inheritance = made.await?;
         if let Ok(Some(state)) = split_off.store.found().await {
             let (done, inherited) = oneshot::channel();
-            split_off.send(Input::Cut(CutStep::Inherit(Box::new((inheritance, state)), done))).await;
+            split_off.send(TaskInput::Cut(CutStep::Inherit(Box::new((inheritance, state)), done))).await;
             inherited.await?;
         }
         self.deliver(&mut assignments, Round::new()).await?;

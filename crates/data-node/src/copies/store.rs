@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
-use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
+use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::failing::Failing;
 use crate::agent::HostError;
+use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::Write;
 
@@ -137,6 +138,12 @@ pub trait CopyStore: Send + Sync + 'static {
     /// Executes some or all of `actions`, in order. They may share an fsync. An empty result means that the first action hit a
     /// full disk or another temporary fault. The shell then waits and retries.
     async fn carry_out(&self, actions: Vec<StoreAction>) -> Carried;
+
+    /// Returns the stamp of each key, with `None` for an absent key. Returns `None` if the copy can't be read. Runs concurrently
+    /// with actions. Needed only for conditional writes, which [`Copies::write`](super::Copies::write) never issues.
+    async fn read_stamps(&self, _keys: Vec<Key>) -> Option<Vec<Option<Position>>> {
+        None
+    }
 
     /// Runs maintenance, and returns what remains to be done. Called periodically, one call at a time, but concurrently with
     /// actions.

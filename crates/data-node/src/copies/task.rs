@@ -1,12 +1,12 @@
 //! Runs the replication state machine ([`Replica`]) of one copy. Every copy, including a primary, has its own task. The task
-//! feeds events to the state machine one at a time, and executes the effects that the state machine returns.
+//! feeds inputs to the state machine one at a time, and executes the outputs that the state machine returns.
 //!
-//! The task has two input queues. The first has priority, and holds the results of earlier effects. Those effects are storage
+//! The task has two input queues. The first has priority, and holds the results of earlier outputs. Those outputs are storage
 //! operations, calls to other copies, and reports to the control plane. The second queue holds incoming requests.
 //!
 //! One kind of incoming request uses the first queue: the shard's primary, on another node, asks this copy to confirm that the
 //! primary's epoch is still current. A delay here would delay clients' reads at that primary. The first queue is never longer
-//! than the number of effects and confirmation requests in flight.
+//! than the number of outputs and confirmation requests in flight.
 
 mod cuts;
 mod reports;
@@ -28,11 +28,13 @@ use super::CopyStore;
 use super::links::Links;
 use super::published::Published;
 use super::{Parts, unpoison};
-use crate::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
-use crate::replica::fencing::{Confirmation, ConfirmationResult};
-use crate::replica::store::{StoreAction, StoreResult, StoreState};
+use crate::replica::event::ReportOutcome;
+use crate::replica::fencing::Confirmation;
+use crate::replica::input::{Input, Operation};
+use crate::replica::output::{Output, Reply};
+use crate::replica::store::{StoreAction, StoreState};
 use crate::replica::wire::{Answer, Request};
-use crate::replica::{CallId, OpId, Replica, ReportId, Status, Ticket};
+use crate::replica::{CallId, Key, OpId, Replica, ReportId, Status, Ticket};
 
 pub(super) use cuts::{CutStep, Message};
 
@@ -40,7 +42,9 @@ pub(super) use cuts::{CutStep, Message};
 const TICK: Duration = Duration::from_millis(50);
 
 /// An input of a shard's task.
-pub(super) enum Input {
+pub(super) enum TaskInput {
+    /// An input that the task only passes on to the replica.
+    Replica(Input),
     Assigned(Box<Assignment>, Cuts, oneshot::Sender<()>),
     /// The shard's checkpoint from a registration; `None` if the whole disk was rolled back.
     Checkpoint(Option<Position>, oneshot::Sender<()>),
@@ -48,8 +52,6 @@ pub(super) enum Input {
     LeaseLost(oneshot::Sender<()>),
     /// Start no more requests, and acknowledge once no write is in flight.
     Finish(oneshot::Sender<()>),
-    /// Acknowledge once no write is queued or in flight, even for a client that is gone.
-    Barrier(oneshot::Sender<()>),
     Client {
         epoch: Option<Epoch>,
         operation: Operation,
@@ -68,15 +70,8 @@ pub(super) enum Input {
         epoch: Epoch,
         answer: oneshot::Sender<Confirmation>,
     },
-    Confirmed(CallId, ConfirmationResult),
     Message(Message),
     Cut(CutStep),
-    Answered(CallId, Option<Answer>),
-    Stored(OpId, StoreResult),
-    /// The store began to fail, or works again.
-    StoreFails(bool),
-    /// The store may have lost its copy.
-    CheckCopy,
     /// The state of a copy whose store could not be opened at first.
     Found(Option<StoreState>),
     Reported(ReportId, ReportOutcome),
@@ -104,8 +99,8 @@ pub(super) struct CopyTask {
     replica: Replica,
     store: Arc<dyn CopyStore>,
     actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
-    /// The task's own queue for the results of effects.
-    completions: mpsc::UnboundedSender<Input>,
+    /// The task's own queue for the results of outputs.
+    completions: mpsc::UnboundedSender<TaskInput>,
     published: Arc<Published>,
     waiters: BTreeMap<Ticket, Waiter>,
     /// Reports of this session without an outcome yet.
@@ -113,27 +108,26 @@ pub(super) struct CopyTask {
     last_ticket: u64,
     /// The lease expiry that the replica last received.
     lease_until_ms: u64,
-    /// The setting that the replica last received.
+    /// The settings that the replica last received.
     without_quorum: WithoutQuorum,
+    min_in_sync: Option<u32>,
     /// The last assignment. If the store could not be opened at first, it is replayed to the replica once the store opens.
     assigned: Option<(Box<Assignment>, Cuts)>,
     awaiting_cut: cuts::AwaitingCut,
-    /// Acknowledgements of [`Input::Finish`], to be sent once no write is in flight.
+    /// Acknowledgements of [`TaskInput::Finish`], to be sent once no write is in flight.
     finishing: Vec<oneshot::Sender<()>>,
-    /// Pending acknowledgements of [`Input::Barrier`].
-    barriers: Vec<oneshot::Sender<()>>,
     age_logged_under: Epoch,
 }
 
 impl CopyTask {
-    /// Creates the task of `shard`. It sends store actions to `actions`. The results of all effects return through `completions`.
+    /// Creates the task of `shard`. It sends store actions to `actions`. The results of all outputs return through `completions`.
     pub(super) fn new(
         links: Arc<Links>,
         shard: ShardId,
         replica: Replica,
         store: Arc<dyn CopyStore>,
         actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
-        completions: mpsc::UnboundedSender<Input>,
+        completions: mpsc::UnboundedSender<TaskInput>,
     ) -> Self {
         let published = Published::new(replica.status(), replica.local());
         Self {
@@ -149,11 +143,11 @@ impl CopyTask {
             last_ticket: 0,
             lease_until_ms: 0,
             without_quorum: WithoutQuorum::default(),
+            min_in_sync: None,
             assigned: None,
             store,
             awaiting_cut: cuts::AwaitingCut::default(),
             finishing: Vec::new(),
-            barriers: Vec::new(),
             age_logged_under: Epoch(0),
         }
     }
@@ -165,8 +159,8 @@ impl CopyTask {
     /// Runs until the node drops the handle, or the store's task has ended.
     pub(super) async fn run(
         mut self,
-        mut requests: mpsc::Receiver<Input>,
-        mut completions: mpsc::UnboundedReceiver<Input>,
+        mut requests: mpsc::Receiver<TaskInput>,
+        mut completions: mpsc::UnboundedReceiver<TaskInput>,
     ) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -186,8 +180,8 @@ impl CopyTask {
                 Some(()) = unbound => self.tick(),
                 Ok(()) = suspects.changed() => {
                     let suspects = suspects.borrow_and_update().clone();
-                    self.replica.set_lossy(self.links.suspects.lossy());
-                    self.apply(|replica, now_ms| replica.set_suspected(now_ms, &suspects));
+                    self.feed(Input::Lossy(self.links.suspects.lossy()));
+                    self.step(Input::Suspected(suspects));
                 }
                 input = requests.recv() => match input {
                     Some(input) => self.take(input),
@@ -203,60 +197,55 @@ impl CopyTask {
         tracing::error!(%shard, "stopped serving this copy because its storage task has exited");
     }
 
-    fn take(&mut self, input: Input) {
+    fn take(&mut self, input: TaskInput) {
         match input {
-            Input::Assigned(assignment, cuts, done) => self.assign(assignment, cuts, done),
-            Input::Cut(step) => self.take_cut_step(step),
-            Input::Checkpoint(checkpoint, done) => self.require(checkpoint, done),
-            Input::Unassigned(done) => {
-                self.assigned = None;
-                self.step(Event::Unassigned);
+            TaskInput::Replica(input) => self.step(input),
+            TaskInput::Assigned(assignment, cuts, done) => self.assign(assignment, cuts, done),
+            TaskInput::Cut(step) => self.take_cut_step(step),
+            TaskInput::Checkpoint(checkpoint, done) => {
+                self.feed(checkpoint.map_or(Input::RolledBack, Input::Checkpoint));
                 self.answer(done, ());
             }
-            Input::LeaseLost(done) => {
+            TaskInput::Unassigned(done) => {
+                self.assigned = None;
+                self.step(Input::Unassigned);
+                self.answer(done, ());
+            }
+            TaskInput::LeaseLost(done) => {
                 self.lease_until_ms = 0;
-                self.step(Event::LeaseLost);
+                // `step` would first pass on the lease that has just ended.
+                self.feed(Input::LeaseLost);
                 for report in std::mem::take(&mut self.reports) {
-                    self.step(Event::Reported { report, outcome: ReportOutcome::Unknown });
+                    self.step(Input::Reported { report, outcome: ReportOutcome::Unknown });
                 }
                 self.answer(done, ());
             }
-            Input::Finish(done) => {
-                self.replica.finish();
+            TaskInput::Finish(done) => {
+                self.feed(Input::Finish);
                 self.finishing.push(done);
             }
-            Input::Barrier(done) => self.barriers.push(done),
-            Input::Client { epoch, operation, reply } => {
+            TaskInput::Client { epoch, operation, reply } => {
                 let ticket = self.wait(Waiter::Client(reply));
-                self.step(Event::Client { ticket, epoch, operation });
+                self.step(Input::Client { ticket, epoch, operation });
             }
-            Input::ConfirmRead { epoch, answer } => {
+            TaskInput::ConfirmRead { epoch, answer } => {
                 self.update_lease();
                 let confirmed = self.replica.confirms_read(epoch, self.parts.clock.boot_ms());
                 self.answer(answer, confirmed);
             }
-            Input::StaleReadVersion(answer) => {
+            TaskInput::StaleReadVersion(answer) => {
                 self.update_lease();
                 self.answer(answer, self.replica.stale_read_version(self.parts.clock.boot_ms()));
             }
-            Input::Confirm { from, named, epoch, answer } => {
-                let confirmation = self.confirm(&from, named, epoch);
+            TaskInput::Confirm { from, named, epoch, answer } => {
+                let confirmation = self.confirm(from, named, epoch);
                 self.answer(answer, confirmation);
             }
-            Input::Confirmed(call, result) => {
-                self.apply(|replica, now_ms| replica.confirmed(now_ms, call, result))
-            }
-            Input::Message(message) => self.receive(message),
-            Input::Answered(call, Some(answer)) => self.step(Event::Answer { call, answer }),
-            Input::Answered(call, None) => self.step(Event::CallFailed(call)),
-            Input::Stored(op, result) => self.step(Event::Stored { op, result }),
-            Input::StoreFails(true) => self.apply(Replica::store_fails),
-            Input::StoreFails(false) => self.apply(Replica::store_works),
-            Input::CheckCopy => self.apply(Replica::check_copy),
-            Input::Found(found) => self.on_found(found),
-            Input::Reported(report, outcome) => {
+            TaskInput::Message(message) => self.receive(message),
+            TaskInput::Found(found) => self.on_found(found),
+            TaskInput::Reported(report, outcome) => {
                 if self.reports.remove(&report) {
-                    self.step(Event::Reported { report, outcome });
+                    self.step(Input::Reported { report, outcome });
                 }
             }
         }
@@ -265,23 +254,21 @@ impl CopyTask {
         self.publish();
     }
 
-    fn confirm(
-        &mut self,
-        (from, incarnation): &(NodeId, Incarnation),
-        named: Incarnation,
-        epoch: Epoch,
-    ) -> Confirmation {
+    fn confirm(&mut self, from: (NodeId, Incarnation), named: Incarnation, epoch: Epoch) -> Confirmation {
         if !self.replica.may_respond(named, self.parts.lease.incarnation()) {
             return Confirmation::Refused;
         }
-        self.replica.confirm(self.parts.clock.boot_ms(), (from, *incarnation), epoch)
+        match self.replica.handle(self.parts.clock.boot_ms(), Input::Confirm { from, epoch })[..] {
+            [Output::Confirmation(confirmation)] => confirmation,
+            ref other => unreachable!("a request to confirm has the outputs {other:?}"),
+        }
     }
 
     fn on_found(&mut self, found: Option<StoreState>) {
-        self.replica.set_found_cuts(self.store.cuts());
-        self.apply(|replica, now_ms| replica.store_found(now_ms, found));
+        self.feed(Input::CutsFound(self.store.cuts()));
+        self.step(Input::StoreFound(found));
         if let Some((assignment, cuts)) = self.assigned.clone() {
-            self.apply(|replica, now_ms| replica.assign(now_ms, assignment, cuts));
+            self.step(Input::Assigned { assignment, cuts });
         }
     }
 
@@ -289,17 +276,8 @@ impl CopyTask {
         if let Some(migration) = assignment.migration.as_ref() {
             fail_point::pass("assigned", migration.phase.name());
         }
-        tracing::trace!(node = %self.parts.node, ?assignment, ?cuts, "replica assigned");
         self.assigned = Some((assignment.clone(), cuts.clone()));
-        self.apply(|replica, now_ms| replica.assign(now_ms, assignment, cuts));
-        self.answer(done, ());
-    }
-
-    fn require(&mut self, checkpoint: Option<Position>, done: oneshot::Sender<()>) {
-        match checkpoint {
-            Some(checkpoint) => self.replica.require(checkpoint),
-            None => self.replica.mark_rolled_back(),
-        }
+        self.step(Input::Assigned { assignment, cuts });
         self.answer(done, ());
     }
 
@@ -307,20 +285,16 @@ impl CopyTask {
         if !self.finishing.is_empty() && !self.replica.has_writes_under_way() {
             std::mem::take(&mut self.finishing).into_iter().for_each(|done| self.answer(done, ()));
         }
-        if !self.barriers.is_empty() && !self.replica.has_unfinished_writes() {
-            std::mem::take(&mut self.barriers).into_iter().for_each(|done| self.answer(done, ()));
-        }
     }
 
     fn tick(&mut self) {
         let gone: Vec<Ticket> = self.waiters.iter().filter(|(_, w)| w.is_gone()).map(|(t, _)| *t).collect();
         for ticket in gone {
             if let Some(Waiter::Client(_)) = self.waiters.remove(&ticket) {
-                self.step(Event::ClientGone(ticket));
+                self.step(Input::ClientGone(ticket));
             }
         }
-        self.barriers.retain(|done| !done.is_closed());
-        self.step(Event::Tick);
+        self.step(Input::Tick);
         // The tick may have timed out overdue writes.
         self.acknowledge_ended_writes();
         self.release_awaiting_cut();
@@ -336,48 +310,39 @@ impl CopyTask {
 
     /// Passes the current lease expiry to the replica, if the lease was extended. Also passes the settings.
     fn update_lease(&mut self) {
-        self.replica.set_min_in_sync(self.parts.lease.min_in_sync());
+        let min_in_sync = self.parts.lease.min_in_sync();
+        if self.min_in_sync.replace(min_in_sync) != Some(min_in_sync) {
+            self.feed(Input::MinInSync(min_in_sync));
+        }
         let (until_ms, without_quorum) = self.parts.lease.terms();
         if without_quorum != self.without_quorum {
             self.without_quorum = without_quorum;
-            let effects = self.replica.set_without_quorum(self.parts.clock.boot_ms(), without_quorum);
-            self.carry_out(effects);
+            self.feed(Input::WithoutQuorum(without_quorum));
         }
         if until_ms > self.lease_until_ms {
             self.lease_until_ms = until_ms;
-            let effects = self.replica.step(self.parts.clock.boot_ms(), Event::LeaseUntil(until_ms));
-            self.carry_out(effects);
+            self.feed(Input::LeaseUntil(until_ms));
         }
     }
 
-    fn step(&mut self, event: Event) {
-        if event != Event::LeaseLost {
-            self.update_lease();
-        }
-        if !matches!(event, Event::Tick) {
-            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?event, "replica event");
-        }
-        let effects = self.replica.step(self.parts.clock.boot_ms(), event);
-        self.carry_out(effects);
-    }
-
-    /// Calls a method of the replica that is not an event, with the current lease and time.
-    fn apply(&mut self, method: impl FnOnce(&mut Replica, u64) -> Vec<Effect>) {
+    /// Passes the current lease to the replica, and then `input`.
+    fn step(&mut self, input: Input) {
         self.update_lease();
-        let effects = method(&mut self.replica, self.parts.clock.boot_ms());
-        self.carry_out(effects);
+        self.feed(input);
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>) {
-        // An effect may change the store, or let another copy become primary. No read may use the old permit after that.
-        self.published.set_read_permit(self.replica.read_permit());
-        for request in self.replica.take_confirmation_requests() {
-            self.links.confirm(self.shard, request, self.completions.clone());
+    /// Passes `input` to the replica, and executes the outputs.
+    fn feed(&mut self, input: Input) {
+        if !matches!(input, Input::Tick | Input::LeaseUntil(_)) {
+            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?input, "replica input");
         }
-        for effect in effects {
-            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?effect, "replica effect");
-            match effect {
-                Effect::Store { op, action } => {
+        let outputs = self.replica.handle(self.parts.clock.boot_ms(), input);
+        // An output may change the store, or let another copy become primary. No read may use the old permit after that.
+        self.published.set_read_permit(self.replica.read_permit());
+        for output in outputs {
+            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?output, "replica output");
+            match output {
+                Output::Store { op, action } => {
                     if action == StoreAction::Create {
                         self.store.set_cuts_of_new_copy(self.replica.cuts().clone());
                     }
@@ -385,22 +350,41 @@ impl CopyTask {
                         tracing::debug!(shard = %self.shard, "dropped a store action because the store task has exited");
                     }
                 }
-                Effect::Send { call, to, request } => self.send(call, to, request),
-                Effect::Answer { ticket, answer } => {
+                Output::Send { call, to, request } => self.send(call, to, request),
+                Output::ReadStamps { op, keys } => self.read_stamps(op, keys),
+                Output::RequestConfirmation(request) => {
+                    self.links.confirm(self.shard, request, self.completions.clone());
+                }
+                Output::Answer { ticket, answer } => {
                     if let Some(Waiter::Node(waiter)) = self.waiters.remove(&ticket) {
                         self.answer(waiter, answer);
                     }
                 }
-                Effect::Reply { ticket, reply } => {
+                Output::Reply { ticket, reply } => {
                     let written = matches!(reply, Reply::Written { .. });
                     self.published.writes.fetch_add(u64::from(written), Ordering::Relaxed);
                     if let Some(Waiter::Client(waiter)) = self.waiters.remove(&ticket) {
                         self.answer(waiter, reply);
                     }
                 }
-                Effect::Report { report, body } => self.report(report, body),
+                Output::Report { report, body } => self.report(report, body),
+                Output::Confirmation(_) | Output::Inheritance(_) => {
+                    unreachable!("only the caller that asked for it gets {output:?}")
+                }
             }
         }
+    }
+
+    /// Reads stamps beside the store's actions, so that a conditional write does not wait for the fsyncs of other keys.
+    fn read_stamps(&self, op: OpId, keys: Vec<Key>) {
+        let (store, completions, shard) = (self.store.clone(), self.completions.clone(), self.shard);
+        let reading = async move {
+            let stamps = store.read_stamps(keys).await;
+            if completions.send(TaskInput::Replica(Input::StampsRead { op, stamps })).is_err() {
+                tracing::trace!(%shard, "stamps were read after the shard's task exited");
+            }
+        };
+        self.parts.spawn.spawn("read of stamps", Box::pin(reading));
     }
 
     fn send(&self, call: CallId, to: NodeAddr, request: Request) {
@@ -408,7 +392,8 @@ impl CopyTask {
         let (incarnation, cut) = (self.replica.incarnation_of(&to.node), self.replica.cut_epoch());
         let sending = async move {
             let answer = links.message((&to, incarnation), (shard, cut), request).await;
-            if completions.send(Input::Answered(call, answer)).is_err() {
+            let input = answer.map_or(Input::CallFailed(call), |answer| Input::Answer { call, answer });
+            if completions.send(TaskInput::Replica(input)).is_err() {
                 tracing::trace!(%shard, "a response arrived after the shard's task exited");
             }
         };

@@ -1,7 +1,7 @@
 //! Tests of `Copies`, which runs a node's replication state machines, with in-memory stores and virtual time.
 
 mod fencing;
-mod world;
+pub(crate) mod world;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -377,13 +377,29 @@ async fn unopenable_copy_is_kept_reported_and_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn barrier_waits_for_a_write_whose_outcome_was_unknown() {
+async fn conditional_write_sees_a_write_whose_outcome_was_unknown() {
     let node = alone().await;
+    let delete_if = async |stamp| {
+        let write = ClientWrite { key: "first".into(), value: None, if_stamp: Some(stamp) };
+        node.copies.submit_writes(SHARD, None, vec![write]).await.pop().unwrap()
+    };
+    let stamp = |n| Position { epoch: Epoch(1), n };
     node.trouble.is_full.store(true, Ordering::SeqCst);
-    assert_eq!(node.write("k", None).await, Outcome::Unknown);
-    let waited = tokio::time::timeout(Duration::from_secs(10), node.copies.until_no_writes(SHARD)).await;
-    assert!(waited.is_err(), "the write may still take effect");
+    assert_eq!(node.write("first", None).await, Outcome::Unknown);
+    assert_eq!(delete_if(stamp(1)).await, Outcome::Unavailable, "the write may still take effect");
     node.trouble.is_full.store(false, Ordering::SeqCst);
-    node.copies.until_no_writes(SHARD).await;
-    assert!(node.disk().await.writes.contains_key("k"));
+    while !failing(&node).is_empty() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(delete_if(stamp(1)).await, Outcome::Done { epoch: Epoch(1), body: Position::default() });
+    assert_eq!(node.disk().await.writes["first"].position, stamp(2));
+    assert_eq!(delete_if(stamp(2)).await, Outcome::Done { epoch: Epoch(1), body: stamp(3) });
+    assert!(node.disk().await.writes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn position_is_no_condition_for_the_released_write() {
+    let (node, position) = (alone().await, Position { epoch: Epoch(9), n: 9 });
+    node.copies.write(SHARD, None, vec![Write { position, key: "first".into(), value: None }]).await;
+    assert!(node.disk().await.writes.is_empty());
 }

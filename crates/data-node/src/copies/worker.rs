@@ -12,8 +12,9 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::health::{Health, Waits};
 use super::store::{Carried, CopyStore, Idle, PutOff};
-use super::task::Input;
+use super::task::TaskInput;
 use crate::replica::OpId;
+use crate::replica::input::Input;
 use crate::replica::store::{StoreAction, StoreResult};
 
 /// The maximum number of actions taken from the queue at a time.
@@ -65,7 +66,7 @@ pub(super) async fn run<S: CopyStore>(
     MonitoredStore { store, health }: MonitoredStore<S>,
     is_unread: bool,
     mut actions: mpsc::UnboundedReceiver<(OpId, StoreAction)>,
-    done: mpsc::UnboundedSender<Input>,
+    done: mpsc::UnboundedSender<TaskInput>,
     changes: watch::Sender<()>,
 ) {
     if is_unread && !open(&*store, &health, &done).await {
@@ -94,7 +95,7 @@ pub(super) async fn run<S: CopyStore>(
                 moot = waiting.take_obsolete();
             }
             for op in moot {
-                if done.send(Input::Stored(op, StoreResult::Done)).is_err() {
+                if done.send(TaskInput::Replica(Input::Stored { op, result: StoreResult::Done })).is_err() {
                     return;
                 }
             }
@@ -103,7 +104,7 @@ pub(super) async fn run<S: CopyStore>(
         waits = Waits::default();
         health.set_working(store.failing());
         for (op, result) in waiting.ops.drain(..results.len()).zip(results) {
-            if done.send(Input::Stored(op, result)).is_err() {
+            if done.send(TaskInput::Replica(Input::Stored { op, result })).is_err() {
                 return;
             }
         }
@@ -136,7 +137,7 @@ async fn wait_to_retry(
 }
 
 /// Retries opening a copy until its state is known, and sends that to the copy's task. Returns false if the task has exited.
-async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSender<Input>) -> bool {
+async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSender<TaskInput>) -> bool {
     let mut waits = Waits::default();
     loop {
         tokio::time::sleep(waits.next()).await;
@@ -152,7 +153,7 @@ async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSe
             .inspect_err(|error| tracing::error!(%error, "cannot open the copy, treating it as lost"))
             .ok()
             .flatten();
-        let is_taken = done.send(Input::Found(found)).is_ok();
+        let is_taken = done.send(TaskInput::Found(found)).is_ok();
         health.set_working(None);
         return is_taken;
     }

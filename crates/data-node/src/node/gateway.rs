@@ -11,7 +11,6 @@
 //! node once it has a map.
 
 mod forward;
-mod local_write;
 mod min_in_sync;
 mod search;
 mod stale;
@@ -82,7 +81,6 @@ pub(super) struct Gateway<S: ShardStore> {
     threads: StoreThreads,
     server_state: ServerState,
     reachability: Reachability,
-    shard_locks: local_write::ShardLocks,
     pub(super) limits: Limits,
 }
 
@@ -182,18 +180,7 @@ impl<S: ShardStore> Gateway<S> {
     ) -> io::Result<Self> {
         let cores = limits::cores();
         let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
-        Ok(Self {
-            node,
-            router,
-            copies,
-            lease,
-            peers,
-            threads,
-            server_state,
-            reachability,
-            shard_locks: local_write::ShardLocks::default(),
-            limits,
-        })
+        Ok(Self { node, router, copies, lease, peers, threads, server_state, reachability, limits })
     }
 
     /// Reads `key` at its shard's primary.

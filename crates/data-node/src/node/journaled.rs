@@ -157,11 +157,6 @@ impl<S: ShardStore> Kept<S> {
         self.note_read(copy.read(key).inspect_err(|_| self.prioritize(&copy, keys))).map(Some)
     }
 
-    /// Returns the stamp of each key, if there is a readable copy.
-    pub(super) fn stamps(&self, shard: ShardId, keys: &[Key]) -> Option<Vec<Option<Position>>> {
-        Some(self.copy_with(shard, keys).ok()?.stamps(keys))
-    }
-
     fn copy(&self) -> Result<Arc<Copy<S>>, StoreError> {
         match &*unpoison(self.slot.read()) {
             Slot::Absent => Err(StoreError::Missing),
@@ -379,6 +374,11 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
 impl<S: ShardStore> BlockingStore for Kept<S> {
     fn size(&self) -> Option<CopySize> {
         Some(self.copy().ok()?.size())
+    }
+
+    /// Reads only memory, so it also works for a damaged row.
+    fn read_stamps(&self, keys: &[Key]) -> Option<Vec<Option<Position>>> {
+        Some(self.copy().ok()?.stamps(keys))
     }
 
     /// Executes actions in groups that share an fsync.

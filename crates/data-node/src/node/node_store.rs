@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::control::Backoff;
-use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use tokio::task::spawn_blocking;
 
 use super::dir::DataDir;
@@ -22,7 +22,6 @@ use super::store::ShardStore;
 use crate::agent::HostError;
 use crate::copies::Halves;
 use crate::copies::{Blocking, Copies, DiskAge, NodeStore, Outcome};
-use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 
@@ -158,20 +157,6 @@ pub(super) async fn read<S: ShardStore>(
         Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
         Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
     }
-}
-
-/// Reads the stamps of keys linearizably, if this node is the shard's primary.
-pub(super) async fn stamps<S: ShardStore>(
-    copies: &NodeCopies<S>,
-    shard: ShardId,
-    epoch: Option<Epoch>,
-    keys: Arc<[Key]>,
-) -> Outcome<Vec<Option<Position>>> {
-    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
-        let keys = keys.clone();
-        async move { store.run(move |store| store.stamps(shard, &keys)).await.flatten() }
-    };
-    copies.read_with(shard, epoch, on_thread).await
 }
 
 /// Searches `shard`, if this node's copy may serve the search. The search takes a thread only once the copy may serve, so a

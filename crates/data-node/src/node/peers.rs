@@ -25,6 +25,7 @@ use super::idle_timeout::IdleTimeout;
 use super::peer_error::{Cause, PeerError};
 use super::reachability::Reachability;
 use crate::copies::{Addressee, Outcome};
+use crate::replica::input::ClientWrite;
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
 use http::{StatusCode, header};
@@ -66,10 +67,8 @@ pub(super) struct WriteCall {
     pub(super) layout: Option<LayoutHash>,
     /// The epoch that the writes were routed by.
     pub(super) epoch: Option<Epoch>,
-    /// The time until the request's deadline; `None` from older builds.
-    pub(super) left_ms: Option<u64>,
-    /// The writes, in order. A position other than the default makes a write conditional, except for older builds.
-    pub(super) writes: Vec<Write>,
+    /// The writes, in order. A primary before version 0.1.4 ignores their conditions.
+    pub(super) writes: Vec<ClientWrite>,
 }
 
 /// Outcomes of writes, in their order.

@@ -16,7 +16,7 @@ use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
 use crate::copies::ConfirmCall;
 use crate::replica::encoding;
-use crate::replica::wire::Write;
+use crate::replica::input::ClientWrite;
 
 /// Longer queries are decoded on a blocking thread, so that they don't delay replication.
 const SHORT_QUERY_BYTES: usize = 64 << 10;
@@ -117,7 +117,7 @@ impl<S: ShardStore> Inner<S> {
         Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
     }
 
-    fn check_throttle(&self, writes: &[Write]) -> Result<(), BadRequest> {
+    fn check_throttle(&self, writes: &[ClientWrite]) -> Result<(), BadRequest> {
         let values = writes.iter().filter(|write| write.value.is_some()).count();
         if values == 0 || S::admit_forwarded(&self.store_options, values) {
             return Ok(());

@@ -22,6 +22,8 @@ impl Replica {
         let (epoch, role, founding) = (assignment.epoch, assignment.role, assignment.founding);
         let in_sync = assignment.in_sync.contains(&self.node);
         let prepares = assignment.migration_to(&self.node, &[Phase::Preparing]).is_some();
+        // The leader may end a hand-over once the lease from its start has expired, so renewals must not
+        // extend it.
         self.frozen_until_ms = match (assignment.hand_over_from(&self.node), self.frozen_until_ms) {
             (Some(_), Some(frozen)) if same_epoch => Some(frozen),
             (Some(_), _) => Some(self.granted_until_ms),
@@ -34,20 +36,23 @@ impl Replica {
         }
         self.assignment = Some(assignment);
         self.cutting.checkpoint = None;
+        // A checkpoint binds only the in-sync copies of an initialized shard.
         if founding || !in_sync {
             self.forget_checkpoint();
         }
         if role == Role::Retiring {
             return self.retire(epoch);
         }
+        // A rolled-back copy adopts no epoch and leads nothing until it has left the in-sync set
+        // (`rollback.rs`).
         if self.is_set_back() {
             return;
         }
         // After a loss, the assignment may predate a commit that admitted the lost copy. The phase `preparing` rules that out,
         // because a copy is admitted only after it has reported that it is full.
-        let is_news = epoch > self.lost_upto;
-        let fills = role == Role::Learner && !in_sync && (is_news || prepares);
-        if self.copy.is_none() && !self.is_unread() && ((founding && is_news) || fills) {
+        let is_after_loss = epoch > self.lost_upto;
+        let fills = role == Role::Learner && !in_sync && (is_after_loss || prepares);
+        if self.copy.is_none() && !self.is_unread() && ((founding && is_after_loss) || fills) {
             self.store(StoreAction::Create, Then::Nothing);
         }
         if let Some(before) = self.copy.as_ref().map(|copy| copy.adopted).filter(|adopted| *adopted < epoch) {
@@ -56,10 +61,10 @@ impl Replica {
             // Only a newly adopted epoch may be led. Otherwise some of its positions may have been assigned already.
             // Reconciliation starts immediately only if the whole log is durable: after a crash, the log must not be shorter than
             // what was sent to other copies.
-            let is_at_rest = self.ops.is_empty();
+            let is_log_durable = self.ops.is_empty();
             let then = if role == Role::Primary { Then::Lead { epoch, before } } else { Then::Nothing };
             self.store(StoreAction::Adopt(epoch), then);
-            if role == Role::Primary && is_at_rest {
+            if role == Role::Primary && is_log_durable {
                 self.begin_to_lead(before);
             }
         }
@@ -74,7 +79,7 @@ impl Replica {
         if self.copy.as_ref().is_some_and(|copy| copy.adopted <= epoch) {
             self.step_down();
             self.fill = None;
-            self.dismiss_waiting();
+            self.reject_waiting();
             self.store(StoreAction::Delete, Then::Nothing);
         }
     }
@@ -103,12 +108,14 @@ impl Replica {
     pub(super) fn on_adopted(&mut self, epoch: Epoch, before: Epoch) {
         let still =
             |assignment: &&CurrentAssignment| assignment.epoch == epoch && assignment.role == Role::Primary;
+        // The role or the epoch may have changed, or the copy may have been lost, during the fsync.
         if self.assignment.as_ref().filter(still).is_none()
             || self.copy.as_ref().is_none_or(|copy| copy.adopted != epoch)
             || self.is_set_back()
         {
             return;
         }
+        // Reconciliation was deferred if other store actions were in flight at the assignment.
         if self.lead.is_none() {
             self.begin_to_lead(before);
         }
@@ -136,9 +143,10 @@ impl Replica {
             let peer = lead.peers.get(*node);
             peer.and_then(|peer| peer.call).is_some_and(|(waiting, _)| waiting == call)
         };
+        // No peer waits for a call that has timed out, or that belongs to an earlier epoch.
         let Some(node) = lead.peers.keys().find(waits).cloned() else { return };
         if let Answer::Adopted { last, .. } = &answer
-            && lead.shows_a_loss(&node, *last)
+            && lead.proves_data_loss(&node, *last)
         {
             return self.mark_rolled_back();
         }
@@ -148,6 +156,7 @@ impl Replica {
         }
         self.yield_if_ahead(&node, &answer);
         let Some(lead) = &mut self.lead else { return };
+        // The peer leaves the map for a moment, because `learn` borrows the rest of `lead`.
         let Some(mut peer) = lead.peers.remove(&node) else { return };
         let learned =
             peer.learn(lead.epoch, answer, self.out.now_ms, &self.limits, |position| lead.reaches(position));
@@ -163,9 +172,11 @@ impl Replica {
     fn on_differs(&mut self, node: &NodeId, expect: Position, common: Position, theirs: &[TailEntry]) {
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
         let Some(peer) = lead.peers.get_mut(node) else { return };
+        // The local tail can't name the differing keys. Below its floor it never will, so the peer needs a
+        // fill. Above its end, the peer has writes that are still in flight here, so a later probe succeeds.
         if common.n < copy.tail.floor.n || common.n > copy.last().n {
             if common.n < copy.tail.floor.n {
-                (peer.unfit, peer.ask_again) = (true, false);
+                (peer.unfit, peer.probe_again) = (true, false);
             }
             return peer.probe(self.out.now_ms, self.limits.retry_ms);
         }
@@ -187,13 +198,17 @@ impl Replica {
     /// of its link, the peer is filled instead.
     pub(super) fn align_peer(&mut self, op: OpId, node: &NodeId, mut alignment: Alignment, is_whole: bool) {
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
+        // The peer may have been reset or probed again during the read.
         let reading = lead.peers.get_mut(node).filter(|peer| peer.state == PeerState::Reading(op));
         let Some(peer) = reading else { return };
         let bytes: u64 = alignment.writes.iter().map(|write| write.size_bytes() as u64).sum();
+        // A required copy is aligned even over a slow link, since a fill would first drop it from the in-sync
+        // set.
         if !is_whole || (bytes > peer.pace.at_once() && !lead.in_sync.requires(node)) {
-            (peer.unfit, peer.ask_again) = (true, false);
+            (peer.unfit, peer.probe_again) = (true, false);
             return peer.probe(self.out.now_ms, 0);
         }
+        // Writes during the read have pushed the common position out of the tail.
         if copy.tail.floor.n > alignment.common.n {
             return peer.probe(self.out.now_ms, self.limits.retry_ms);
         }

@@ -1,15 +1,21 @@
 //! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy is ready
 //! to serve as primary. A read also waits until the other copies have confirmed the primary's epoch (`fencing.rs`). The wait ends
-//! early if the copy refuses the request, or if the request times out.
+//! early if the copy refuses the request, or if the request times out. A conditional write also waits for its key's stamp
+//! (`conditions.rs`).
+
+use std::collections::BTreeSet;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};
 
-use super::event::{Effect, Operation, Refusal, Reply};
+use super::conditions::Check;
+use super::event::Refusal;
 use super::fencing::Reads;
+use super::input::{ClientWrite, Operation};
 use super::limits::MAX_WRITE_BYTES;
-use super::{CallId, Key, Replica, Ticket, Value};
+use super::output::Reply;
+use super::{CallId, Key, OpId, Replica, Ticket};
 
 /// A queued request that has not started yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -20,10 +26,19 @@ pub(super) struct Held {
     until_ms: u64,
     /// Every call with a higher id was sent after the request arrived.
     after: CallId,
+    /// Set once the write's condition has failed. The reply waits for the writes up to this position.
+    failed_after: Option<Position>,
+}
+
+impl Held {
+    /// Whether the request changes nothing: it is a read, or a write whose condition has failed.
+    fn is_read(&self) -> bool {
+        self.operation == Operation::Read || self.failed_after.is_some()
+    }
 }
 
 /// Lets reads bypass the replica while it would only agree to them. A permit is valid until the replica changes. The shell must
-/// replace it before it executes the effects of a step.
+/// replace it before it executes the outputs of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadPermit {
     epoch: Epoch,
@@ -44,10 +59,6 @@ impl ReadPermit {
     }
 }
 
-fn size_of(key: &Key, value: Option<&Value>) -> usize {
-    key.len() + value.map_or(0, Value::len)
-}
-
 /// How the replica currently treats requests.
 enum Stance {
     Serve,
@@ -58,7 +69,8 @@ enum Stance {
 impl Replica {
     pub(super) fn on_client(&mut self, ticket: Ticket, epoch: Option<Epoch>, operation: Operation) {
         let known = self.known_epoch();
-        let is_too_large = matches!(&operation, Operation::Write { key, value } if size_of(key, value.as_ref()) > MAX_WRITE_BYTES);
+        let is_too_large =
+            matches!(&operation, Operation::Write(write) if write.size_bytes() > MAX_WRITE_BYTES);
         let refusal = match epoch {
             Some(epoch) if epoch < known => Refusal::StaleEpoch(known),
             // The write would not fit into a replication message.
@@ -71,7 +83,8 @@ impl Replica {
                     epoch,
                     operation,
                     until_ms,
-                    after: CallId(self.out.counted),
+                    after: CallId(self.out.last_id),
+                    failed_after: None,
                 });
                 return;
             }
@@ -87,14 +100,15 @@ impl Replica {
 
     pub(super) fn on_client_gone(&mut self, ticket: Ticket) {
         self.held.retain(|held| held.ticket != ticket);
+        // A write that has its position stays in the log. Only its reply is dropped.
         let pending = self.lead.iter_mut().flat_map(|lead| &mut lead.pending);
         pending.filter(|p| p.ticket == Some(ticket)).for_each(|pending| pending.ticket = None);
     }
 
-    /// Whether a write is queued or in flight. Such a write may take effect even if its client has timed out or disconnected.
-    pub(crate) fn has_unfinished_writes(&self) -> bool {
-        self.held.iter().any(|held| held.operation != Operation::Read)
-            || self.lead.as_ref().is_some_and(|lead| !lead.pending.is_empty())
+    pub(super) fn on_stamps_read(&mut self, op: OpId, stamps: Option<Vec<Option<Position>>>) {
+        if let Some(lead) = &mut self.lead {
+            lead.stamps.on_read(op, stamps);
+        }
     }
 
     /// The highest epoch that this copy knows of.
@@ -119,7 +133,7 @@ impl Replica {
         };
         if assignment.role == Role::Primary {
             let serves =
-                self.has_authority() && !self.finishes && !self.is_handing_over() && !self.is_closing();
+                self.has_authority() && !self.is_finishing && !self.is_handing_over() && !self.is_closing();
             return if serves { Stance::Serve } else { Stance::Wait };
         }
         let awaited = assignment.migration_to(&self.node, &[Phase::HandingOver]).is_some();
@@ -148,67 +162,108 @@ impl Replica {
             return reads;
         }
         let (stance, known, now_ms) = (self.stance(), self.known_epoch(), self.out.now_ms);
-        for held in std::mem::take(&mut self.held) {
-            let ahead = held.epoch.is_some_and(|epoch| epoch > known);
-            let is_read = held.operation == Operation::Read;
-            match &stance {
-                Stance::Refuse(refusal) if !ahead => {
-                    self.out.reply(held.ticket, Reply::Refused(refusal.clone()));
-                }
-                // A conditional write was checked under its epoch, and another primary may have served since.
-                Stance::Serve if !is_read && held.epoch.is_some_and(|epoch| epoch < known) => {
-                    self.out.reply(held.ticket, Reply::Refused(Refusal::StaleEpoch(known)));
-                }
+        // The keys of the conditional writes that stay undecided in this pass. Later writes of those keys wait.
+        let mut undecided = BTreeSet::new();
+        for mut held in std::mem::take(&mut self.held) {
+            // The client has a newer map than this node, so the request waits for the next assignment.
+            let is_ahead = held.epoch.is_some_and(|epoch| epoch > known);
+            let is_behind = held.epoch.is_some_and(|epoch| epoch < known);
+            let refusal = match &stance {
+                Stance::Refuse(refusal) if !is_ahead => refusal.clone(),
+                // The write's epoch ended while it waited, and another primary may have served in between.
+                Stance::Serve if !held.is_read() && is_behind => Refusal::StaleEpoch(known),
                 // The sender routes the request again while the copy makes its cut.
-                Stance::Wait if self.is_closed() && held.epoch.is_some_and(|epoch| epoch < known) => {
-                    self.out.reply(held.ticket, Reply::Refused(Refusal::StaleEpoch(Epoch(known.0 + 1))));
-                }
+                Stance::Wait if self.is_closed() && is_behind => Refusal::StaleEpoch(Epoch(known.0 + 1)),
+                // A request without an epoch may have been routed by a map that lacks a cut.
                 Stance::Serve if self.has_moved(&held.operation) => {
-                    let moved = Refusal::NotPrimary { epoch: known, primary: None };
-                    self.out.reply(held.ticket, Reply::Refused(moved));
+                    Refusal::NotPrimary { epoch: known, primary: None }
                 }
                 // Waiting writes would fill the queue, which reads need too. The sender retries.
-                Stance::Serve if !ahead && !is_read && self.is_below_min_in_sync() => {
-                    self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
+                Stance::Serve if !is_ahead && !held.is_read() && self.is_below_min_in_sync() => {
+                    Refusal::Unavailable
                 }
-                Stance::Serve if !ahead && self.begin(&held) => reads.any_started |= is_read,
-                _ if now_ms >= held.until_ms => {
-                    self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
+                Stance::Serve if !is_ahead && self.try_start(&mut held, &mut undecided) => {
+                    reads.any_started |= held.is_read();
+                    continue;
                 }
-                Stance::Serve if !ahead && is_read => {
-                    reads.waiting = Some(held.after);
+                _ if now_ms >= held.until_ms => Refusal::Unavailable,
+                _ => {
+                    // The queue is in arrival order, so the confirmations for the last read cover all others.
+                    if matches!(stance, Stance::Serve) && !is_ahead && held.is_read() {
+                        reads.waiting = Some(held.after);
+                    }
                     self.held.push_back(held);
+                    continue;
                 }
-                _ => self.held.push_back(held),
-            }
+            };
+            self.out.reply(held.ticket, Reply::Refused(refusal));
+        }
+        if let Some(lead) = &mut self.lead {
+            lead.stamps.read_missing(&undecided, &mut self.out);
         }
         reads
     }
 
-    /// Starts a request. Returns false if it has to wait.
-    fn begin(&mut self, held: &Held) -> bool {
-        if self.store_is_failing() && held.operation != Operation::Read {
-            // The write stays in the queue, or goes to the next primary.
-            return false;
-        }
-        if held.operation == Operation::Read && !self.is_confirmed(held.after) {
-            return false;
-        }
-        let Some(lead) = &mut self.lead else { return false };
-        match &held.operation {
-            Operation::Read => self.out.reply(held.ticket, Reply::ReadAt { epoch: lead.epoch }),
-            Operation::Write { key, value } if lead.has_room(&self.limits) => {
+    /// Starts a request, or replies to it. Returns false if it has to wait.
+    fn try_start(&mut self, held: &mut Held, undecided: &mut BTreeSet<Key>) -> bool {
+        let write = match &held.operation {
+            Operation::Write(write) if held.failed_after.is_none() => write,
+            Operation::Write(_) | Operation::Read => return self.try_read(held),
+        };
+        match self.check_write(write, undecided) {
+            Check::Undecided => return false,
+            Check::Unreadable => self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable)),
+            Check::Holds => {
+                let Some(lead) = &mut self.lead else { return false };
                 let until_ms = self.out.now_ms.saturating_add(self.limits.hold_ms);
-                lead.assign(held.ticket, key.clone(), value.clone(), until_ms);
+                lead.assign(held.ticket, write.key.clone(), write.value.clone(), until_ms);
             }
-            Operation::Write { .. } => return false,
+            Check::Fails(after) => {
+                held.failed_after = Some(after);
+                return self.try_read(held);
+            }
         }
+        true
+    }
+
+    /// Checks whether a write can get the next position. Adds its key to `undecided` if its condition is open.
+    fn check_write(&mut self, write: &ClientWrite, undecided: &mut BTreeSet<Key>) -> Check {
+        // While the store fails, the write stays in the queue, or goes to the next primary.
+        let store_works = !self.store_is_failing();
+        let Some(lead) = &mut self.lead else { return Check::Undecided };
+        // With a full window no condition is checked either, since an earlier write of its key may be waiting.
+        let is_next = store_works && lead.has_window_space(&self.limits) && !undecided.contains(&write.key);
+        let check = match write.if_stamp {
+            _ if !is_next => Check::Undecided,
+            Some(expected) => lead.check_condition(&write.key, expected),
+            None => Check::Holds,
+        };
+        if check == Check::Undecided && write.if_stamp.is_some() {
+            undecided.insert(write.key.clone());
+        }
+        check
+    }
+
+    /// Replies to a read or a failed condition, once the other copies have confirmed the primary's epoch.
+    fn try_read(&mut self, held: &Held) -> bool {
+        let is_exempt = held.failed_after.is_some() && is_on(Mutant::FailedConditionUnconfirmed);
+        let Some(lead) = self.lead.as_ref().filter(|_| self.is_confirmed(held.after) || is_exempt) else {
+            return false;
+        };
+        let is_in_flight = |position| lead.pending.front().is_some_and(|oldest| oldest.position <= position);
+        let reply = match held.failed_after {
+            None => Reply::ReadAt { epoch: lead.epoch },
+            // A failover could still discard the write that made the condition fail.
+            Some(after) if is_in_flight(after) && !is_on(Mutant::FailedConditionBeforeAck) => return false,
+            Some(_) => Reply::ConditionFailed { epoch: lead.epoch },
+        };
+        self.out.reply(held.ticket, reply);
         true
     }
 
     /// Acknowledges the writes that are durable on all required copies, and times out overdue ones. If this copy is no longer the
     /// primary, or has too few in-sync copies left, it replies that the outcome is unknown.
-    pub(super) fn answer_writes(&mut self) {
+    pub(super) fn acknowledge_writes(&mut self) {
         let has_enough_copies = !self.is_below_min_in_sync() || is_on(Mutant::AckBelowMinInSync);
         let may_acknowledge = self.has_authority() && has_enough_copies;
         let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
@@ -217,10 +272,11 @@ impl Replica {
             let unknown = Reply::Refused(Refusal::OutcomeUnknown);
             let reply = if may_acknowledge { Reply::Written { position: done.position } } else { unknown };
             if let Some(ticket) = done.ticket {
-                self.out.push(Effect::Reply { ticket, reply });
+                self.out.reply(ticket, reply);
             }
         }
         let now_ms = self.out.now_ms;
+        // An overdue write stays in flight, because later positions depend on it.
         for late in lead.pending.iter_mut().filter(|pending| now_ms >= pending.until_ms) {
             if let Some(ticket) = late.ticket.take() {
                 self.out.reply(ticket, Reply::Refused(Refusal::OutcomeUnknown));
@@ -230,6 +286,8 @@ impl Replica {
 
     /// Steps down as primary. The outcome of writes in flight is unknown.
     pub(super) fn step_down(&mut self) {
+        // A condition may have failed because of a write in flight, which the next primary may discard.
+        self.held.iter_mut().for_each(|held| held.failed_after = None);
         let pending = self.lead.take().map(|lead| lead.pending).unwrap_or_default();
         for ticket in pending.into_iter().filter_map(|pending| pending.ticket) {
             self.out.reply(ticket, Reply::Refused(Refusal::OutcomeUnknown));

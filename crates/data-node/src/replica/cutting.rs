@@ -3,11 +3,11 @@
 //! The control cluster commits a cut while the shard serves. A node holds back the assignments of both halves ([`obstacle`]) until
 //! its copy has made the cut. To the copy, that is like a delayed assignment, which fencing tolerates. The steps are:
 //!
-//! 1. [`Replica::close_for`]. The primary finishes its writes in flight, and notifies the other copies, which wait for that. Each
+//! 1. `Input::CloseFor`. The primary finishes its writes in flight, and notifies the other copies, which wait for that. Each
 //!    copy then adopts the cut's epoch. From then on it is *closed*: it accepts no write, and confirms no primary.
 //! 2. The store makes the split-off copy durable, unless the node has one already. Then it replaces the undivided copy by the
 //!    remaining half. After a crash in between, the undivided copy is still closed, and makes the cut again.
-//! 3. [`Replica::cut_made`] and [`Replica::inherit`]. Both copies get their assignments, and begin as after a failover.
+//! 3. `Input::CutMade` and `Input::Inherit`. Both copies get their assignments, and begin as after a failover.
 //!
 //! Invariants:
 //!
@@ -22,8 +22,9 @@ use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, Role};
 
 use super::copy::CopyState;
-use super::event::{Effect, Event, Operation};
 use super::fencing::Fencing;
+use super::input::Operation;
+use super::output::Output;
 use super::rollback::Age;
 use super::store::{StoreAction, StoreState};
 use super::wire::Request;
@@ -102,8 +103,7 @@ enum Stage {
 }
 
 impl Replica {
-    /// Sets the cuts of the copy that the store has found.
-    pub fn set_found_cuts(&mut self, cuts: Cuts) {
+    pub(super) fn on_cuts_found(&mut self, cuts: Cuts) {
         self.cutting.cuts = cuts;
     }
 
@@ -121,20 +121,21 @@ impl Replica {
         }
     }
 
-    /// Like [`Event::Assigned`], for a shard that has `cuts`. Call this only if there is no [`obstacle`].
-    pub fn assign(&mut self, now_ms: u64, assignment: Box<Assignment>, cuts: Cuts) -> Vec<Effect> {
+    /// Applies the assignment of a shard that has `cuts`, unless the copy has other cuts.
+    pub(super) fn on_assigned_with_cuts(&mut self, assignment: Assignment, cuts: Cuts) {
         if self.copy.is_some() && cuts != self.cutting.cuts {
             if cuts.starts_with(&self.cutting.cuts) || assignment.epoch < self.cutting.cuts.last_epoch() {
                 // The store has only now been opened and lacks a cut, or the assignment is outdated.
                 self.step_down();
                 self.assignment = None;
-                return self.step(now_ms, Event::Tick);
+                return;
             }
             // A restored cluster has resumed without this node, and without one of the copy's cuts. So the copy lacks keys.
             // The assignments of rolled-back control nodes never get here (`agent/seen.rs`).
             self.on_copy_lost();
             self.cutting.has_void_copy = true;
         }
+        // `on_assigned` deletes only a copy that it knows, which would leave the void copy's files behind.
         if assignment.role == Role::Retiring
             && std::mem::take(&mut self.cutting.has_void_copy)
             && self.copy.is_none()
@@ -142,22 +143,23 @@ impl Replica {
             self.store(StoreAction::Delete, Then::Nothing);
         }
         (self.cutting.cuts, self.cutting.stage) = (cuts, Stage::Open);
-        self.step(now_ms, Event::Assigned(assignment))
+        self.on_assigned(assignment);
     }
 
     /// Starts to close the copy for its next cut. `assigned` is the epoch of the assignment that waits for the cut. If the shard has
     /// changed again since the cut, the copy closes at once.
-    pub fn close_for(&mut self, now_ms: u64, cut: Cut, assigned: Epoch) -> Vec<Effect> {
+    pub(super) fn begin_closing(&mut self, cut: Cut, assigned: Epoch) {
         let wait_ms = if self.lead.is_some() { PRIMARY_WAIT_MS } else { REPLICA_WAIT_MS };
-        let until_ms = if assigned.0 == cut.epoch.0 + 1 { now_ms.saturating_add(wait_ms) } else { 0 };
+        let until_ms =
+            if assigned.0 == cut.epoch.0 + 1 { self.out.now_ms.saturating_add(wait_ms) } else { 0 };
         self.cutting.stage = match self.cutting.stage {
+            // The shell repeats this input, which must neither reopen the copy nor extend its wait.
             stage if self.cutting.cuts.contains(&cut) || stage == Stage::Closed(cut) => stage,
             Stage::Closing { until_ms: earlier_ms, .. } => {
                 Stage::Closing { cut, until_ms: until_ms.min(earlier_ms) }
             }
             Stage::Open | Stage::Closed(_) => Stage::Closing { cut, until_ms },
         };
-        self.step(now_ms, Event::Tick)
     }
 
     /// Returns the cut that the store may make now. The replica issues no store action until that cut is made, or it gets an
@@ -169,19 +171,25 @@ impl Replica {
         }
     }
 
-    /// Records that the store has made `cut`. Pass the result to the replica of the split-off shard.
-    pub fn cut_made(&mut self, cut: Cut) -> Inheritance {
+    pub(super) fn on_cut_made(&mut self, cut: Cut) {
         (self.cutting.cuts, self.cutting.stage) = (self.cutting.cuts.with(cut), Stage::Open);
-        Inheritance { cuts: self.cutting.cuts.clone(), fencing: self.fencing.clone(), age: self.age.clone() }
+        let inheritance = Inheritance {
+            cuts: self.cutting.cuts.clone(),
+            fencing: self.fencing.clone(),
+            age: self.age.clone(),
+        };
+        self.out.push(Output::Inheritance(Box::new(inheritance)));
     }
 
     /// Installs the copy that a cut has created, whose store has `state`. Keeps any copy that the node had already.
-    pub fn inherit(&mut self, from: Inheritance, state: StoreState) {
+    pub(super) fn on_inherit(&mut self, from: Inheritance, state: StoreState) {
         if let Some((own, theirs)) = self.fencing.as_mut().zip(from.fencing)
             && !is_on(Mutant::PromiseBindsOneHalf)
         {
             own.inherit_promises(theirs);
         }
+        // The shard has a history of its own on this node, so the store has not created a new copy, or it is
+        // outdated.
         if self.local() != Local::Absent || !self.ops.is_empty() || self.lost_upto > Epoch(0) {
             return;
         }
@@ -189,7 +197,7 @@ impl Replica {
         // A node that registered before the cut has only the undivided shard's checkpoint.
         if let Some(checkpoint) = self.cutting.checkpoint.take() {
             self.forget_checkpoint();
-            self.require(checkpoint);
+            self.on_checkpoint(checkpoint);
         }
     }
 
@@ -201,12 +209,17 @@ impl Replica {
         }
     }
 
+    pub(super) fn on_cut_seen(&mut self, cut_epoch: Epoch) {
+        self.cutting.seen = self.cutting.seen.max(cut_epoch);
+    }
+
     /// Whether the copy may handle `request` now. `cut_epoch` is the sender's. If not, the shell delivers a tick, and asks again
     /// later or responds `not_yet`.
-    pub fn admits(&mut self, cut_epoch: Epoch, request: &Request) -> bool {
-        self.cutting.seen = self.cutting.seen.max(cut_epoch);
+    pub(crate) fn can_admit(&self, cut_epoch: Epoch, request: &Request) -> bool {
         let is_stale = self.copy.as_ref().is_some_and(|copy| request.epoch() < copy.adopted);
         let has_same_keys = cut_epoch == self.cutting.cuts.last_epoch() && !self.is_closed();
+        // A stale request, or one to an unopened store, is refused without touching any key, so it need not
+        // wait.
         has_same_keys || is_stale || self.is_unread() || is_on(Mutant::AdoptBeforeCut)
     }
 
@@ -220,7 +233,7 @@ impl Replica {
 
     /// Whether the operation writes a key that a cut has given to another shard. The shell checks reads.
     pub(super) fn has_moved(&self, operation: &Operation) -> bool {
-        matches!(operation, Operation::Write { key, .. } if !has_key(self.shard, &self.cutting.cuts, key))
+        matches!(operation, Operation::Write(write) if !has_key(self.shard, &self.cutting.cuts, &write.key))
     }
 
     /// Closes the copy once no write of the undivided shard is in flight, or the wait is over.
@@ -230,6 +243,7 @@ impl Replica {
             .assignment
             .as_ref()
             .is_some_and(|old| old.role == Role::Replica && old.epoch.0 + 1 == cut.epoch.0);
+        // A primary waits for its writes in flight. A replica waits for its primary, whose writes need it.
         let is_busy = self
             .lead
             .as_ref()
@@ -258,6 +272,7 @@ mod tests {
 
     use super::*;
     use crate::replica::Limits;
+    use crate::replica::input::Input;
 
     fn cut() -> Cut {
         Cut::new(ShardId(8), ShardId(64), Epoch(2))
@@ -287,9 +302,12 @@ mod tests {
                 Replica::new(NodeId::new("a").unwrap(), ShardId(shard), Limits::default(), found)
             };
             let mut replicas = [(8, Some(state.clone())), (64, None)].map(new);
-            replicas[checked].require(Position { epoch: Epoch(1), n: 5 });
+            replicas[checked].handle(0, Input::Checkpoint(Position { epoch: Epoch(1), n: 5 }));
             let [whole, half] = &mut replicas;
-            half.inherit(whole.cut_made(cut()), state.clone());
+            let Some(Output::Inheritance(from)) = whole.handle(0, Input::CutMade(cut())).pop() else {
+                panic!("no inheritance")
+            };
+            half.handle(0, Input::Inherit(Box::new((*from, state.clone()))));
             assert!(half.is_set_back());
         }
     }

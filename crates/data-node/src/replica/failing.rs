@@ -15,7 +15,7 @@ use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::assignment::CurrentAssignment;
 use super::copy::CopyState;
-use super::event::Effect;
+use super::output::Output;
 use super::store::{StoreAction, StoreState};
 use super::wire::{Answer, Request};
 use super::{Replica, Then, Ticket};
@@ -40,48 +40,41 @@ pub(super) struct Failure {
 }
 
 impl Replica {
-    /// Marks the store as temporarily impossible to open. Call [`Replica::store_found`] once it is open.
+    /// Marks the store as temporarily impossible to open. The shell supplies its state once it is open.
     #[must_use]
     pub fn unread(mut self) -> Self {
         self.health = Health::Fails(Failure { is_unread: true, ..Failure::default() });
         self
     }
 
-    /// Records that the store is temporarily unable to execute its actions. The shell retries them.
-    pub fn store_fails(&mut self, now_ms: u64) -> Vec<Effect> {
+    pub(super) fn on_store_fails(&mut self) {
+        // A store that was never opened counts as failing already, and must stay marked as unread.
         if self.health == Health::Works {
             self.health = Health::Fails(Failure::default());
             self.answer_waiting();
         }
-        self.step(now_ms, super::event::Event::Tick)
     }
 
-    /// Records that the store has recovered and executes its actions again.
-    pub fn store_works(&mut self, now_ms: u64) -> Vec<Effect> {
+    pub(super) fn on_store_works(&mut self) {
         if let Health::Fails(failure) = std::mem::take(&mut self.health) {
             for (_, ticket, answer) in failure.delayed {
-                self.out.push(Effect::Answer { ticket, answer });
+                self.out.push(Output::Answer { ticket, answer });
             }
         }
-        self.step(now_ms, super::event::Event::Tick)
     }
 
-    /// Supplies the state of a store that could not be opened earlier. The shell must then repeat the last assignment, which has
-    /// had no effect yet.
-    pub fn store_found(&mut self, now_ms: u64, found: Option<StoreState>) -> Vec<Effect> {
+    pub(super) fn on_store_found(&mut self, found: Option<StoreState>) {
         if self.is_unread() {
             self.found(found.map(CopyState::new));
         }
-        self.store_works(now_ms)
+        self.on_store_works();
     }
 
-    /// Issues an empty read, which fails if the store has lost the copy. An idle copy would not notice that
-    /// otherwise.
-    pub(crate) fn check_copy(&mut self, now_ms: u64) -> Vec<Effect> {
+    /// Issues an empty read, which fails if the store has lost the copy. Any action in flight would fail too.
+    pub(super) fn check_copy(&mut self) {
         if self.copy.is_some() && self.ops.is_empty() {
             self.store(StoreAction::ReadKeys(Vec::new()), Then::Nothing);
         }
-        self.step(now_ms, super::event::Event::Tick)
     }
 
     pub(super) fn store_is_failing(&self) -> bool {
@@ -103,25 +96,27 @@ impl Replica {
                     Answer::Have { epoch, full: true, .. } => {
                         Answer::Have { epoch, last: durable, full: false }
                     }
+                    // The start of the fill may not be durable, so the copy can't report a position in its
+                    // stream.
                     Answer::Have { epoch, full: false, .. } => Answer::NotYet { epoch },
                     other => other,
                 };
-                self.out.push(Effect::Answer { ticket, answer });
+                self.out.push(Output::Answer { ticket, answer });
             }
-            if let Then::GiveChunk { ticket, epoch, .. } = op.then {
-                self.out.push(Effect::Answer { ticket, answer: Answer::NotYet { epoch } });
+            if let Then::ServeChunk { ticket, epoch, .. } = op.then {
+                self.out.push(Output::Answer { ticket, answer: Answer::NotYet { epoch } });
                 op.then = Then::Nothing;
             }
         }
     }
 
     /// Responds `NoCopy` to the requests that wait for a copy that is about to be deleted.
-    pub(super) fn dismiss_waiting(&mut self) {
+    pub(super) fn reject_waiting(&mut self) {
         for op in &mut self.ops {
             let chunk = op.then.chunk_request();
             op.then = Then::Nothing;
             for ticket in op.answers.drain(..).map(|(ticket, _)| ticket).chain(chunk) {
-                self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
+                self.out.push(Output::Answer { ticket, answer: Answer::NoCopy });
             }
         }
     }
@@ -139,6 +134,7 @@ impl Replica {
                 self.adopt(epoch);
                 adopted_unfit(epoch, durable)
             }
+            // `full: false` makes the primary drop this copy at once, instead of waiting for a timeout.
             Request::Forward { .. } if is_full && self.lead.is_none() => {
                 Answer::Have { epoch, last: durable, full: false }
             }
@@ -151,7 +147,7 @@ impl Replica {
         let Health::Fails(failure) = &mut self.health else { return };
         if epoch > failure.answered_under {
             failure.answered_under = epoch;
-            self.out.push(Effect::Answer { ticket, answer });
+            self.out.push(Output::Answer { ticket, answer });
         } else {
             failure.delayed.push_back((due_ms, ticket, answer));
         }
@@ -162,13 +158,13 @@ impl Replica {
         let now_ms = self.out.now_ms;
         let Health::Fails(failure) = &mut self.health else { return };
         while let Some((_, ticket, answer)) = failure.delayed.pop_front_if(|(due_ms, ..)| *due_ms <= now_ms) {
-            self.out.push(Effect::Answer { ticket, answer });
+            self.out.push(Output::Answer { ticket, answer });
         }
     }
 
     /// Whether this node may hand over a primary role that it never assumed, because its store can't adopt the epoch. This
     /// applies only to promotions: a move would also delete this copy, based on a report that no durable state backs.
-    pub(super) fn gives_up_unbegun(&self, assignment: &CurrentAssignment) -> bool {
+    pub(super) fn can_hand_over_unadopted(&self, assignment: &CurrentAssignment) -> bool {
         let promotion = assignment.hand_over_from(&self.node).filter(|m| m.kind == MigrationKind::Promote);
         let has_begun = self.lead.as_ref().is_some_and(|lead| lead.adopted);
         self.store_is_failing() && promotion.is_some() && !has_begun

@@ -26,10 +26,6 @@
 //!
 //! Caveat: until it has registered, a node can't notice that its disk was rolled back. If the disk has lost a promotion, the copy
 //! confirms the replaced primary.
-//!
-//! Confirmations don't use [`Effect`]s, because they must not wait behind a write. The state machine's caller collects the
-//! requests for confirmation with [`Replica::take_confirmation_requests`] after each step, and may send those of many shards in
-//! one message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +34,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{NodeAddr, Role, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
-use super::event::{Effect, Event};
+use super::output::Output;
 use super::{CallId, Replica};
 
 /// How long a promise lasts for the primary. After a crash, the successor waits this long.
@@ -50,8 +46,8 @@ const RENEW_BELOW_MS: u64 = 70;
 /// A renewal must be sent while the promise has this time left. Until then it waits for those of other shards.
 const SEND_BELOW_MS: u64 = 30;
 
-/// A primary's request for one copy's confirmation. The shell must pass a result to [`Replica::confirmed`], within about a second of
-/// sending the request.
+/// A primary's request for one copy's confirmation. The shell must deliver a result within about a second of sending the
+/// request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ConfirmationRequest {
@@ -116,7 +112,6 @@ pub(super) struct Fencing {
     promises: BTreeMap<Option<(NodeId, Incarnation)>, u64>,
     suspected: BTreeSet<NodeId>,
     lossy: BTreeSet<NodeId>,
-    requests: Vec<ConfirmationRequest>,
 }
 
 impl Fencing {
@@ -176,7 +171,7 @@ impl Replica {
     /// Makes the copy follow the fencing rules, so that the control cluster may replace its primary at any time. Call this when
     /// the process opens the copy, after [`Replica::unread`]. `found_under` is the incarnation on the node's disk, or 0.
     ///
-    /// The shell must then also serve [`Replica::take_confirmation_requests`], and check [`Replica::may_respond`].
+    /// The shell must then also send the requests for confirmation, and check [`Replica::may_respond`].
     #[must_use]
     pub fn fenced_by_copies(mut self, now_ms: u64, found_under: Incarnation) -> Self {
         let mut fencing = Fencing { found_under, ..Fencing::default() };
@@ -187,20 +182,19 @@ impl Replica {
         self
     }
 
-    /// Sets whether a copy that is fenced by copies keeps serving after its lease has expired.
-    pub fn set_without_quorum(&mut self, now_ms: u64, without_quorum: WithoutQuorum) -> Vec<Effect> {
-        self.fencing.iter_mut().for_each(|fencing| fencing.without_quorum = without_quorum);
-        self.step(now_ms, Event::Tick)
+    pub(super) fn on_without_quorum(&mut self, setting: WithoutQuorum) {
+        if let Some(fencing) = &mut self.fencing {
+            fencing.without_quorum = setting;
+        }
     }
 
-    /// Sets the nodes that have probably failed. A primary drops such a node's copy as soon as it has to wait for it.
-    pub fn set_suspected(&mut self, now_ms: u64, nodes: &BTreeSet<NodeId>) -> Vec<Effect> {
-        self.fencing.iter_mut().for_each(|fencing| fencing.suspected.clone_from(nodes));
-        self.step(now_ms, Event::Tick)
+    pub(super) fn on_suspected(&mut self, nodes: BTreeSet<NodeId>) {
+        if let Some(fencing) = &mut self.fencing {
+            fencing.suspected = nodes;
+        }
     }
 
-    /// Sets the nodes whose links lose packets. It takes effect with the next step.
-    pub(crate) fn set_lossy(&mut self, nodes: BTreeSet<NodeId>) {
+    pub(super) fn on_lossy(&mut self, nodes: BTreeSet<NodeId>) {
         if let Some(fencing) = &mut self.fencing {
             fencing.lossy = nodes;
         }
@@ -222,31 +216,33 @@ impl Replica {
     }
 
     /// Responds to a primary's request to confirm `epoch`. `from` is the primary's node and incarnation.
-    pub fn confirm(&mut self, now_ms: u64, from: (&NodeId, Incarnation), epoch: Epoch) -> Confirmation {
+    pub(super) fn on_confirm(&mut self, from: (NodeId, Incarnation), epoch: Epoch) {
+        let confirmation = self.promise(from, epoch);
+        self.out.push(Output::Confirmation(confirmation));
+    }
+
+    fn promise(&mut self, from: (NodeId, Incarnation), epoch: Epoch) -> Confirmation {
         let known = self.known_epoch();
         if known > epoch {
             return Confirmation::StaleEpoch { epoch: known };
         }
+        // A missing or rolled-back copy may have lost the record of a higher epoch, so it can't rule one out.
         let has_adopted = self.copy.as_ref().is_some_and(|copy| copy.adopted == epoch) && !self.is_set_back();
         let Some(fencing) = self.fencing.as_mut().filter(|_| has_adopted) else {
             return Confirmation::Refused;
         };
-        let until_ms = fencing.promises.entry(Some((from.0.clone(), from.1))).or_default();
-        *until_ms = now_ms.max(self.out.now_ms).saturating_add(BOUND_MS).max(*until_ms);
+        let until_ms = fencing.promises.entry(Some(from)).or_default();
+        *until_ms = self.out.now_ms.saturating_add(BOUND_MS).max(*until_ms);
         Confirmation::Confirmed { promise_ms: PROMISE_MS }
     }
 
-    /// Returns the requests for confirmation that the last steps have issued.
-    pub fn take_confirmation_requests(&mut self) -> Vec<ConfirmationRequest> {
-        self.fencing.as_mut().map(|fencing| std::mem::take(&mut fencing.requests)).unwrap_or_default()
-    }
-
     /// Processes the result of a [`ConfirmationRequest`]. Ignores a request that the replica has abandoned.
-    pub fn confirmed(&mut self, now_ms: u64, call: CallId, result: ConfirmationResult) -> Vec<Effect> {
+    pub(super) fn on_confirmed(&mut self, call: CallId, result: ConfirmationResult) {
+        let now_ms = self.out.now_ms;
         let peers = self.lead.iter_mut().flat_map(|lead| lead.peers.values_mut());
         let mut all = peers.map(|peer| &mut peer.confirmations);
         let Some(waiting) = all.find(|of_peer| of_peer.call.is_some_and(|(id, _)| id == call)) else {
-            return Vec::new();
+            return;
         };
         let issued_ms = waiting.call.take().map(|(_, issued_ms)| issued_ms);
         match result {
@@ -255,6 +251,7 @@ impl Replica {
                 confirmation: Confirmation::Confirmed { promise_ms },
             } => {
                 waiting.confirm(call);
+                // The promise counts from before the request was sent (invariant 1).
                 waiting.promised_until_ms = waiting.promised_until_ms.max(sent_ms.saturating_add(promise_ms));
             }
             ConfirmationResult::Response { confirmation: Confirmation::StaleEpoch { .. }, .. } => {
@@ -272,7 +269,6 @@ impl Replica {
                 (waiting.is_unsupported, waiting.silent_since_ms) = (true, None)
             }
         }
-        self.step(now_ms, Event::Tick)
     }
 
     /// Returns when a new primary's last promise ends. A tick at that time lets the primary serve without further delay.
@@ -329,6 +325,7 @@ impl Replica {
 
     /// Whether every other required copy has confirmed a read that arrived after the call `after`.
     pub(super) fn is_confirmed(&self, after: CallId) -> bool {
+        // Without fencing, the lease alone shows that there is no successor.
         let Some(lead) = self.lead.as_ref().filter(|_| self.fencing.is_some()) else { return true };
         let covers = |node: &NodeId| {
             lead.peers.get(node).is_some_and(|peer| peer.confirmations.cover(after, self.out.now_ms))
@@ -347,6 +344,7 @@ impl Replica {
         let Some(lead) = &self.lead else { return 0 };
         let until_ms = |node: &NodeId| {
             let Some(known) = lead.peers.get(node).map(|peer| &peer.confirmations) else { return 0 };
+            // A read has to reach the replica only to start a renewal, so not while one is in flight.
             known.promised_until_ms.saturating_sub(if known.call.is_some() { 0 } else { RENEW_BELOW_MS })
         };
         lead.in_sync.required().filter(|node| **node != self.node).map(until_ms).min().unwrap_or(u64::MAX)
@@ -356,11 +354,12 @@ impl Replica {
     /// repeated even without reads, so that the copy does not count as unresponsive for ever.
     pub(super) fn request_confirmations(&mut self, reads: Reads) {
         let from_incarnation = self.incarnation_of(&self.node).unwrap_or_default();
-        let (Some(fencing), Some(lead)) = (&mut self.fencing, &mut self.lead) else { return };
+        let Some(lead) = self.lead.as_mut().filter(|_| self.fencing.is_some()) else { return };
         let now_ms = self.out.now_ms;
         for (node, peer) in lead.peers.iter_mut().filter(|(_, peer)| !peer.down) {
             let (known, is_required) = (&mut peer.confirmations, lead.in_sync.requires(node));
             let is_needed = is_required && reads.waiting.is_some_and(|after| !known.cover(after, now_ms));
+            // A released node confirms the epoch by responding to a forward, and promises nothing.
             if known.is_unsupported {
                 known.needs_forward |= is_needed;
                 continue;
@@ -373,14 +372,14 @@ impl Replica {
             }
             let call = CallId(self.out.next());
             known.call = Some((call, now_ms));
-            fencing.requests.push(ConfirmationRequest {
+            self.out.push(Output::RequestConfirmation(ConfirmationRequest {
                 call,
                 to: peer.at.clone(),
                 to_incarnation: peer.incarnation,
                 from_incarnation,
                 epoch: lead.epoch,
                 due_ms: now_ms + left_ms.saturating_sub(SEND_BELOW_MS),
-            });
+            }));
         }
     }
 }

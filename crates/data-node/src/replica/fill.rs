@@ -149,6 +149,8 @@ impl Replica {
             return;
         }
         if fill.all_ranges {
+            // A range may contain writes that the stream has not delivered yet (`last >= at` in the proof
+            // above).
             if fill.storing.is_empty() && copy.last().n >= fill.sources_at.n {
                 self.filled_bytes = Some(fill.bytes_done);
                 self.fill = None;
@@ -202,6 +204,7 @@ impl Replica {
     pub(super) fn on_fill_failed(&mut self) {
         let took_ms = self.end_fill_call();
         let Some(fill) = &mut self.fill else { return };
+        // A quick failure may mean that the source's build rejects the comparison (`MAX_UNANSWERED`).
         if took_ms < MIN_LATE_MS {
             fill.unanswered = fill.unanswered.saturating_add(1);
             return;
@@ -226,7 +229,7 @@ impl Replica {
         let took_ms = self.end_fill_call();
         let Some(fill) = &mut self.fill else { return };
         let in_stream = fill.stream.epoch;
-        let taken = match answer {
+        let accepted = match answer {
             Answer::Chunk { epoch, chunk, same, digest } if epoch == in_stream => {
                 self.fill_pace.moved(chunk.size_bytes(), took_ms);
                 fill.range_bytes = self.fill_pace.bytes();
@@ -235,7 +238,7 @@ impl Replica {
             Answer::Same { epoch, upto, at, total_bytes } if epoch == in_stream => {
                 let same = fill.is_compared.then(|| fill.own.same(upto.as_ref())).ok_or(Damaged).flatten();
                 fill.range_bytes = fill.range_bytes.saturating_mul(2).min(self.limits.chunk_bytes);
-                same.map(|bytes| self.range_taken(Vec::new(), upto, at, bytes, total_bytes))
+                same.map(|bytes| self.store_range(Vec::new(), upto, at, bytes, total_bytes))
             }
             Answer::Differs { epoch } if epoch == in_stream => {
                 let differs = fill.is_compared.then(|| fill.own.differs()).ok_or(Damaged).flatten();
@@ -251,7 +254,7 @@ impl Replica {
         };
         let Some(fill) = &mut self.fill else { return };
         fill.unanswered = 0;
-        match taken {
+        match accepted {
             Ok(()) => (fill.damaged, fill.quiet_until_ms) = (0, 0),
             Err(Damaged) => fill.damaged = fill.damaged.saturating_add(1),
         }
@@ -266,12 +269,12 @@ impl Replica {
         }
         let (upto, at, total_bytes) = (chunk.upto.clone(), chunk.at, chunk.total_bytes);
         let (parts, bytes) = fill.own.parts(chunk, same)?;
-        self.range_taken(parts, upto, at, bytes, total_bytes);
+        self.store_range(parts, upto, at, bytes, total_bytes);
         Ok(())
     }
 
     /// Stores `parts`, after which the range up to `upto` equals the source's.
-    fn range_taken(
+    fn store_range(
         &mut self,
         parts: Vec<Chunk>,
         upto: Option<Key>,
@@ -295,6 +298,7 @@ impl Replica {
                 fill.storing.push_back((op, bytes));
             }
         }
+        // An identical range needs no store action, so it is complete at once.
         if let Some(fill) = self.fill.as_mut().filter(|_| count == 0) {
             fill.bytes_done = fill.bytes_done.saturating_add(bytes);
         }

@@ -12,7 +12,7 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use super::copy::{CopyState, Stream};
-use super::event::Effect;
+use super::output::Output;
 use super::store::StoreAction;
 use super::wire::{Alignment, Answer, OwnRange, Request, Write};
 use super::{Replica, Then, Ticket};
@@ -20,19 +20,21 @@ use super::{Replica, Then, Ticket};
 impl Replica {
     pub(super) fn on_request(&mut self, ticket: Ticket, request: Request) {
         if !request.is_intact() {
-            return self.out.push(Effect::Answer { ticket, answer: Answer::Damaged });
+            return self.out.push(Output::Answer { ticket, answer: Answer::Damaged });
         }
+        // A rolled-back copy poses as missing, so that no primary counts it or fills another copy from it.
         if self.is_set_back() {
-            return self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
+            return self.out.push(Output::Answer { ticket, answer: Answer::NoCopy });
         }
         if self.store_is_failing() && (self.copy.is_some() || self.is_unread()) {
             return self.answer_while_failing(ticket, &request);
         }
         let Some(copy) = &self.copy else {
-            return self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
+            return self.out.push(Output::Answer { ticket, answer: Answer::NoCopy });
         };
         let epoch = request.epoch();
         if epoch < copy.adopted && !is_on(Mutant::EpochUnchecked) {
+            // Even this response waits for the disk, so that a restart can't take the higher epoch back.
             let answer = Answer::StaleEpoch { epoch: copy.adopted };
             return self.answer_when_durable(ticket, answer);
         }
@@ -55,7 +57,7 @@ impl Replica {
     fn answer_when_durable(&mut self, ticket: Ticket, answer: Answer) {
         match self.ops.back_mut() {
             Some(op) if !is_on(Mutant::EpochNotStored) => op.answers.push((ticket, answer)),
-            Some(_) | None => self.out.push(Effect::Answer { ticket, answer }),
+            Some(_) | None => self.out.push(Output::Answer { ticket, answer }),
         }
     }
 
@@ -84,12 +86,14 @@ impl Replica {
         let Some(copy) = &mut self.copy else { return Answer::NoCopy };
         let common = copy.tail.common_with(marks);
         let tail = common.map(|common| copy.tail.entries_after(common).cloned().collect());
+        // The copy's whole log is part of the primary's, so it needs no alignment.
         copy.aligned |= copy.full && common == Some(copy.last());
         Answer::Adopted { epoch, last: copy.last(), full: copy.full, common, tail: tail.unwrap_or_default() }
     }
 
     fn on_align(&mut self, epoch: Epoch, alignment: Alignment) -> Answer {
         let Some(copy) = &self.copy else { return Answer::NoCopy };
+        // Only a full replica can be aligned, and only by the primary whose epoch it has adopted.
         if !is_adopted(copy, epoch) || !copy.full || self.lead.is_some() {
             return self.gap();
         }
@@ -100,6 +104,7 @@ impl Replica {
             self.store(StoreAction::Align(alignment), Then::Nothing);
             return self.have(epoch);
         }
+        // If the first response was lost, the repeated request finds its work done.
         if copy.aligned && copy.last() == alignment.last { self.have(epoch) } else { self.gap() }
     }
 
@@ -113,9 +118,11 @@ impl Replica {
         self.adopt(epoch);
         let Some(copy) = &mut self.copy else { return Answer::NoCopy };
         let stream = Stream { epoch, base };
+        // A duplicate must not restart the fill.
         if copy.stream == Some(stream) {
             return self.have(epoch);
         }
+        // This is a late request for an earlier stream, which would move the log backwards.
         if copy.last().epoch == epoch && base.n < copy.last().n {
             return self.gap();
         }
@@ -130,6 +137,8 @@ impl Replica {
         let last = copy.last();
         let streams = copy.full || copy.stream.is_some_and(|stream| stream.epoch == epoch);
         let chained = (prev.n + 1..).zip(&writes).all(|(n, write)| write.position == Position { epoch, n });
+        // Within an epoch, a repeated batch may overlap the log. The epoch's first batch must continue it
+        // exactly.
         let follows = if last.epoch == epoch { prev.n <= last.n } else { prev == last };
         if !is_adopted(copy, epoch) || !streams || !chained || !follows || self.lead.is_some() {
             if copy.adopted == epoch && !copy.full {
@@ -140,6 +149,7 @@ impl Replica {
             return self.gap();
         }
         copy.aligned |= copy.full;
+        // The log has the overlap already (invariant 2 of the replica).
         writes.retain(|write| write.position.n > last.n);
         if !writes.is_empty() {
             self.store(StoreAction::Append(writes), Then::Nothing);
@@ -155,6 +165,8 @@ impl Replica {
         range: StoreAction,
         have: Option<Box<OwnRange>>,
     ) {
+        // The requester gets only the writes after `base` forwarded, so its source must have all up to
+        // `base`, and none that the primary lacks.
         let ready = self.copy.as_ref().is_some_and(|copy| {
             let prefix = copy.is_prefix_in(epoch) || (self.lead.is_some() && copy.adopted == epoch);
             prefix && copy.last().n >= base.n
@@ -162,7 +174,7 @@ impl Replica {
         if !ready {
             return self.answer_when_durable(ticket, Answer::NotYet { epoch });
         }
-        self.store(range, Then::GiveChunk { ticket, epoch, have });
+        self.store(range, Then::ServeChunk { ticket, epoch, have });
     }
 }
 

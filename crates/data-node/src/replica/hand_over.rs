@@ -36,6 +36,7 @@ impl Replica {
             // A new primary first makes sure that the target responds. Otherwise the role could keep returning to a failed target.
             lead.handed |= is_over || (lead.pending.is_empty() && (lead.opened || !is_fenced));
         } else if is_fenced {
+            // The hand-over was aborted or has timed out, and a fenced primary may resume.
             lead.handed = false;
         }
     }

@@ -87,6 +87,7 @@ impl InSync {
 
     /// Whether `desired` should be proposed now.
     pub(super) fn wants(&self, desired: &BTreeSet<NodeId>, now_ms: u64) -> bool {
+        // An unchanged set is proposed too, to settle a proposal in doubt or to initialize the shard.
         let differs = *desired != self.set || !self.doubtful.is_subset(desired) || self.founding;
         let free = self.proposal.is_none() && self.version >= self.awaited && now_ms >= self.not_before_ms;
         differs && free
@@ -112,6 +113,7 @@ impl InSync {
         }
         self.set = proposal.members;
         self.doubtful.clear();
+        // The next proposal needs the new version, which only an assignment brings.
         self.awaited = self.version + 1;
         true
     }
@@ -120,6 +122,7 @@ impl InSync {
     pub(super) fn refused(&mut self, report: ReportId, code: &str, retry_at_ms: u64) {
         if self.proposal.take_if(|proposal| proposal.report == report).is_some() {
             self.not_before_ms = retry_at_ms;
+            // The committed set has changed, so every proposal fails until its assignment arrives.
             if code == "stale_version" {
                 self.awaited = self.version + 1;
             }

@@ -21,6 +21,7 @@ use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};
 
 use super::assignment::CurrentAssignment;
+use super::conditions::Stamps;
 use super::copy::CopyState;
 use super::in_sync::InSync;
 use super::pace::Pace;
@@ -37,6 +38,8 @@ const TIMEOUT_BYTES_PER_MS: u64 = 1 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
     pub(super) position: Position,
+    pub(super) key: Key,
+    pub(super) is_delete: bool,
     pub(super) size_bytes: usize,
     /// `None` once the client has disconnected.
     pub(super) ticket: Option<Ticket>,
@@ -68,6 +71,7 @@ pub(super) struct Lead {
     /// Unacknowledged writes, in ascending order.
     pub(super) pending: VecDeque<Pending>,
     pending_bytes: usize,
+    pub(super) stamps: Stamps,
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// The migration in `preparing` whose target was last reset.
     prepared: Option<MigrationId>,
@@ -97,6 +101,7 @@ impl Lead {
             buffer_bytes: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
+            stamps: Stamps::default(),
             peers: BTreeMap::new(),
             prepared: None,
             in_sync: InSync::new(assignment),
@@ -117,9 +122,12 @@ impl Lead {
             let required = self.in_sync.requires(other);
             let target = assignment.migration_to(other, &phases).is_some();
             let replica = matches!(member.role, Role::Replica | Role::Primary);
+            // A required copy stays a peer even while it is down, because writes must wait until it is
+            // dropped.
             if !(required || (!member.down && (replica || target))) {
                 continue;
             }
+            // A node with a new incarnation has restarted, so what the primary knew about its copy is void.
             let is_known = |peer: &Peer| peer.incarnation == member.incarnation && !(target && restarts);
             let known = self.peers.remove(other).filter(is_known);
             let fresh = || Peer::new(member.at.clone(), member.incarnation, now_ms, self.pace);
@@ -138,7 +146,7 @@ impl Lead {
     /// No position is assigned in an epoch until every in-sync copy has persisted that epoch. So the local copy, being in sync,
     /// must have adopted the epoch of every write on another in-sync copy. If it has not, aligning the others with it would undo
     /// acknowledged writes.
-    pub(super) fn shows_a_loss(&self, node: &NodeId, last: Position) -> bool {
+    pub(super) fn proves_data_loss(&self, node: &NodeId, last: Position) -> bool {
         self.in_sync.set().contains(node) && last.epoch > self.before && last.epoch < self.epoch
     }
 
@@ -152,6 +160,7 @@ impl Lead {
 
     /// Opens the epoch once it is adopted on disk and every required copy is equal to this one.
     pub(super) fn try_open(&mut self, node: &NodeId) {
+        // A new shard opens only once the coordinator has committed its first in-sync set.
         if self.adopted && !self.opened && !self.in_sync.founding {
             let all_equal = self.in_sync.required().filter(|n| *n != node).all(|n| self.is_equal(n));
             self.opened = all_equal || is_on(Mutant::NoReconciliation);
@@ -163,27 +172,36 @@ impl Lead {
     }
 
     /// Whether the window allows another write in flight.
-    pub(super) fn has_room(&self, limits: &Limits) -> bool {
+    pub(super) fn has_window_space(&self, limits: &Limits) -> bool {
         self.pending.len() < limits.window && self.pending_bytes < limits.window_bytes
     }
 
     /// Assigns the next position to a client's write. It times out at `until_ms`, or later if many bytes are in flight.
     pub(super) fn assign(&mut self, ticket: Ticket, key: Key, value: Option<Value>, until_ms: u64) {
         let position = Position { epoch: self.epoch, n: self.assigned.n + 1 };
-        let write = Write { position, key, value };
+        let is_delete = value.is_none();
+        let write = Write { position, key: key.clone(), value };
+        self.stamps.forget(&key);
         let size_bytes = write.size_bytes();
         self.assigned = position;
         self.buffer_bytes += size_bytes;
         self.pending_bytes += size_bytes;
         self.buffer.push_back(write);
         let until_ms = until_ms.saturating_add(self.pending_bytes as u64 / TIMEOUT_BYTES_PER_MS);
-        self.pending.push_back(Pending { position, size_bytes, ticket: Some(ticket), until_ms });
+        self.pending.push_back(Pending {
+            position,
+            key,
+            is_delete,
+            size_bytes,
+            ticket: Some(ticket),
+            until_ms,
+        });
     }
 
     /// Returns the writes after `stored` that every required copy has, to be stored locally.
     pub(super) fn committed_after(&self, stored: Position, node: &NodeId) -> Vec<Write> {
-        let is_hasty = is_on(Mutant::AckBeforeReplicas) || is_on(Mutant::ReadableBeforeReplicas);
-        let upto = if is_hasty { self.assigned.n } else { self.replicated_upto(node) };
+        let is_early = is_on(Mutant::AckBeforeReplicas) || is_on(Mutant::ReadableBeforeReplicas);
+        let upto = if is_early { self.assigned.n } else { self.replicated_upto(node) };
         let is_next = |write: &&Write| write.position.n > stored.n && write.position.n <= upto;
         self.buffer.iter().filter(is_next).cloned().collect()
     }
@@ -193,6 +211,7 @@ impl Lead {
         let acked =
             |other: &NodeId| self.peers.get(other).filter(|peer| peer.is_settled()).map(|p| p.acked.n);
         let others = self.in_sync.required().filter(|other| *other != node);
+        // A required copy that is not streaming holds back every write. A sole copy waits for nobody.
         others.map(|other| acked(other).unwrap_or(0)).min().unwrap_or(self.assigned.n)
     }
 
@@ -212,6 +231,8 @@ impl Lead {
         let acked = joined.map(|peer| peer.acked.n).min().unwrap_or(u64::MAX);
         while let Some(oldest) = self.buffer.front() {
             let many = self.buffer.len() > 2 * limits.window || self.buffer_bytes > 2 * limits.window_bytes;
+            // The buffer is the only source for the local append, so unstored writes stay even over the
+            // limit.
             if oldest.position.n > stored.n || !(many || oldest.position.n <= acked) {
                 break;
             }
@@ -222,8 +243,8 @@ impl Lead {
 
     /// Whether the buffer has all writes after `position`.
     pub(super) fn reaches(&self, position: Position) -> bool {
-        let kept = self.buffer.front().map_or(self.assigned.n, |oldest| oldest.position.n - 1);
-        (kept..=self.assigned.n).contains(&position.n)
+        let floor = self.buffer.front().map_or(self.assigned.n, |oldest| oldest.position.n - 1);
+        (floor..=self.assigned.n).contains(&position.n)
     }
 
     /// Returns the next writes after `position`: as many bytes as `pace` allows, exceeded by at most one write.
@@ -259,21 +280,25 @@ impl Lead {
         }
         let (request, state) = match &peer.state {
             PeerState::Reading(_) => return None,
+            // The buffer no longer has the peer's next write, so the peer has to be aligned or filled.
             PeerState::Stream if !self.reaches(peer.acked) => (None, Some(PeerState::Probe)),
             PeerState::Stream => {
                 let writes = self.batch_after(peer.acked, peer.pace, limits);
+                // Only a response shows that a fill has ended, so an idle primary sends empty forwards.
                 let poll = !peer.full && now_ms >= peer.sent_ms.saturating_add(limits.poll_ms);
                 let is_due = poll || !writes.is_empty() || peer.confirmations.needs_forward;
                 (is_due.then(|| Request::forward(self.epoch, peer.acked, writes)), None)
             }
             PeerState::Align(alignment) => (Some(Request::align(self.epoch, (**alignment).clone())), None),
             PeerState::Probe | PeerState::Opening(_) if peer.is_to_fill(required) => {
+                // A fill changes the peer's content, which must wait until the epoch is durable here.
                 if !self.adopted {
                     return None;
                 }
                 let base = self.assigned;
                 (Some(Request::Open { epoch: self.epoch, base }), Some(PeerState::Opening(base)))
             }
+            // The peer can't be aligned, and may be filled only after it has left the in-sync set.
             PeerState::Probe | PeerState::Opening(_) if peer.unfit && required => return None,
             PeerState::Probe | PeerState::Opening(_) => {
                 let marks = self.marks(&local.tail);
@@ -293,6 +318,7 @@ impl Lead {
     fn marks(&self, local: &Tail) -> Vec<Position> {
         let mut marks = local.marks();
         if self.assigned != local.last() {
+            // Each epoch has one mark. The first mark is the tail's floor, which must stay.
             if marks.len() > 1 && marks.last().is_some_and(|mark| mark.epoch == self.epoch) {
                 marks.pop();
             }
@@ -315,6 +341,7 @@ impl Lead {
         let fit = |other: &NodeId| self.peers.get(other).is_some_and(|peer| is_fit(peer, now_ms, limits));
         let caught_up = |other: &NodeId| self.peers.get(other).is_some_and(|peer| peer.acked.n >= stored.n);
         let stay = self.in_sync.set().iter().filter(|other| *other == node || fit(other));
+        // Writes wait for a joining copy already, so once it has caught up it can miss no acknowledged write.
         stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect()
     }
 

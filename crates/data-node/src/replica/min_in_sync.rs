@@ -9,12 +9,6 @@
 use super::Replica;
 
 impl Replica {
-    /// Sets how many in-sync copies a write needs, including the primary. The default is 1. Call this before
-    /// delivering the assignment that came with the value. It applies from the next event on.
-    pub fn set_min_in_sync(&mut self, copies: u32) {
-        self.min_in_sync = copies;
-    }
-
     /// Whether this copy is a primary with too few in-sync copies for a write.
     pub(super) fn is_below_min_in_sync(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| lead.in_sync.set().len() < self.min_in_sync as usize)

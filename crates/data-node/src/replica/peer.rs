@@ -49,7 +49,7 @@ pub(super) struct Peer {
     /// It can't be aligned, and has to be filled once no write needs it.
     pub(super) unfit: bool,
     /// It responded that it isn't full. Its store may only be failing temporarily, so it is probed again before it is filled.
-    pub(super) ask_again: bool,
+    pub(super) probe_again: bool,
     /// The request in flight, and when it was sent.
     pub(super) call: Option<(CallId, u64)>,
     /// When the first request since its last response was sent.
@@ -93,7 +93,7 @@ impl Peer {
             acked: Position::default(),
             full: false,
             unfit: false,
-            ask_again: false,
+            probe_again: false,
             call: None,
             silent_since_ms: None,
             unsettled_since_ms: now_ms,
@@ -141,7 +141,7 @@ impl Peer {
 
     /// Whether it has to be filled. A `required` copy never is, since that would discard a copy that counts as in sync.
     pub(super) fn is_to_fill(&self, required: bool) -> bool {
-        !required && ((self.unfit && !self.ask_again) || (self.learner && !self.full))
+        !required && ((self.unfit && !self.probe_again) || (self.learner && !self.full))
     }
 
     /// Records that a request with `bytes` of keys and values was sent. `required` is whether writes wait for the copy.
@@ -160,6 +160,7 @@ impl Peer {
             self.pace.failed(self.sent_bytes);
         }
         self.quiet_until_ms = now_ms.saturating_add(limits.retry_ms);
+        // A forward can simply be repeated. After any other lost request, the peer's state is unknown.
         if self.state != PeerState::Stream {
             self.state = PeerState::Probe;
         }
@@ -214,14 +215,16 @@ impl Peer {
                         self.streams(last, full);
                         // Its acknowledgements no longer count. Once its store works again it may continue with this stream.
                         self.unfit |= !full && (self.was_required || !self.learner);
-                        self.ask_again |= self.unfit;
+                        self.probe_again |= self.unfit;
                     }
+                    // The position is not the one that the request should have led to, so the logs are
+                    // compared again.
                     _ => self.probe(now_ms, limits.retry_ms),
                 }
             }
             _ => {
                 // The peer refused a fill, perhaps because it doesn't need one.
-                self.ask_again |= matches!(self.state, PeerState::Opening(_));
+                self.probe_again |= matches!(self.state, PeerState::Opening(_));
                 self.probe(now_ms, limits.retry_ms);
             }
         }
@@ -248,9 +251,11 @@ impl Peer {
             }
             Some(common) if full => Learned::Differs { last, common, tail },
             _ => {
+                // The peer is not full, or the tails have no position in common, so only a fill can repair
+                // it.
                 self.full = false;
                 self.unfit = true;
-                self.ask_again = self.was_required;
+                self.probe_again = self.was_required;
                 self.state = PeerState::Probe;
                 Learned::Progress
             }

@@ -1,5 +1,5 @@
 //! Decides what a copy reports to the coordinator. For example, a report may say that a migration phase is complete, or that the
-//! in-sync set should change. After each event, the copy's state machine recomputes the reports from its state. A report is
+//! in-sync set should change. After each input, the copy's state machine recomputes the reports from its state. A report is
 //! repeated for as long as the state requires that report.
 
 use std::collections::BTreeMap;
@@ -74,6 +74,7 @@ impl Replica {
         let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) else { return };
         match outcome {
             ReportOutcome::Accepted => {
+                // A copy that has left the set may no longer be a peer.
                 if lead.in_sync.accepted(report, later_ms) {
                     lead.follow(assignment, &self.node, self.out.now_ms);
                 }
@@ -87,6 +88,7 @@ impl Replica {
         let mut wanted = BTreeMap::new();
         let Some(assignment) = &self.assignment else { return wanted };
         let report = || Report::new(self.shard, assignment.epoch);
+        // A deletion counts only once it is durable, and an unopened store may still have the copy.
         let missing = self.copy.is_none() && self.ops.is_empty() && !self.is_unread();
         let full_role = matches!(assignment.role, Role::Primary | Role::Replica);
         let needs_copy = full_role || assignment.in_sync.contains(&self.node);
@@ -104,7 +106,7 @@ impl Replica {
             let (id, phase) = (Some(migration.id), Some(migration.phase));
             let report = || Report { migration: id, phase, ..Report::new(self.shard, assignment.epoch) };
             let broken = self.broken_migration(assignment);
-            if self.has_done_its_part(assignment, migration.phase) {
+            if self.has_completed_phase(assignment, migration.phase) {
                 let copied = self.filled_bytes.filter(|_| migration.phase == Phase::Copying);
                 let (bytes_done, bytes_total) = (copied, copied);
                 wanted.insert(about(Kind::Done), Report { done: true, bytes_done, bytes_total, ..report() });
@@ -119,7 +121,7 @@ impl Replica {
     }
 
     /// Whether this node has durably completed its part of the migration phase.
-    fn has_done_its_part(&self, assignment: &CurrentAssignment, phase: Phase) -> bool {
+    fn has_completed_phase(&self, assignment: &CurrentAssignment, phase: Phase) -> bool {
         let copy = self.copy.as_ref().filter(|copy| copy.adopted == assignment.epoch && self.ops.is_empty());
         let streamed = copy.filter(|copy| copy.follows(assignment.epoch));
         let is_target = assignment.migration_to(&self.node, &[phase]).is_some();
@@ -130,7 +132,7 @@ impl Replica {
             Phase::Copying => is_target && streamed.is_some_and(|copy| copy.full),
             Phase::HandingOver => {
                 let has_handed = self.lead.as_ref().is_some_and(|lead| lead.handed && lead.adopted);
-                has_handed || self.gives_up_unbegun(assignment)
+                has_handed || self.can_hand_over_unadopted(assignment)
             }
             Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
         }
@@ -167,6 +169,7 @@ impl Replica {
 
     /// Proposes the in-sync set that this primary wants, if it differs from the committed one.
     pub(super) fn propose(&mut self) {
+        // A copy that joins has promised nothing, and could be promoted next (`fencing.rs`, invariant 3).
         if self.is_bound() && !is_on(Mutant::ProposesDespitePromise) {
             return;
         }
@@ -187,6 +190,8 @@ impl Replica {
         let member =
             |node| incarnation(node).map(|i| InSyncMember { node: Clone::clone(node), incarnation: i });
         let members: Vec<InSyncMember> = desired.iter().filter_map(member).collect();
+        // A member has left the assignment, so its incarnation is unknown. The next assignment updates the
+        // set.
         if members.len() != desired.len() {
             return;
         }

@@ -52,15 +52,16 @@ pub(super) struct Yielding {
 }
 
 impl Replica {
-    /// Records that every in-sync copy must have the writes up to `checkpoint`. Call this after a registration that lists this
-    /// copy as in sync, and before the first assignment of that session.
-    pub fn require(&mut self, checkpoint: Position) {
+    /// Records that every in-sync copy must have the writes up to `checkpoint`.
+    pub(super) fn on_checkpoint(&mut self, checkpoint: Position) {
         if !is_on(Mutant::CheckpointIgnored) {
             self.age.unmet = self.age.unmet.max(Some(checkpoint));
+            // A cut may still create the copy, and the checkpoint then applies to it.
             if self.copy.is_none() {
                 self.cutting.checkpoint = self.cutting.checkpoint.max(Some(checkpoint));
             }
         }
+        // An unopened store is compared once its state is known (`found`).
         if !self.is_unread() {
             self.compare_with_checkpoint();
         }
@@ -72,8 +73,8 @@ impl Replica {
     }
 
     /// Marks the copy as rolled back, regardless of its position.
-    pub(crate) fn mark_rolled_back(&mut self) {
-        self.require(UNREACHABLE);
+    pub(super) fn mark_rolled_back(&mut self) {
+        self.on_checkpoint(UNREACHABLE);
     }
 
     /// Whether the copy is rolled back, or may turn out to be once its store opens.
@@ -94,6 +95,7 @@ impl Replica {
 
     fn compare_with_checkpoint(&mut self) {
         let Some(checkpoint) = self.age.unmet else { return };
+        // A missing copy is reported as lost anyway.
         if self.copy.as_ref().is_none_or(|copy| copy.full && copy.last() >= checkpoint) {
             self.age.unmet = None;
         } else {
@@ -119,11 +121,13 @@ impl Replica {
         let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) else { return };
         let Answer::Adopted { epoch, last, full: true, .. } = answer else { return };
         let Some(member) = assignment.copies.get(node) else { return };
+        // Only writes of earlier epochs count: this primary has assigned those of its own epoch itself.
         let is_ahead = *epoch == lead.epoch && *last > lead.assigned && last.epoch < lead.epoch;
         let is_unchanged = self.age.found_at == Some(lead.assigned);
         if !is_ahead || !is_unchanged || lead.in_sync.founding || lead.yielding.to.is_some() {
             return;
         }
+        // The coordinator promotes no learner or retiring copy that is outside the in-sync set.
         let can_lead = member.role == Role::Replica || assignment.in_sync.contains(node);
         let to = InSyncMember { node: node.clone(), incarnation: member.incarnation };
         if can_lead && !lead.yielding.altered.contains(node) && !self.age.yielded_to.contains(&to) {

@@ -1,5 +1,6 @@
 //! Tests of the individual protocol rules. `schedule` tests them together, with random schedules.
 
+mod conditions;
 mod coordinator;
 mod failing;
 mod fill;
@@ -15,7 +16,8 @@ mod world;
 
 use ruvector_cluster_protocol::wire::{AssignedMigration, Assignment, MigrationKind, Phase};
 
-use super::event::*;
+use super::event::{Refusal, ReportOutcome};
+use super::input::{ClientWrite, Operation};
 use super::store::ReplicaStore;
 use super::tests::world::*;
 use super::wire::{Answer, Request};
@@ -93,7 +95,7 @@ fn primary_without_lease_holds_then_refuses_requests() {
     let mut world = opened(3, 3);
     let n1 = node("n1");
     let under_way = world.put(&n1, "k", "v");
-    world.step(&n1, Event::LeaseLost);
+    world.step(&n1, Input::LeaseLost);
     let held = world.read(&n1, "k");
     while let Some(message) = world.messages.pop() {
         world.deliver(message);
@@ -243,9 +245,10 @@ fn an_in_sync_copy_is_never_emptied() {
     let mut world = opened(2, 2);
     let replica = world.nodes.get_mut(&node("n2")).unwrap().replica.as_mut().unwrap();
     let request = Request::Open { epoch: Epoch(1), base: position(0, 0) };
-    let effects = replica.step(world.now_ms, Event::Request { ticket: Ticket(9), from: node("n1"), request });
+    let outputs =
+        replica.handle(world.now_ms, Input::Request { ticket: Ticket(9), from: node("n1"), request });
     let answer = Answer::NotYet { epoch: Epoch(1) };
-    assert_eq!(effects, [Effect::Answer { ticket: Ticket(9), answer }]);
+    assert_eq!(outputs, [Output::Answer { ticket: Ticket(9), answer }]);
 }
 
 #[test]
@@ -271,8 +274,8 @@ fn failed_copy_is_not_recreated_by_stale_founding_assignment() {
         world.deliver(message);
     }
     let (op, _) = world.nodes.get_mut(&n2).unwrap().queue.pop_front().unwrap();
-    world.step(&n2, Event::Stored { op, result: store::StoreResult::Failed });
-    world.step(&n2, Event::Assigned(Box::new(old)));
+    world.step(&n2, Input::Stored { op, result: store::StoreResult::Failed });
+    world.step(&n2, assigned_input(old));
     assert!(world.nodes[&n2].queue.is_empty());
     assert_eq!(world.reply(ticket), None);
 }
@@ -284,10 +287,10 @@ fn a_client_of_an_older_epoch_gets_the_newer_one() {
     world.restart(&node("n1"));
     world.run(500);
     let replica = world.nodes.get_mut(&node("n1")).unwrap().replica.as_mut().unwrap();
-    let event = Event::Client { ticket: Ticket(7), epoch: Some(Epoch(1)), operation: Operation::Read };
-    let effects = replica.step(world.now_ms, event);
+    let input = Input::Client { ticket: Ticket(7), epoch: Some(Epoch(1)), operation: Operation::Read };
+    let outputs = replica.handle(world.now_ms, input);
     let reply = Reply::Refused(Refusal::StaleEpoch(Epoch(2)));
-    assert!(effects.contains(&Effect::Reply { ticket: Ticket(7), reply }), "{effects:?}");
+    assert!(outputs.contains(&Output::Reply { ticket: Ticket(7), reply }), "{outputs:?}");
 }
 
 #[test]
@@ -435,12 +438,12 @@ fn retirement_at_older_epoch_keeps_copy() {
     let request = Request::Adopt { epoch: Epoch(2), marks: vec![position(0, 0)] };
     let from = node("n2");
     let replica = world.nodes.get_mut(&n3).unwrap().replica.as_mut().unwrap();
-    replica.step(world.now_ms, Event::Request { ticket: Ticket(900), from, request });
-    let effects = replica.step(world.now_ms, Event::Assigned(Box::new(older.clone())));
-    assert!(!effects.iter().any(|e| matches!(e, Effect::Store { action: StoreAction::Delete, .. })));
+    replica.handle(world.now_ms, Input::Request { ticket: Ticket(900), from, request });
+    let outputs = replica.handle(world.now_ms, assigned_input(older.clone()));
+    assert!(!outputs.iter().any(|e| matches!(e, Output::Store { action: StoreAction::Delete, .. })));
     older.epoch = Epoch(2);
-    let effects = replica.step(world.now_ms, Event::Assigned(Box::new(older)));
-    assert!(effects.iter().any(|e| matches!(e, Effect::Store { action: StoreAction::Delete, .. })));
+    let outputs = replica.handle(world.now_ms, assigned_input(older));
+    assert!(outputs.iter().any(|e| matches!(e, Output::Store { action: StoreAction::Delete, .. })));
 }
 
 #[test]
@@ -450,9 +453,9 @@ fn an_epoch_of_an_earlier_run_is_not_led_again() {
     let assignment = world.coordinator.assignment(&n1).unwrap();
     let found = world.nodes[&n1].store.state().unwrap();
     let mut replica = Replica::new(n1, ShardId(0), Limits::default(), found);
-    let effects = replica.step(world.now_ms, Event::Assigned(Box::new(assignment)));
-    replica.step(world.now_ms, Event::LeaseUntil(u64::MAX));
-    assert_eq!(effects, []);
+    let outputs = replica.handle(world.now_ms, assigned_input(assignment));
+    replica.handle(world.now_ms, Input::LeaseUntil(u64::MAX));
+    assert_eq!(outputs, []);
     assert!(!replica.status().serving);
 }
 
@@ -471,9 +474,9 @@ fn late_duplicate_alignment_changes_nothing() {
     };
     let replica = world.nodes.get_mut(&n2).unwrap().replica.as_mut().unwrap();
     let request = Request::align(Epoch(1), alignment);
-    let effects = replica.step(world.now_ms, Event::Request { ticket: Ticket(900), from: n1, request });
+    let outputs = replica.handle(world.now_ms, Input::Request { ticket: Ticket(900), from: n1, request });
     let answer = Answer::Gap { epoch: Epoch(1), last: position(1, 1) };
-    assert_eq!(effects, [Effect::Answer { ticket: Ticket(900), answer }]);
+    assert_eq!(outputs, [Output::Answer { ticket: Ticket(900), answer }]);
 }
 
 #[test]

@@ -132,6 +132,6 @@ pub(super) const LATE_REQUESTS: Scenario = Scenario {
     copies: 3,
     bounds: Bounds { ticks: 2, reads: 1, crashes: 1, ..NONE },
     at_once: AtOnce { requests: false, ..AtOnce::ALL },
-    prefix: &[Before::AlignUnderWay],
+    prefix: &[Before::AlignInFlight],
     ..BASE
 };

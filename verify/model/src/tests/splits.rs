@@ -17,7 +17,7 @@ const STAYING: Key = Key(1);
 
 /// Returns the scenario's initial state, and the primary and the replica of the bootstrap shard.
 fn begin(name: &str) -> (World, CopyId, CopyId) {
-    let world = World::begin_of(named(name).unwrap(), [true; NODES]).ok().unwrap();
+    let world = World::initial(named(name).unwrap(), [true; NODES]).ok().unwrap();
     let row = world.control.metadata.shard(SHARD).unwrap();
     let [primary, replica] = [row.primary.as_ref().unwrap(), &row.replicas[0]]
         .map(|name| CopyId { node: world.number_of(name).unwrap(), shard: SHARD });
@@ -31,7 +31,7 @@ fn run(world: &mut World, actions: &[Action]) {
         world.actions(&mut enabled);
         let next = enabled.contains(action).then(|| world.after(*action)).flatten();
         *world = next.unwrap_or_else(|| panic!("{action:?} is not enabled:\n{}", world.describe()));
-        assert!(world.ghost.broken.is_none(), "{}", world.describe());
+        assert!(world.ghost.violation.is_none(), "{}", world.describe());
     }
 }
 
@@ -74,7 +74,7 @@ fn undivided_copy_is_cut_before_either_half_retires() {
         assert_eq!(role, Some(Role::Retiring), "{}", world.describe());
         run(&mut world, &cut(primary));
         assert!(world[source].disk.is_none() && world[primary.sibling(other)].disk.is_some());
-        assert!(world.can_do_good(), "{}", world.describe());
+        assert!(world.is_live(), "{}", world.describe());
     }
 }
 
@@ -90,6 +90,6 @@ fn outage_stops_the_shard_only_while_some_copies_know_of_the_cut() {
             assert_eq!(world.primary_without_control(key), serves.then_some(copy));
             assert_eq!(world.serves_in_outage(copy, key), serves, "{}", world.describe());
         }
-        assert!(world.can_do_good(), "{}", world.describe());
+        assert!(world.is_live(), "{}", world.describe());
     }
 }

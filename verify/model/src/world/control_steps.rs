@@ -6,6 +6,7 @@ use ruvector_cluster::coordinator::{Scope, record_heartbeat};
 use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register, view};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
+use ruvector_cluster_data_node::unstable::Input;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, PEER_AHEAD, Report};
 
@@ -135,7 +136,7 @@ impl World {
             if self.control.metadata.shard(id.shard).is_some_and(|shard| shard.in_sync.contains(&name)) {
                 let checkpoint = self.control.metadata.checkpoint(id.shard);
                 self.open(id);
-                self[id].replica.iter_mut().for_each(|replica| replica.require(checkpoint));
+                self.step(id, Input::Checkpoint(checkpoint));
             }
         }
         true
@@ -240,7 +241,7 @@ impl World {
         let is_past = |run, name| metadata.node(name).is_none_or(|row| row.incarnation != run);
         if let Some(past) = members.find(|member| is_past(member.incarnation, &member.node)) {
             let how = format!("{past:?} joined the in-sync set with an outdated incarnation");
-            self.ghost.broke(Rule::MembersAreCurrent, how);
+            self.ghost.violate(Rule::MembersAreCurrent, how);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use ruvector_cluster_data_node::replica::CallId;
 use ruvector_cluster_data_node::replica::fencing::{Confirmation, ConfirmationRequest, ConfirmationResult};
+use ruvector_cluster_data_node::unstable::{Input, Output};
 use ruvector_cluster_protocol::ids::Incarnation;
 
 use super::{Message, NODES, World};
@@ -43,7 +44,7 @@ impl World {
         let without_quorum = self.without_quorum;
         if self.nodes[at].is_fenced && self.nodes[at].informed_until_ms == 0 {
             for id in self.copies_on(at) {
-                self.apply(id, |replica, now_ms| replica.set_without_quorum(now_ms, without_quorum));
+                self.step(id, Input::WithoutQuorum(without_quorum));
             }
         }
     }
@@ -65,13 +66,16 @@ impl World {
             return self.confirmed(from, run, request.call, ConfirmationResult::Failed);
         };
         let result = if self.nodes[at].is_fenced {
-            let (name, now_ms) = (self.nodes[from.node].name.clone(), self.clock_ms(at));
             let to = CopyId { node: at, ..from };
-            let may_respond = self.may_respond(to, request.to_incarnation);
-            let replica = self[to].replica.as_mut().filter(|_| may_respond);
-            let confirmation = replica.map_or(Confirmation::Refused, |replica| {
-                replica.confirm(now_ms, (&name, request.from_incarnation), request.epoch)
-            });
+            let primary = (self.nodes[from.node].name.clone(), request.from_incarnation);
+            let confirmation = if self.may_respond(to, request.to_incarnation) {
+                match self.handle(to, Input::Confirm { from: primary, epoch: request.epoch })[..] {
+                    [Output::Confirmation(confirmation)] => confirmation,
+                    ref other => unreachable!("a request to confirm has the outputs {other:?}"),
+                }
+            } else {
+                Confirmation::Refused
+            };
             ConfirmationResult::Response { sent_ms, confirmation }
         } else {
             ConfirmationResult::Unsupported
@@ -88,7 +92,7 @@ impl World {
         result: ConfirmationResult,
     ) {
         if self.nodes[at.node].run == run {
-            self.apply(at, |replica, now_ms| replica.confirmed(now_ms, call, result));
+            self.step(at, Input::Confirmed { call, result });
         }
     }
 
@@ -110,7 +114,7 @@ impl World {
     fn inform_of_suspects(&mut self, at: usize) {
         let suspects = self.nodes[at].suspects.clone();
         for id in self.copies_on(at) {
-            self.apply(id, |replica, now_ms| replica.set_suspected(now_ms, &suspects));
+            self.step(id, Input::Suspected(suspects.clone()));
         }
     }
 }

@@ -5,12 +5,12 @@ use ruvector_cluster_protocol::ids::Position;
 
 use super::{NODES, World};
 use crate::copy::{CopyId, LocalCopy};
-use crate::ghost::{Broken, Rule};
+use crate::ghost::{Rule, Violation};
 use crate::key::Key;
 use crate::node::SHARD;
 
-fn require(holds: bool, rule: Rule, how: impl FnOnce() -> String) -> Result<(), Broken> {
-    if holds { Ok(()) } else { Err(Broken { rule, how: how() }) }
+fn require(holds: bool, rule: Rule, how: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation { rule, how: how() }) }
 }
 
 impl World {
@@ -18,8 +18,8 @@ impl World {
     pub(crate) fn check(&mut self) {
         let Some(shard) = self.control.metadata.shard(SHARD) else { return };
         self.ghost.opened |= shard.primary.is_some() && !shard.founding;
-        if self.ghost.opened && self.ghost.broken.is_none() {
-            self.ghost.broken = self.check_all().err();
+        if self.ghost.opened && self.ghost.violation.is_none() {
+            self.ghost.violation = self.check_all().err();
         }
     }
 
@@ -30,11 +30,11 @@ impl World {
         let disks = (0..NODES).filter(has_write).count();
         if disks < self.min_in_sync {
             let how = format!("the write at {position:?} is on {disks} of {} disks", self.min_in_sync);
-            self.ghost.broke(Rule::EnoughCopies, how);
+            self.ghost.violate(Rule::EnoughCopies, how);
         }
     }
 
-    fn check_all(&self) -> Result<(), Broken> {
+    fn check_all(&self) -> Result<(), Violation> {
         self.control.metadata.shards().try_for_each(|shard| self.check_shard(shard))?;
         self.keys().try_for_each(|key| self.check_key(key))?;
         self.copies().filter(|_| self.has_splits()).try_for_each(|id| self.check_cuts(id))
@@ -59,7 +59,7 @@ impl World {
             && disk().is_some_and(|disk| disk.state.tail.last() < self.control.metadata.checkpoint(id.shard))
     }
 
-    fn check_shard(&self, shard: &ShardRow) -> Result<(), Broken> {
+    fn check_shard(&self, shard: &ShardRow) -> Result<(), Violation> {
         let primary = shard.primary.as_ref().and_then(|primary| self.number_of(primary));
         let is_set_back = primary.is_some_and(|node| self.is_set_back(CopyId { node, shard: shard.id }));
         require(!shard.founding && (!shard.lost || is_set_back), Rule::LastCopyStays, || {
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Checks that the key has one shard, whose in-sync copies have all that was acknowledged or read.
-    fn check_key(&self, key: Key) -> Result<(), Broken> {
+    fn check_key(&self, key: Key) -> Result<(), Violation> {
         let (metadata, seen) = (&self.control.metadata, &self.ghost.keys[key.0].seen);
         let owner = self.shard_of(key);
         for shard in metadata.shards().filter(|_| self.has_splits()) {
@@ -100,7 +100,7 @@ impl World {
         Ok(())
     }
 
-    fn check_cuts(&self, id: CopyId) -> Result<(), Broken> {
+    fn check_cuts(&self, id: CopyId) -> Result<(), Violation> {
         let LocalCopy { disk: Some(disk), cuts, .. } = &self[id] else { return Ok(()) };
         let committed = self.control.metadata.cuts_of(id.shard);
         require(committed.starts_with(cuts), Rule::CutsBeforeEpoch, || {

@@ -2,17 +2,18 @@
 
 use ruvector_cluster_data_node::agent::Lease;
 use ruvector_cluster_data_node::replica::cutting::has_key;
-use ruvector_cluster_data_node::replica::event::{Effect, Event, Operation, Refusal, Reply, ReportOutcome};
+use ruvector_cluster_data_node::replica::event::{Refusal, ReportOutcome};
 use ruvector_cluster_data_node::replica::memory::MemoryStore;
 use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreAction, StoreResult};
 use ruvector_cluster_data_node::replica::wire::Answer;
 use ruvector_cluster_data_node::replica::{OpId, Replica, ReportId, Ticket, Value};
+use ruvector_cluster_data_node::unstable::{self, ClientWrite, Input, Operation, Output, Reply};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Revision};
 use ruvector_cluster_protocol::wire::{FullAssignments, WithoutQuorum};
 
 use super::{Caller, Message, PeerRequest, World};
-use crate::copy::{Assigned, CopyId, Reading, Waiter};
+use crate::copy::{Assigned, CopyId, Reading, StampRead, Waiter};
 use crate::ghost::{Began, Rule, Seen};
 use crate::key::Key;
 use crate::node::{SHARD, Splitter};
@@ -41,7 +42,7 @@ impl World {
         }
         let found = copy.disk.as_ref().map(|disk| disk.state.clone());
         let mut replica = Replica::new(node.name.clone(), id.shard, self.limits.as_ref().clone(), found);
-        replica.set_found_cuts(copy.cuts.clone());
+        unstable::handle(&mut replica, self.clock_ms(id.node), Input::CutsFound(copy.cuts.clone()));
         if node.is_fenced {
             replica = replica.fenced_by_copies(self.clock_ms(id.node), node.stored_run);
         }
@@ -49,11 +50,11 @@ impl World {
             (node.informed_until_ms, node.suspects.clone(), self.without_quorum);
         self[id].replica = Some(replica);
         if until_ms > 0 {
-            self.apply(id, |replica, now_ms| replica.set_without_quorum(now_ms, without_quorum));
-            self.step(id, Event::LeaseUntil(until_ms));
+            self.step(id, Input::WithoutQuorum(without_quorum));
+            self.step(id, Input::LeaseUntil(until_ms));
         }
         if !suspects.is_empty() {
-            self.apply(id, |replica, now_ms| replica.set_suspected(now_ms, &suspects));
+            self.step(id, Input::Suspected(suspects));
         }
     }
 
@@ -68,6 +69,7 @@ impl World {
             (copy.replica, copy.assigned, copy.held_back) = (None, None, None);
             copy.queue.clear();
             copy.readings.clear();
+            copy.stamp_reads.clear();
             // Connections to the dead process break.
             for waiter in std::mem::take(&mut copy.waiters).into_values() {
                 if let Waiter::Node(caller) = waiter {
@@ -84,43 +86,48 @@ impl World {
         let until_ms = self.nodes[at].lease.until_ms();
         if until_ms > self.nodes[at].informed_until_ms {
             self.node(at).informed_until_ms = until_ms;
-            self.copies_on(at).for_each(|id| self.step(id, Event::LeaseUntil(until_ms)));
+            self.copies_on(at).for_each(|id| self.step(id, Input::LeaseUntil(until_ms)));
         }
     }
 
     pub(crate) fn tick_node(&mut self, at: usize) {
-        self.copies_on(at).for_each(|id| self.step(id, Event::Tick));
+        self.copies_on(at).for_each(|id| self.step(id, Input::Tick));
     }
 
-    pub(super) fn step(&mut self, at: CopyId, event: Event) {
-        self.apply(at, |replica, now_ms| replica.step(now_ms, event));
+    /// Passes an input to the replica with the node's time, and returns the outputs. There are none without a process.
+    pub(super) fn handle(&mut self, at: CopyId, input: Input) -> Vec<Output> {
+        let now_ms = self.clock_ms(at.node);
+        self[at].replica.as_mut().map(|replica| unstable::handle(replica, now_ms, input)).unwrap_or_default()
     }
 
-    /// Calls a method of the replica with the node's time, and executes or queues the effects.
-    pub(super) fn apply(&mut self, at: CopyId, method: impl FnOnce(&mut Replica, u64) -> Vec<Effect>) {
-        let (now_ms, run) = (self.clock_ms(at.node), self.nodes[at.node].run);
-        let Some(replica) = &mut self[at].replica else { return };
-        let effects = method(replica, now_ms);
-        for request in replica.take_confirmation_requests() {
-            self.send(Message::Confirm { from: at, run, sent_ms: now_ms, request });
-        }
-        for effect in effects {
-            self.carry_out(at, effect);
+    /// Passes an input to the replica, and executes or queues the outputs.
+    pub(super) fn step(&mut self, at: CopyId, input: Input) {
+        for output in self.handle(at, input) {
+            self.execute(at, output);
         }
         self.release_requests(at);
     }
 
-    fn carry_out(&mut self, at: CopyId, effect: Effect) {
+    fn execute(&mut self, at: CopyId, output: Output) {
         let run = self.nodes[at.node].run;
-        match effect {
-            Effect::Store { op, action } => {
+        match output {
+            Output::ReadStamps { op, keys } => {
+                self[at].stamp_reads.push(StampRead { op, keys, is_done: false, stamps: None });
+            }
+            Output::RequestConfirmation(request) => {
+                self.send(Message::Confirm { from: at, run, sent_ms: self.clock_ms(at.node), request });
+            }
+            Output::Confirmation(_) | Output::Inheritance(_) => {
+                unreachable!("only the step that asked for it gets {output:?}")
+            }
+            Output::Store { op, action } => {
                 let copy = &mut self[at];
                 if let (StoreAction::Create, Some(replica)) = (&action, &copy.replica) {
                     copy.cuts_of_new_copy = replica.cuts().clone();
                 }
                 copy.queue.push_back((op, action));
             }
-            Effect::Send { call, to, request: body } => {
+            Output::Send { call, to, request: body } => {
                 let sender = self[at].replica.as_ref().filter(|_| self.nodes[at.node].is_fenced);
                 let named = sender.and_then(|replica| replica.incarnation_of(&to.node));
                 let cut = sender.map_or(Epoch(0), Replica::cut_epoch);
@@ -129,14 +136,14 @@ impl World {
                     self.send(Message::Request(PeerRequest { caller, to, named, cut, body }));
                 }
             }
-            Effect::Answer { ticket, answer } => {
+            Output::Answer { ticket, answer } => {
                 self.check_stored(at, &answer);
                 if let Some(Waiter::Node(caller)) = self[at].waiters.remove(&ticket) {
                     self.respond(caller, answer);
                 }
             }
-            Effect::Reply { ticket, reply } => self.on_reply(at, ticket, &reply),
-            Effect::Report { report, body } => {
+            Output::Reply { ticket, reply } => self.on_reply(at, ticket, &reply),
+            Output::Report { report, body } => {
                 self.send(Message::Report { from: at, run, id: report, body });
             }
         }
@@ -153,12 +160,12 @@ impl World {
         let stored = self[at].disk.as_ref().map_or(Epoch(0), |copy| copy.state.adopted);
         if stored < epoch {
             let how = format!("{at:?} serves at epoch {epoch}, but has persisted only epoch {stored}");
-            self.ghost.broke(Rule::EpochStored, how);
+            self.ghost.violate(Rule::EpochStored, how);
         }
     }
 
     fn on_reply(&mut self, at: CopyId, ticket: Ticket, reply: &Reply) {
-        let Some(Waiter::Client { key, value, began }) = self[at].waiters.remove(&ticket) else {
+        let Some(Waiter::Client { key, value, if_stamp, began }) = self[at].waiters.remove(&ticket) else {
             return;
         };
         match reply {
@@ -168,7 +175,15 @@ impl World {
                     self.check_enough_copies(key, *position);
                     self.ghost.wrote(key, began.position, Seen { position: *position, value });
                 }
+                if let Some(expected) = if_stamp {
+                    self.check_condition_held(at, key, expected, *position);
+                }
                 self.check_served(at, key, position.epoch, began);
+            }
+            Reply::ConditionFailed { epoch } => {
+                let Some(expected) = if_stamp else { unreachable!("{at:?} invents a condition") };
+                self.check_condition_failed(at, key, expected, began);
+                self.check_served(at, key, *epoch, began);
             }
             Reply::ReadAt { epoch } => {
                 self[at].readings.push(Reading { key, epoch: *epoch, began, found: None });
@@ -180,7 +195,7 @@ impl World {
             Reply::Refused(refusal @ (Refusal::Unavailable | Refusal::OutcomeUnknown))
                 if self.is_fault_free_split =>
             {
-                self.ghost.broke(Rule::SplitFailsNothing, format!("{at:?} fails a request: {refusal:?}"));
+                self.ghost.violate(Rule::SplitFailsNothing, format!("{at:?} fails a request: {refusal:?}"));
             }
             Reply::Refused(_) => {}
         }
@@ -214,11 +229,11 @@ impl World {
     /// Checks that the node was allowed to serve a request under `epoch`.
     fn check_served(&mut self, at: CopyId, key: Key, epoch: Epoch, began: Began) {
         let floor = began.epoch.unwrap_or_else(|| self.ghost.newest_epoch(key));
-        self.ghost.answered_under(key, epoch, at, floor);
+        self.ghost.served_under(key, epoch, at, floor);
         if self.without_quorum == WithoutQuorum::Stop
             && !self.nodes[at.node].lease.runs(self.clock_ms(at.node))
         {
-            self.ghost.broke(Rule::StopsWithoutLease, format!("{at:?} serves without a lease"));
+            self.ghost.violate(Rule::StopsWithoutLease, format!("{at:?} serves without a lease"));
         }
     }
 
@@ -231,12 +246,12 @@ impl World {
     /// Sends a client's write to a copy.
     pub(crate) fn write(&mut self, at: CopyId, key: Key, value: String) {
         let value = Some(Value::from(value));
-        self.call(at, key, value.clone(), Operation::Write { key: key.name().into(), value });
+        self.call(at, key, value.clone(), Operation::Write(ClientWrite::new(key.name().into(), value)));
     }
 
     /// Sends a client's write of the key's probe to a copy.
     pub(crate) fn write_probe(&mut self, at: CopyId, key: Key, value: &'static str) {
-        self.call(at, key, None, Operation::Write { key: key.probe().into(), value: Some(value.into()) });
+        self.call(at, key, None, Operation::Write(ClientWrite::new(key.probe().into(), Some(value.into()))));
     }
 
     /// Sends a client's read to a copy.
@@ -245,14 +260,18 @@ impl World {
     }
 
     /// The request names no epoch, so only the key shows whether the client's map is stale.
-    fn call(&mut self, at: CopyId, key: Key, value: Option<Value>, operation: Operation) {
+    pub(super) fn call(&mut self, at: CopyId, key: Key, value: Option<Value>, operation: Operation) {
         let began = self.began(at, key);
-        let ticket = self[at].wait(Waiter::Client { key, value, began });
-        self.step(at, Event::Client { ticket, epoch: None, operation });
+        let if_stamp = match &operation {
+            Operation::Write(write) => write.if_stamp,
+            Operation::Read => None,
+        };
+        let ticket = self[at].wait(Waiter::Client { key, value, if_stamp, began });
+        self.step(at, Input::Client { ticket, epoch: None, operation });
     }
 
     /// Delivers another node's request.
-    pub(crate) fn ask(&mut self, request: PeerRequest) {
+    pub(crate) fn deliver_request(&mut self, request: PeerRequest) {
         if !self.reaches(request.caller.copy.node, request.to.node) {
             self.call_failed(request.caller);
         } else if let Some(request) = self.try_deliver(request) {
@@ -264,16 +283,20 @@ impl World {
     pub(super) fn try_deliver(&mut self, request: PeerRequest) -> Option<PeerRequest> {
         let PeerRequest { caller, to, named, cut, .. } = request;
         let may_respond = named.is_none_or(|named| self.may_respond(to, named));
-        let Some(replica) = self[to].replica.as_mut().filter(|_| may_respond) else {
+        let Some(replica) = self[to].replica.as_ref().filter(|_| may_respond) else {
             self.respond(caller, Answer::NoCopy);
             return None;
         };
-        if !replica.admits(cut, &request.body) {
+        let is_admitted = unstable::can_admit(replica, cut, &request.body);
+        if cut > replica.cut_epoch() {
+            self.handle(to, Input::CutSeen(cut));
+        }
+        if !is_admitted {
             return Some(request);
         }
         let ticket = self[to].wait(Waiter::Node(caller));
         let from = self.nodes[caller.copy.node].name.clone();
-        self.step(to, Event::Request { ticket, from, request: request.body });
+        self.step(to, Input::Request { ticket, from, request: request.body });
         None
     }
 
@@ -283,19 +306,19 @@ impl World {
 
     pub(crate) fn answered(&mut self, Caller { copy, run, call }: Caller, answer: Answer) {
         if self.nodes[copy.node].run == run {
-            self.step(copy, Event::Answer { call, answer });
+            self.step(copy, Input::Answer { call, answer });
         }
     }
 
     pub(crate) fn call_failed(&mut self, Caller { copy, run, call }: Caller) {
         if self.nodes[copy.node].run == run {
-            self.step(copy, Event::CallFailed(call));
+            self.step(copy, Input::CallFailed(call));
         }
     }
 
     pub(crate) fn reported(&mut self, at: CopyId, run: Incarnation, id: ReportId, outcome: ReportOutcome) {
         if self.nodes[at.node].run == run {
-            self.step(at, Event::Reported { report: id, outcome });
+            self.step(at, Input::Reported { report: id, outcome });
         }
     }
 
@@ -320,7 +343,7 @@ impl World {
             return false;
         }
         let Some((op, result)) = self.take_store_action(at) else { return false };
-        self.step(at, Event::Stored { op, result });
+        self.step(at, Input::Stored { op, result });
         self.end_install(at.node);
         true
     }
@@ -337,12 +360,10 @@ impl World {
                 continue;
             }
             self.open(id);
-            if let Some(replica) = &mut self[id].replica {
-                replica.set_min_in_sync(all.min_in_sync.unwrap_or(1));
-            }
+            self.step(id, Input::MinInSync(all.min_in_sync.unwrap_or(1)));
             if new.is_none() {
                 self[id].assigned = None;
-                self.step(id, Event::Unassigned);
+                self.step(id, Input::Unassigned);
             }
             self[id].held_back = new;
         }

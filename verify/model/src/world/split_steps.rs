@@ -5,8 +5,8 @@
 
 use ruvector_cluster_data_node::replica::Replica;
 use ruvector_cluster_data_node::replica::cutting::{Obstacle, obstacle};
-use ruvector_cluster_data_node::replica::event::Event;
 use ruvector_cluster_data_node::replica::wire::Answer;
+use ruvector_cluster_data_node::unstable::{Input, Output};
 use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::Role;
@@ -54,16 +54,12 @@ impl World {
         }
         for (id, assigned) in ready {
             (self[id].held_back, self[id].assigned) = (None, Some(assigned.clone()));
-            self.apply(id, |replica, now_ms| {
-                replica.assign(now_ms, Box::new(assigned.assignment), assigned.cuts)
-            });
+            self.step(id, Input::Assigned { assignment: Box::new(assigned.assignment), cuts: assigned.cuts });
         }
     }
 
     fn close(&mut self, node: usize, cut: Cut, assigned: Epoch) {
-        self.apply(CopyId { node, shard: cut.from }, |replica, now_ms| {
-            replica.close_for(now_ms, cut, assigned)
-        });
+        self.step(CopyId { node, shard: cut.from }, Input::CloseFor { cut, assigned });
     }
 
     /// Returns the node's next cut, and the epoch of an assignment that waits for it.
@@ -113,11 +109,10 @@ impl World {
     fn finish_cut(&mut self, at: usize, cut: Cut) {
         let [remaining, split_off] = [cut.from, cut.into].map(|shard| CopyId { node: at, shard });
         self.store_half(remaining, cut);
-        let inheritance = self[remaining].replica.as_mut().map(|replica| replica.cut_made(cut));
+        let inheritance = self.handle(remaining, Input::CutMade(cut)).pop();
         self.release_requests(remaining);
-        let copy = &mut self[split_off];
-        if let (Some(replica), Some(disk), Some(inheritance)) = (&mut copy.replica, &copy.disk, inheritance) {
-            replica.inherit(inheritance, disk.state.clone());
+        if let (Some(Output::Inheritance(from)), Some(disk)) = (inheritance, &self[split_off].disk) {
+            self.step(split_off, Input::Inherit(Box::new((*from, disk.state.clone()))));
         }
         self.release_requests(split_off);
         self.node(at).splitter = Splitter::Idle;
@@ -128,7 +123,7 @@ impl World {
     pub(super) fn hold_request(&mut self, request: PeerRequest) {
         let (id, until_ms) = (request.to, self.clock_ms(request.to.node) + HOLD_MS);
         self[id].awaiting_cut.push((request, until_ms));
-        self.step(id, Event::Tick);
+        self.step(id, Input::Tick);
     }
 
     /// Delivers the held requests that the copy now admits, and responds `not_yet` to the overdue ones.

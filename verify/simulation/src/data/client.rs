@@ -1,4 +1,5 @@
-//! A client of the data nodes. It runs one put, get, delete or stale read at a time, and records the replies.
+//! A client of the data nodes. It runs one put, get, delete or stale read at a time, and records the replies. Some
+//! puts are conditional on the last stamp that the client has seen, which may be outdated or come from a stale read.
 //!
 //! It routes by a cached map, which it fetches from any control node with a stale read, and refreshes after a rejection or a
 //! timeout. Some requests go to a random node, some omit the epoch, and some follow the hint in a rejection. A map that lacks a
@@ -7,13 +8,14 @@
 //! A request is never retried. A rejected write is recorded as not done, one without a reply as unknown, and the next write has a
 //! new value.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::chance::seeded;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::map::{MapCache, shard_of};
 use ruvector_cluster_protocol::wire::{FullShardMap, NodeAddr};
 use tokio::sync::oneshot;
@@ -28,7 +30,7 @@ use crate::net::{CallError, Net, Repeatable};
 use ruvector_cluster_witness::SharedRng;
 
 /// The timeout of an operation, in milliseconds.
-const BOUND_MS: u64 = 3_000;
+const TIMEOUT_MS: u64 = 3_000;
 /// The timeouts for fetching the map: per control node, and in total.
 const MAP_MS: (u64, u64) = (500, 2_000);
 /// The delay before failed reads are retried.
@@ -39,12 +41,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Mix {
     /// Puts.
     pub puts_per_mille: u32,
+    /// How many of the puts of shared keys are conditional.
+    pub conditional_per_mille: u32,
     /// Deletes of the client's own keys.
     pub deletes_per_mille: u32,
     /// How many operations are followed by a stale read at a random node.
     pub stale_reads_per_mille: u32,
     /// Requests that go to a random node.
-    pub astray_per_mille: u32,
+    pub misrouted_per_mille: u32,
     /// Requests that omit the epoch.
     pub without_epoch_per_mille: u32,
     /// The minimum and maximum pause between operations, in milliseconds.
@@ -55,9 +59,10 @@ impl Default for Mix {
     fn default() -> Self {
         Self {
             puts_per_mille: 500,
+            conditional_per_mille: 250,
             deletes_per_mille: 50,
             stale_reads_per_mille: 150,
-            astray_per_mille: 50,
+            misrouted_per_mille: 50,
             without_epoch_per_mille: 100,
             pause_ms: (0, 40),
         }
@@ -137,7 +142,7 @@ pub async fn read_all(
 ) -> Result<(), String> {
     let host = Host::new(&format!("c{number}"));
     let (mut parts, at) = (parts.clone(), host.clone());
-    parts.mix = Mix { astray_per_mille: 0, without_epoch_per_mille: 0, ..parts.mix };
+    parts.mix = Mix { misrouted_per_mille: 0, without_epoch_per_mille: 0, ..parts.mix };
     let reading = host.spawn(seeded(rng.bits(), async move {
         let mut client = Client::new(number, parts, at, rng);
         let until = Instant::now() + bound;
@@ -181,7 +186,7 @@ impl DirectClient {
     /// Writes the key at a node. Returns whether the write was acknowledged.
     pub async fn write(&mut self, at: &NodeAddr) -> bool {
         let value = self.client.next_value();
-        self.client.write_at(&self.key, Some(value), &Target::new(at, self.shard)).await
+        self.client.write_at(&self.key, Some(value), None, &Target::new(at, self.shard)).await
     }
 
     /// Reads the key at a node. Returns whether the read succeeded.
@@ -205,6 +210,8 @@ struct Client {
     /// The node that the last rejection named.
     hint: Option<Target>,
     written: u64,
+    /// The stamp in the last reply for each key.
+    stamps: BTreeMap<PlacedKey, Position>,
 }
 
 /// The node to send a request to, and the shard and epoch to send.
@@ -230,7 +237,17 @@ impl Client {
     }
 
     fn without_control(number: u32, parts: ClientParts, host: Host, rng: SharedRng) -> Self {
-        Self { number, parts, host, rng, control: None, map: MapCache::new(), hint: None, written: 0 }
+        Self {
+            number,
+            parts,
+            host,
+            rng,
+            control: None,
+            map: MapCache::new(),
+            hint: None,
+            written: 0,
+            stamps: BTreeMap::new(),
+        }
     }
 
     fn next_value(&mut self) -> String {
@@ -257,33 +274,57 @@ impl Client {
         let Some(key) = picked else { return };
         if draw < puts {
             let value = self.next_value();
-            self.write(&key, Some(value)).await;
+            let if_stamp = self.choose_condition(&key).await;
+            self.write(&key, Some(value), if_stamp).await;
         } else if draw < puts + u64::from(mix.deletes_per_mille) {
-            self.write(&key, None).await;
+            self.write(&key, None, None).await;
         } else {
             self.read(&key).await;
         }
     }
 
-    async fn write(&mut self, key: &PlacedKey, value: Option<String>) {
+    /// Returns the condition of the next put, if it gets one.
+    async fn choose_condition(&mut self, key: &PlacedKey) -> Option<Position> {
+        if key.owner.is_some() || !self.rng.per_mille(self.parts.mix.conditional_per_mille) {
+            return None;
+        }
+        // Other clients have usually replaced an older stamp, so few conditions would hold without this read.
+        if self.rng.per_mille(500) {
+            self.read(key).await;
+        }
+        self.stamps.get(key).copied()
+    }
+
+    async fn write(&mut self, key: &PlacedKey, value: Option<String>, if_stamp: Option<Position>) {
         let Some(target) = self.target(key).await else { return };
-        self.write_at(key, value, &target).await;
+        self.write_at(key, value, if_stamp, &target).await;
     }
 
     /// Writes a key and records the outcome. Returns whether the write was acknowledged.
-    async fn write_at(&mut self, key: &PlacedKey, value: Option<String>, target: &Target) -> bool {
-        let act = value.clone().map_or(Act::Delete, Act::Put);
+    async fn write_at(
+        &mut self,
+        key: &PlacedKey,
+        value: Option<String>,
+        if_stamp: Option<Position>,
+        target: &Target,
+    ) -> bool {
+        let act = match (value.clone(), if_stamp) {
+            (Some(value), Some(stamp)) => Act::PutIf(value, stamp),
+            (Some(value), None) => Act::Put(value),
+            (None, _) => Act::Delete,
+        };
         let call = self.parts.recorder.call();
-        let (reply, by) = (self.ask(key, act, target).await, target.node.clone());
+        let (reply, by) = (self.request(key, act, target).await, target.node.clone());
         self.learn(target.shard, &reply).await;
         let outcome = match reply {
             Ok(Reply::Written(position)) => WriteOutcome::Acknowledged { by, position },
+            Ok(Reply::ConditionFailed(_)) if if_stamp.is_some() => WriteOutcome::ConditionFailed,
             Ok(Reply::Refused { .. }) | Err(CallError::Refused) => WriteOutcome::NotDone,
             Ok(Reply::Unknown) | Err(CallError::Broken) => WriteOutcome::Unknown,
             Ok(other) => panic!("{by} answered a write with {other:?}"),
         };
         let is_acknowledged = matches!(outcome, WriteOutcome::Acknowledged { .. });
-        self.parts.recorder.returned(self.number, call, key, Recorded::Write { value, outcome });
+        self.parts.recorder.returned(self.number, call, key, if_stamp, Recorded::Write { value, outcome });
         is_acknowledged
     }
 
@@ -295,16 +336,16 @@ impl Client {
 
     async fn read_at(&mut self, key: &PlacedKey, target: &Target) -> bool {
         let call = self.parts.recorder.call();
-        let reply = self.ask(key, Act::Get, target).await;
+        let reply = self.request(key, Act::Get, target).await;
         self.learn(target.shard, &reply).await;
         let found = found(reply, target.node.clone());
         let answered = found.is_some();
-        self.parts.recorder.returned(self.number, call, key, Recorded::Read(found));
+        self.parts.recorder.returned(self.number, call, key, None, Recorded::Read(found));
         answered
     }
 
     /// Sends a stale read of a random key to a random node, which need not have a copy.
-    async fn read_stale_anywhere(&self, keys: &[PlacedKey]) {
+    async fn read_stale_anywhere(&mut self, keys: &[PlacedKey]) {
         let Some(map) = self.map.get() else { return };
         let nodes = map.nodes().filter_map(|node| Some((node.id.clone(), node.addr()?.to_owned())));
         let targets: Vec<NodeAddr> = nodes.map(|(node, addr)| NodeAddr { node, addr }).collect();
@@ -313,29 +354,32 @@ impl Client {
         }
     }
 
-    async fn read_stale_at(&self, key: &PlacedKey, target: &Target) -> bool {
+    async fn read_stale_at(&mut self, key: &PlacedKey, target: &Target) -> bool {
         let call = self.parts.recorder.call();
-        let reply = self.ask(key, Act::GetStale, target).await;
+        let reply = self.request(key, Act::GetStale, target).await;
         let Some(found) = found(reply, target.node.clone()) else { return false };
         self.parts.recorder.stale_read_returned(self.number, call, key, found);
         true
     }
 
-    /// Sends one request. A timeout counts as a broken connection.
-    async fn ask(&self, key: &PlacedKey, act: Act, target: &Target) -> Result<Reply, CallError> {
+    /// Sends one request, and remembers the stamp in its reply. A timeout counts as a broken connection.
+    async fn request(&mut self, key: &PlacedKey, act: Act, target: &Target) -> Result<Reply, CallError> {
         let message = encode(&Message::Client {
             to: target.node.clone(),
             shard: target.shard,
             epoch: target.epoch,
             key: key.key.to_string(),
             act,
-            patience_ms: BOUND_MS,
+            timeout_ms: TIMEOUT_MS,
         });
-        let asked = self.parts.net.ask_data(&self.host, &target.addr, Repeatable::No, message);
-        let answered = tokio::time::timeout(Duration::from_millis(BOUND_MS), asked).await;
-        answered
-            .unwrap_or(Err(CallError::Broken))
-            .map(|bytes| decode::<Reply>(&bytes).expect("what nodes answer can be read"))
+        let pending = self.parts.net.ask_data(&self.host, &target.addr, Repeatable::No, message);
+        let response = tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), pending).await;
+        let reply =
+            decode(&response.unwrap_or(Err(CallError::Broken))?).expect("a node's reply can be decoded");
+        if let Reply::Written(stamp) | Reply::Read { position: Some(stamp), .. } = reply {
+            self.stamps.insert(key.clone(), stamp);
+        }
+        Ok(reply)
     }
 
     /// Updates the routing after a rejection or a timeout.
@@ -361,7 +405,7 @@ impl Client {
         }
         let row = shard_of(&map, shard)?;
         let mix = self.parts.mix;
-        let named = if self.rng.per_mille(mix.astray_per_mille) {
+        let named = if self.rng.per_mille(mix.misrouted_per_mille) {
             let nodes: Vec<NodeId> = map.nodes().map(|node| node.id.clone()).collect();
             self.rng.pick(&nodes).cloned()
         } else {

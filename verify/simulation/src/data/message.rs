@@ -49,7 +49,7 @@ pub enum Message {
         /// The operation.
         act: Act,
         /// The client's timeout, after which it disconnects.
-        patience_ms: u64,
+        timeout_ms: u64,
     },
 }
 
@@ -58,6 +58,8 @@ pub enum Message {
 pub enum Act {
     /// Sets the value.
     Put(String),
+    /// Sets the value if the key has this stamp.
+    PutIf(String, Position),
     /// Deletes the key.
     Delete,
     /// Returns the value.
@@ -79,6 +81,8 @@ pub enum Reply {
     Alive,
     /// To a put or a delete.
     Written(Position),
+    /// To a conditional put that was skipped under this epoch.
+    ConditionFailed(Epoch),
     /// To a get.
     Read {
         /// The epoch under which the read was served.

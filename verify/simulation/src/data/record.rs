@@ -34,6 +34,8 @@ pub struct Record {
     pub returned: u64,
     /// The key.
     pub key: PlacedKey,
+    /// The stamp that a conditional write expects.
+    pub if_stamp: Option<Position>,
     /// The operation and its outcome.
     pub act: Recorded,
 }
@@ -66,6 +68,8 @@ pub enum WriteOutcome {
     Unknown,
     /// The write had no effect, and never will.
     NotDone,
+    /// The write had no effect, because its key did not have the expected stamp.
+    ConditionFailed,
 }
 
 /// The result of a read.
@@ -121,15 +125,22 @@ impl Recorder {
     }
 
     /// Records the return of the operation that was called at event `call`.
-    pub(crate) fn returned(&self, client: u32, call: u64, key: &PlacedKey, act: Recorded) {
+    pub(crate) fn returned(
+        &self,
+        client: u32,
+        call: u64,
+        key: &PlacedKey,
+        if_stamp: Option<Position>,
+        act: Recorded,
+    ) {
         let returned = self.events.next();
-        self.all().push(Record { client, call, returned, key: key.clone(), act });
+        self.all().push(Record { client, call, returned, key: key.clone(), if_stamp, act });
     }
 
     /// Records the return of a successful stale read that was called at event `call`.
     pub(crate) fn stale_read_returned(&self, client: u32, call: u64, key: &PlacedKey, found: Found) {
         let (returned, act) = (self.events.next(), Recorded::Read(Some(found)));
-        let record = Record { client, call, returned, key: key.clone(), act };
+        let record = Record { client, call, returned, key: key.clone(), if_stamp: None, act };
         self.stale_reads.lock().unwrap_or_else(PoisonError::into_inner).push(record);
     }
 
@@ -156,7 +167,9 @@ impl Recorder {
                     &mut counts.acknowledged
                 }
                 Recorded::Write { outcome: WriteOutcome::Unknown, .. } => &mut counts.unknown,
-                Recorded::Write { outcome: WriteOutcome::NotDone, .. } => &mut counts.not_done,
+                Recorded::Write {
+                    outcome: WriteOutcome::NotDone | WriteOutcome::ConditionFailed, ..
+                } => &mut counts.not_done,
                 Recorded::Read(Some(_)) => &mut counts.read,
                 Recorded::Read(None) => &mut counts.unread,
             };
@@ -199,7 +212,7 @@ fn may_be_found(of_key: &[&Record], read: &Record, value: Option<&String>) -> bo
     for record in of_key.iter().filter(|record| record.call < read.returned) {
         let Recorded::Write { value: written, outcome } = &record.act else { continue };
         match outcome {
-            WriteOutcome::NotDone => {}
+            WriteOutcome::NotDone | WriteOutcome::ConditionFailed => {}
             WriteOutcome::Acknowledged { .. } if record.returned < read.call => settled = written.as_ref(),
             // A write with an unknown outcome may take effect at any time, even after later writes.
             WriteOutcome::Acknowledged { .. } | WriteOutcome::Unknown => may |= written.as_ref() == value,
@@ -216,7 +229,7 @@ mod tests {
 
     fn record(call: u64, returned: u64, act: Recorded) -> Record {
         let key = PlacedKey { shard: ShardId(0), key: "own1-0".into(), owner: Some(1) };
-        Record { client: 1, call, returned, key, act }
+        Record { client: 1, call, returned, key, if_stamp: None, act }
     }
 
     fn write(call: u64, value: Option<&str>, outcome: WriteOutcome) -> Record {

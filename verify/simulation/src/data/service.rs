@@ -14,6 +14,7 @@ use ruvector_cluster_data_node::copies::{
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_data_node::replica::fencing::Confirmation;
 use ruvector_cluster_data_node::replica::wire::{Answer, Request, Write};
+use ruvector_cluster_data_node::unstable::{ClientWrite, submit_writes};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
@@ -25,7 +26,7 @@ use crate::net::{DataService, Net, Repeatable};
 use crate::serving::{Served, keys_served};
 
 /// The timeout of a message to another data node.
-const CALL_BOUND: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node's copies.
 pub(crate) type Shards = Copies<OpenDisk>;
@@ -73,10 +74,10 @@ impl Service {
                 Transport::Minimal => Reply::Unsupported,
             },
             Message::Probe { .. } => Reply::Alive,
-            Message::Client { shard, epoch, key, act, patience_ms, .. } => {
+            Message::Client { shard, epoch, key, act, timeout_ms, .. } => {
                 let acting = self.act_and_record(shard, epoch, &key, act);
                 // Cancel the request when the client would have disconnected.
-                let acted = tokio::time::timeout(Duration::from_millis(patience_ms), acting).await;
+                let acted = tokio::time::timeout(Duration::from_millis(timeout_ms), acting).await;
                 acted.unwrap_or(Reply::Unknown)
             }
         }
@@ -86,7 +87,10 @@ impl Service {
         let (is_stale, arrival) = (act == Act::GetStale, self.served.arrival());
         let (had_lease, until_ms) = (self.lease.runs(), self.lease.until_ms());
         let reply = self.act(shard, epoch, key, act).await;
-        let (Reply::Written(Position { epoch, .. }) | Reply::Read { epoch, .. }) = &reply else {
+        let (Reply::Written(Position { epoch, .. })
+        | Reply::ConditionFailed(epoch)
+        | Reply::Read { epoch, .. }) = &reply
+        else {
             return reply;
         };
         if !is_stale {
@@ -103,15 +107,22 @@ impl Service {
 
     async fn act(&self, shard: ShardId, epoch: Option<Epoch>, key: &str, act: Act) -> Reply {
         let read = |copy: Arc<DiskCopy>| async move { copy.read(&key.into()).await };
-        let value = match act {
+        let (value, if_stamp) = match act {
             Act::Get => return read_reply(self.shards.read_with(shard, epoch, read).await),
             Act::GetStale => return read_reply(self.shards.read_stale_with(shard, read).await),
-            Act::Put(value) => Some(Value::from(value)),
-            Act::Delete => None,
+            Act::Put(value) => (Some(Value::from(value)), None),
+            Act::PutIf(value, stamp) => (Some(Value::from(value)), Some(stamp)),
+            Act::Delete => (None, None),
         };
-        let write = Write { position: Position::default(), key: key.into(), value };
-        let outcome = self.shards.write(shard, epoch, vec![write]).await.pop();
-        Reply::of(outcome.expect("a write has an outcome"), |_, position| Reply::Written(position))
+        let write = ClientWrite { key: key.into(), value, if_stamp };
+        let outcome = submit_writes(&self.shards, shard, epoch, vec![write]).await.pop();
+        Reply::of(outcome.expect("a write has an outcome"), |epoch, position| {
+            if position == Position::default() {
+                Reply::ConditionFailed(epoch)
+            } else {
+                Reply::Written(position)
+            }
+        })
     }
 }
 
@@ -151,10 +162,10 @@ impl Wire {
     }
 
     /// Returns the reply of the node `to`, or `None` if that node did not reply. A refused connection fails after one round trip.
-    async fn ask(&self, to: &NodeAddr, message: &Message) -> Option<Reply> {
+    async fn request(&self, to: &NodeAddr, message: &Message) -> Option<Reply> {
         // The protocol makes duplicates of all these requests harmless.
-        let asked = self.net.ask_data(&self.host, &to.addr, Repeatable::Yes, encode(message));
-        let bytes = tokio::time::timeout(CALL_BOUND, asked).await.ok()?.ok()?;
+        let pending = self.net.ask_data(&self.host, &to.addr, Repeatable::Yes, encode(message));
+        let bytes = tokio::time::timeout(CALL_TIMEOUT, pending).await.ok()?.ok()?;
         match decode(&bytes) {
             Ok(Reply::Refused { .. }) => None,
             Ok(reply) => Some(reply),
@@ -184,7 +195,7 @@ impl Messenger for Wire {
         request: Request,
     ) -> Option<Answer> {
         let message = Message::Peer { to: to.node.clone(), addressee, shard, from: from.clone(), request };
-        match self.ask(to, &message).await? {
+        match self.request(to, &message).await? {
             Reply::Peer(answer) => Some(answer),
             other => panic!("{} replied to a replication message with {other:?}", to.node),
         }
@@ -195,7 +206,7 @@ impl Messenger for Wire {
     }
 
     async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
-        match self.ask(to, &Message::Confirm { to: to.node.clone(), call }).await {
+        match self.request(to, &Message::Confirm { to: to.node.clone(), call }).await {
             Some(Reply::Confirmations(confirmations)) => Ok(confirmations),
             Some(Reply::Unsupported) => Err(ConfirmError::Unsupported),
             Some(other) => panic!("{} replied to a request for confirmations with {other:?}", to.node),
@@ -204,7 +215,7 @@ impl Messenger for Wire {
     }
 
     async fn probe(&self, to: &NodeAddr) -> bool {
-        self.ask(to, &Message::Probe { to: to.node.clone() }).await.is_some()
+        self.request(to, &Message::Probe { to: to.node.clone() }).await.is_some()
     }
 }
 

@@ -65,14 +65,14 @@ async fn fail_over(transport: Transport) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn paused_primary_serves_nothing_under_the_old_epoch() {
-    let mix = Mix { astray_per_mille: 500, without_epoch_per_mille: 500, ..Mix::default() };
+    let mix = Mix { misrouted_per_mille: 500, without_epoch_per_mille: 500, ..Mix::default() };
     let mut cluster = Cluster::start(3, mix).await;
     cluster.until("writes are answered", 60, Cluster::has_answered(100, 50)).await;
     let (at, epoch) = cluster.primary(SHARD).unwrap();
     cluster.nodes[at].set_paused(true);
     let asker = Host::new("asker");
     let key = cluster.keys.iter().find(|key| key.shard == SHARD).unwrap().key.to_string();
-    let asked: Vec<_> = [Act::Get, Act::Put("late".to_owned())]
+    let pending: Vec<_> = [Act::Get, Act::Put("late".to_owned())]
         .into_iter()
         .map(|act| {
             let message = Message::Client {
@@ -81,7 +81,7 @@ async fn paused_primary_serves_nothing_under_the_old_epoch() {
                 epoch: Some(epoch),
                 key: key.clone(),
                 act,
-                patience_ms: 120_000,
+                timeout_ms: 120_000,
             };
             let (net, host, addr) =
                 (cluster.net.clone(), asker.clone(), cluster.nodes[at].machine().addr.clone());
@@ -95,8 +95,8 @@ async fn paused_primary_serves_nothing_under_the_old_epoch() {
     cluster.until("another primary", 120, succeeded).await;
     cluster.nodes[at].set_paused(false);
     let mut replies: Vec<Reply> = Vec::new();
-    for asked in asked {
-        replies.push(decode(&asked.await.unwrap().unwrap()).unwrap());
+    for pending in pending {
+        replies.push(decode(&pending.await.unwrap().unwrap()).unwrap());
     }
     // The old primary may forward the write before the other copies tell it of the new epoch. It then can't know the outcome.
     let is_fenced = matches!(replies[..], [Reply::Refused { .. }, Reply::Refused { .. } | Reply::Unknown]);

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 use super::{CopyTask, Waiter};
 use crate::copies::Addressee;
 use crate::replica::cutting::Inheritance;
-use crate::replica::event::Event;
+use crate::replica::input::Input;
+use crate::replica::output::Output;
 use crate::replica::store::StoreState;
 use crate::replica::wire::{Answer, Request};
 
@@ -44,17 +45,20 @@ impl CopyTask {
     pub(super) fn take_cut_step(&mut self, step: CutStep) {
         match step {
             CutStep::Close(cut, assigned, done) => {
-                self.apply(|replica, now_ms| replica.close_for(now_ms, cut, assigned));
+                self.step(Input::CloseFor { cut, assigned });
                 if let Some(done) = done {
                     self.awaiting_cut.close = Some((cut, done));
                 }
             }
             CutStep::Made(cut, done) => {
-                let inheritance = self.replica.cut_made(cut);
-                self.answer(done, inheritance);
+                let output = self.replica.handle(self.parts.clock.boot_ms(), Input::CutMade(cut)).pop();
+                let Some(Output::Inheritance(inheritance)) = output else {
+                    unreachable!("a cut has the output {output:?}")
+                };
+                self.answer(done, *inheritance);
             }
             CutStep::Inherit(inherited, done) => {
-                self.replica.inherit(inherited.0, inherited.1);
+                self.feed(Input::Inherit(inherited));
                 self.answer(done, ());
             }
         }
@@ -63,7 +67,7 @@ impl CopyTask {
     pub(super) fn receive(&mut self, message: Message) {
         if let Some(message) = self.try_deliver(message) {
             self.awaiting_cut.messages.push((message, self.parts.clock.boot_ms().saturating_add(HOLD_MS)));
-            self.step(Event::Tick);
+            self.step(Input::Tick);
         }
     }
 
@@ -76,7 +80,11 @@ impl CopyTask {
             self.answer(message.answer, Answer::NoCopy);
             return None;
         }
-        if !self.replica.admits(message.to.map_or(Epoch(0), |to| to.cut), &message.request) {
+        let cut = message.to.map_or(Epoch(0), |to| to.cut);
+        if cut > self.replica.cut_epoch() {
+            self.feed(Input::CutSeen(cut));
+        }
+        if !self.replica.can_admit(cut, &message.request) {
             return Some(message);
         }
         let Message { from, request, answer, .. } = message;
@@ -84,7 +92,7 @@ impl CopyTask {
             fail_point::pass("asked", "chunk");
         }
         let ticket = self.wait(Waiter::Node(answer));
-        self.step(Event::Request { ticket, from, request });
+        self.step(Input::Request { ticket, from, request });
         None
     }
 

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::fail_point::{self, Go};
 use ruvector_cluster_protocol::ids::Incarnation;
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};
 
-use super::{CopyTask, Input};
+use super::{CopyTask, TaskInput};
 use crate::replica::ReportId;
 use crate::replica::event::ReportOutcome;
 
@@ -16,7 +16,7 @@ impl CopyTask {
         let is_sent = fail_point::pass("report", point_of(&body)) == Go::On;
         let is_queued =
             is_sent && incarnation > Incarnation(0) && self.parts.reporter.send(incarnation, report.0, body);
-        if !is_queued && self.completions.send(Input::Reported(report, ReportOutcome::Unknown)).is_err() {
+        if !is_queued && self.completions.send(TaskInput::Reported(report, ReportOutcome::Unknown)).is_err() {
             tracing::trace!(shard = %self.shard, "the shard's task has exited");
         }
     }

@@ -1,4 +1,5 @@
 //! Data nodes for tests of `Copies`, with in-memory disks and an in-memory network. The test acts as the coordinator.
+//! The tests of the mock coordinator use the same disks and network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,7 +29,7 @@ use crate::replica::{Key, Value};
 pub(super) const SHARD: ShardId = ShardId(0);
 
 /// The boot clock follows the paused runtime.
-struct TestClock(Instant);
+pub(crate) struct TestClock(pub(crate) Instant);
 
 impl Clock for TestClock {
     fn boot_ms(&self) -> u64 {
@@ -52,8 +53,8 @@ pub(super) struct Trouble {
 }
 
 /// An in-memory copy on a disk with injectable faults.
-pub(super) struct TestStore {
-    memory: MemoryStore,
+pub(crate) struct TestStore {
+    memory: Arc<MemoryStore>,
     trouble: Arc<Trouble>,
 }
 
@@ -117,19 +118,22 @@ impl BlockingStore for TestStore {
         let vectors = self.memory.copy()?.writes.len() as u64;
         Some(CopySize { vectors, bytes: 10 * vectors })
     }
+    fn read_stamps(&self, keys: &[Key]) -> Option<Vec<Option<Position>>> {
+        let copy = self.memory.copy()?;
+        Some(keys.iter().map(|key| Some(copy.writes.get(key)?.position)).collect())
+    }
     fn failing(&self) -> Option<Failing> {
         let is_closed = self.trouble.is_closed.load(Ordering::SeqCst);
         is_closed.then(|| Failing::new(CopyFault::OpenFiles, "too many open files"))
     }
 }
 
-/// A node's disk.
-#[derive(Default)]
-pub(super) struct TestDisk {
+/// A node's disk. Clones share it, so it can outlive a process.
+#[derive(Clone, Default)]
+pub(crate) struct TestDisk {
     pub(super) trouble: Arc<Trouble>,
-    generation: AtomicU64,
-    /// The copy that an earlier process left.
-    left: Option<MemoryCopy>,
+    generation: Arc<AtomicU64>,
+    stores: Arc<Mutex<BTreeMap<ShardId, Arc<MemoryStore>>>>,
     /// The incarnation that an earlier process stored.
     pub(super) incarnation: Option<Incarnation>,
 }
@@ -137,7 +141,9 @@ pub(super) struct TestDisk {
 impl TestDisk {
     /// A disk with the copy that an earlier process left.
     pub(super) fn left(copy: MemoryCopy) -> Self {
-        Self { left: Some(copy), ..Self::default() }
+        let disk = Self::default();
+        disk.stores.lock().unwrap().insert(SHARD, Arc::new(Some(copy).into()));
+        disk
     }
 }
 
@@ -146,10 +152,11 @@ impl NodeStore for TestDisk {
     type Copy = Blocking<TestStore>;
 
     async fn shards(&self) -> Result<Vec<ShardId>, HostError> {
-        Ok(self.left.iter().map(|_| SHARD).collect())
+        Ok(self.stores.lock().unwrap().keys().copied().collect())
     }
-    async fn open(&self, _: ShardId) -> Result<Self::Copy, HostError> {
-        Ok(Blocking::new(TestStore { memory: self.left.clone().into(), trouble: self.trouble.clone() }))
+    async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
+        let memory = self.stores.lock().unwrap().entry(shard).or_default().clone();
+        Ok(Blocking::new(TestStore { memory, trouble: self.trouble.clone() }))
     }
     fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
@@ -168,7 +175,7 @@ impl NodeStore for TestDisk {
 
 /// The nodes by address. By default, the transport implements only the method that released transports have.
 #[derive(Clone, Default)]
-pub(super) struct Net {
+pub(crate) struct Net {
     nodes: Arc<Mutex<BTreeMap<String, Weak<Copies<TestDisk>>>>>,
     is_complete: bool,
     frozen: Arc<Mutex<BTreeSet<String>>>,
@@ -182,8 +189,13 @@ impl Net {
         Self { is_complete: true, ..Self::default() }
     }
 
+    /// Routes the calls to node `n` to `copies`.
+    pub(crate) fn connect(&self, n: u64, copies: &Arc<Copies<TestDisk>>) {
+        self.nodes.lock().unwrap().insert(format!("d{n}:1"), Arc::downgrade(copies));
+    }
+
     /// Makes calls to node `n` fail at once.
-    pub(super) fn refuse(&self, n: u64) {
+    pub(crate) fn refuse(&self, n: u64) {
         self.nodes.lock().unwrap().remove(&format!("d{n}:1"));
     }
 
@@ -253,7 +265,7 @@ pub(super) struct Node {
     revision: u64,
 }
 
-pub(super) fn name(n: u64) -> NodeId {
+pub(crate) fn name(n: u64) -> NodeId {
     NodeId::new(&format!("d{n}")).unwrap()
 }
 
@@ -265,7 +277,7 @@ impl Node {
 
     /// Starts node `n` on a disk with the copy that an earlier process left.
     pub(super) async fn restart(n: u64, net: &Net, spawn: Arc<dyn Spawn>, left: Option<MemoryCopy>) -> Self {
-        Self::on(TestDisk { left, ..TestDisk::default() }, n, net, spawn).await
+        Self::on(left.map(TestDisk::left).unwrap_or_default(), n, net, spawn).await
     }
 
     /// Starts node `n` on `disk`.
@@ -283,7 +295,7 @@ impl Node {
             spawn,
         };
         let copies = Copies::open(parts, disk).await.unwrap();
-        net.nodes.lock().unwrap().insert(format!("d{n}:1"), Arc::downgrade(&copies));
+        net.connect(n, &copies);
         let node = Self { copies, lease, trouble, outbox, clock, name: name(n), revision: 0 };
         node.begin(1).await;
         node

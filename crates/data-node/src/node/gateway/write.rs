@@ -17,14 +17,14 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::map::MapGuard;
 use tokio::time::{Instant, timeout_at};
 
-use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
+use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
 use crate::node::peer_error::PeerError;
 use crate::node::peers::{Consistency, WriteCall};
 use crate::node::request_error::{BatchError, GatewayError, RequestError};
 use crate::node::store::ShardStore;
-use crate::replica::wire::Write;
-use crate::replica::{Key, Value};
+use crate::replica::Key;
+use crate::replica::input::ClientWrite;
 
 /// The maximum number of one request's writes in flight to one shard.
 const WRITES_AT_A_TIME: usize = 256;
@@ -49,7 +49,7 @@ impl<S: ShardStore> Gateway<S> {
     /// [`BatchError`].
     pub(in crate::node) async fn write(
         &self,
-        points: Vec<Write>,
+        points: Vec<ClientWrite>,
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, BatchError> {
         let attempts = Attempts::new(&self.server_state);
@@ -92,20 +92,18 @@ impl<S: ShardStore> Gateway<S> {
     pub(in crate::node) async fn write_here(
         &self,
         shard: ShardId,
-        WriteCall { epoch, left_ms, writes, .. }: WriteCall,
+        WriteCall { epoch, writes, .. }: WriteCall,
     ) -> Vec<Outcome<Position>> {
         if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
             return vec![Outcome::Unavailable; writes.len()];
         }
-        // A refusal must reach the sender while it waits, or the outcome would be unknown.
-        let wait = Duration::from_millis(left_ms.unwrap_or(HOLD_MS).min(HOLD_MS));
-        self.write_locally(shard, epoch, writes, Instant::now() + wait).await
+        self.copies.submit_writes(shard, epoch, writes).await
     }
 
     async fn write_shard(
         &self,
         (shard, cut_count): (ShardId, usize),
-        mut pending: Vec<Write>,
+        mut pending: Vec<ClientWrite>,
         epoch: Option<Epoch>,
         mut attempts: Attempts,
     ) -> Result<Option<Epoch>, BatchError> {
@@ -173,7 +171,7 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         shard: ShardId,
         error: GatewayError,
-        not_written: Vec<Write>,
+        not_written: Vec<ClientWrite>,
         unknown: Vec<Key>,
     ) -> BatchError {
         let why_unknown = if unknown.is_empty() { None } else { self.recent_shortfall(shard).await };
@@ -194,7 +192,7 @@ impl<S: ShardStore> Gateway<S> {
     async fn try_writes(
         &self,
         shard: ShardId,
-        writes: &[Write],
+        writes: &[ClientWrite],
         attempts: &Attempts,
         target: Option<&Target>,
     ) -> Result<Vec<Outcome<Position>>, Throttling> {
@@ -203,12 +201,12 @@ impl<S: ShardStore> Gateway<S> {
         let Some(target) = target else { return none_done() };
         let timeout_ms = attempts.left_ms() + SETTLE_MS;
         if target.at.node == self.node {
-            let written = self.write_locally(shard, Some(target.epoch), writes.to_vec(), attempts.deadline);
+            let written = self.copies.submit_writes(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             return timeout_at(until, written).await.map_or_else(|_| all_unknown(), Ok);
         }
-        let (layout, left_ms) = (Some(self.peers.layout_hash()), Some(attempts.left_ms()));
-        let call = WriteCall { layout, epoch: Some(target.epoch), left_ms, writes: writes.to_vec() };
+        let layout = Some(self.peers.layout_hash());
+        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
         match self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => Ok(outcomes),
@@ -223,9 +221,9 @@ impl<S: ShardStore> Gateway<S> {
 }
 
 /// Writes by their shard and its number of cuts.
-type ByShard = BTreeMap<(ShardId, usize), Vec<Write>>;
+type ByShard = BTreeMap<(ShardId, usize), Vec<ClientWrite>>;
 
-fn by_shard(map: MapGuard, writes: Vec<Write>) -> ByShard {
+fn by_shard(map: MapGuard, writes: Vec<ClientWrite>) -> ByShard {
     let mut by_shard = ByShard::new();
     for write in writes {
         let shard = map.shard_of_key(&write.key);
@@ -235,9 +233,9 @@ fn by_shard(map: MapGuard, writes: Vec<Write>) -> ByShard {
 }
 
 /// Returns how many of the first `writes` to send in one batch: at least one, since `writes` is not empty.
-fn count_at_a_time(writes: &[Write]) -> usize {
+fn count_at_a_time(writes: &[ClientWrite]) -> usize {
     let mut bytes = 0;
-    let fits = |write: &&Write| {
+    let fits = |write: &&ClientWrite| {
         let fits = bytes < WRITE_BYTES_AT_A_TIME;
         bytes += write.size_bytes();
         fits
@@ -246,10 +244,10 @@ fn count_at_a_time(writes: &[Write]) -> usize {
 }
 
 /// Returns the total size of keys and values, or an error if one value is too large.
-fn bytes_of(points: &[Write]) -> Result<usize, RequestError> {
+fn bytes_of(points: &[ClientWrite]) -> Result<usize, RequestError> {
     let mut all = 0;
-    for Write { key, value, .. } in points {
-        let bytes = key.len() + value.as_ref().map_or(0, Value::len);
+    for write in points {
+        let (key, bytes) = (&write.key, write.size_bytes());
         if bytes > MAX_VALUE_BYTES {
             let what = format!("the value of {:?}", key.chars().take(SHOWN_CHARS).collect::<String>());
             return Err(RequestError::TooLarge { what, bytes: bytes as u64, limit_bytes: MAX_VALUE_BYTES });
@@ -267,13 +265,14 @@ fn is_refusal(status: StatusCode) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::Value;
 
     /// A batch of large values must not exceed the receiver's body limit.
     #[test]
     fn batches_are_limited_by_count_and_bytes() {
         let writes = |count: usize, bytes: usize| {
             let value = Some(Value::from(vec![0; bytes]));
-            vec![Write { position: Position::default(), key: "a".into(), value }; count]
+            vec![ClientWrite::new("a".into(), value); count]
         };
         assert_eq!(count_at_a_time(&writes(1_000, 8)), WRITES_AT_A_TIME);
         assert_eq!(count_at_a_time(&writes(12, 1 << 20)), 2);

@@ -53,27 +53,27 @@ fn failing_copy_responds_compatibly_and_delays_repeats() {
     let now_ms = world.now_ms;
     let replica = world.nodes.get_mut(&n3).unwrap().replica.as_mut().unwrap();
     let write = |n| Write { position: position(1, n), key: "k".into(), value: None };
-    let forward = |ticket| Event::Request {
+    let forward = |ticket| Input::Request {
         ticket: Ticket(ticket),
         from: node("n1"),
         request: Request::forward(Epoch(1), position(1, 1), vec![write(2)]),
     };
     let unsure = |ticket| {
         let answer = Answer::Have { epoch: Epoch(1), last: position(1, 1), full: false };
-        [Effect::Answer { ticket: Ticket(ticket), answer }]
+        [Output::Answer { ticket: Ticket(ticket), answer }]
     };
-    assert_eq!(replica.step(now_ms, forward(900)), unsure(900));
-    assert_eq!(replica.step(now_ms, forward(901)), []);
-    assert_eq!(replica.step(now_ms + 499, Event::Tick), []);
-    assert_eq!(replica.step(now_ms + 500, Event::Tick), unsure(901));
+    assert_eq!(replica.handle(now_ms, forward(900)), unsure(900));
+    assert_eq!(replica.handle(now_ms, forward(901)), []);
+    assert_eq!(replica.handle(now_ms + 499, Input::Tick), []);
+    assert_eq!(replica.handle(now_ms + 500, Input::Tick), unsure(901));
     // A newer primary gets its first response without delay.
     let request = Request::Adopt { epoch: Epoch(2), marks: vec![position(0, 0)] };
-    let effects =
-        replica.step(now_ms + 500, Event::Request { ticket: Ticket(902), from: node("n2"), request });
-    let is_unsure = |effect: &Effect| {
-        matches!(effect, Effect::Answer { answer: Answer::Adopted { epoch: Epoch(2), full: false, .. }, .. })
+    let outputs =
+        replica.handle(now_ms + 500, Input::Request { ticket: Ticket(902), from: node("n2"), request });
+    let is_unsure = |output: &Output| {
+        matches!(output, Output::Answer { answer: Answer::Adopted { epoch: Epoch(2), full: false, .. }, .. })
     };
-    assert!(effects.iter().any(is_unsure), "{effects:?}");
+    assert!(outputs.iter().any(is_unsure), "{outputs:?}");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn retiring_copy_is_deleted_despite_pending_actions() {
     }
     let mut assignment = world.coordinator.assignment(&n3).unwrap();
     assignment.role = ruvector_cluster_protocol::wire::Role::Retiring;
-    world.step(&n3, Event::Assigned(Box::new(assignment)));
+    world.step(&n3, assigned_input(assignment));
     let dismissed = |m: &Message| matches!(m, Message::Answer { answer: Answer::NoCopy, .. });
     assert!(world.messages.iter().any(dismissed), "it does not claim what may never have been stored");
     assert_eq!(world.nodes[&n3].queue.back().unwrap().1, StoreAction::Delete);
@@ -176,11 +176,17 @@ fn unopened_copy_is_neither_lost_nor_recreated() {
     assert!(world.coordinator.replicas.contains(&n3), "a lost one would be a learner copy");
     let status = world.nodes[&n3].replica.as_ref().unwrap().status();
     assert!(status.held && status.filling, "it is there, and nothing is known of it: {status:?}");
-    let effects =
-        world.nodes.get_mut(&n3).unwrap().replica.as_mut().unwrap().store_found(world.now_ms, found);
-    world.take_effects(&n3, effects);
+    let outputs = world
+        .nodes
+        .get_mut(&n3)
+        .unwrap()
+        .replica
+        .as_mut()
+        .unwrap()
+        .handle(world.now_ms, Input::StoreFound(found));
+    world.take_outputs(&n3, outputs);
     let assignment = world.coordinator.assignment(&n3).unwrap();
-    world.step(&n3, Event::Assigned(Box::new(assignment)));
+    world.step(&n3, assigned_input(assignment));
     world.run(2_000);
     assert!(world.coordinator.in_sync.contains(&n3));
     assert_eq!(world.contents().len(), 1);

@@ -91,34 +91,35 @@ impl Filling {
             reports: Vec::new(),
         };
         let mut assignment = coordinator.assignment(&node("n3")).unwrap();
-        filling.step(Event::Assigned(Box::new(assignment.clone())));
+        filling.step(assigned_input(assignment.clone()));
         filling.store_all();
         filling.open();
         assignment.migration.as_mut().unwrap().phase = Phase::Copying;
-        filling.step(Event::Assigned(Box::new(assignment)));
+        filling.step(assigned_input(assignment));
         filling
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, input: Input) {
         let mut reported = Vec::new();
-        for effect in self.target.step(self.now_ms, event) {
-            match effect {
-                Effect::Store { op, action } => self.queue.push_back((op, action)),
-                Effect::Send { call, request, .. } => self.asked.push((call, request)),
-                Effect::Report { report, body } => {
+        for output in self.target.handle(self.now_ms, input) {
+            match output {
+                Output::Store { op, action } => self.queue.push_back((op, action)),
+                Output::Send { call, request, .. } => self.asked.push((call, request)),
+                Output::Report { report, body } => {
                     reported.push(report);
                     self.reports.push(body);
                 }
-                Effect::Answer { .. } | Effect::Reply { .. } => {}
+                Output::Answer { .. } | Output::Reply { .. } => {}
+                other => panic!("a copy that is being filled has no {other:?}"),
             }
         }
         for report in reported {
-            self.step(Event::Reported { report, outcome: ReportOutcome::Accepted });
+            self.step(Input::Reported { report, outcome: ReportOutcome::Accepted });
         }
     }
 
     fn ask(&mut self, request: Request) {
-        self.step(Event::Request { ticket: Ticket(1), from: node("n1"), request });
+        self.step(Input::Request { ticket: Ticket(1), from: node("n1"), request });
     }
 
     /// The primary opens a stream at the end of its log.
@@ -156,7 +157,7 @@ impl Filling {
     fn store_one(&mut self) {
         let Some((op, action)) = self.queue.pop_front() else { return };
         let result = self.disk.carry_out(&action).unwrap();
-        self.step(Event::Stored { op, result });
+        self.step(Input::Stored { op, result });
     }
 
     fn store_all(&mut self) {
@@ -170,7 +171,7 @@ impl Filling {
         let Some((call, request)) = self.asked.pop() else { return };
         self.asked.clear();
         if how == How::Lost {
-            return self.step(Event::CallFailed(call));
+            return self.step(Input::CallFailed(call));
         }
         let text = serde_json::to_string(&request).unwrap();
         let sent = serde_json::to_string(&self.answer_to(&text, how)).unwrap();
@@ -181,7 +182,7 @@ impl Filling {
         if !matches!(answer, Answer::NotYet { .. }) {
             self.bytes += text.len() + sent.len();
         }
-        self.step(Event::Answer { call, answer });
+        self.step(Input::Answer { call, answer });
     }
 
     /// The source responds over a link of `bytes_per_ms`. A response that exceeds the transport's timeout is lost.
@@ -195,12 +196,12 @@ impl Filling {
         let waited_ms = took_ms.min(TRANSPORT_WAIT_MS);
         for _ in 0..waited_ms / 50 {
             self.now_ms += 50;
-            self.step(Event::Tick);
+            self.step(Input::Tick);
             assert!(self.asked.is_empty(), "what still arrives is not asked for again");
         }
         self.bytes += bytes_per_ms * usize::try_from(waited_ms).unwrap();
         let arrives = took_ms <= TRANSPORT_WAIT_MS;
-        self.step(if arrives { Event::Answer { call, answer } } else { Event::CallFailed(call) });
+        self.step(if arrives { Input::Answer { call, answer } } else { Input::CallFailed(call) });
     }
 
     fn answer_to(&self, request: &str, how: How) -> Answer {
@@ -235,7 +236,7 @@ impl Filling {
             self.answer(How::Well);
             self.store_all();
             self.now_ms += 50;
-            self.step(Event::Tick);
+            self.step(Input::Tick);
             self.store_all();
             if self.is_full() {
                 return;
@@ -335,7 +336,7 @@ fn fill_converges_from_any_content() {
                 }
                 _ => {
                     filling.now_ms += 60;
-                    filling.step(Event::Tick);
+                    filling.step(Input::Tick);
                 }
             }
         }
@@ -401,7 +402,7 @@ fn three_corrupt_chunks_break_the_migration() {
         assert!(filling.queue.is_empty(), "nothing damaged is stored");
         assert!(filling.asked.is_empty(), "it waits before it asks again");
         filling.now_ms += 100;
-        filling.step(Event::Tick);
+        filling.step(Input::Tick);
         assert_eq!(filling.asked.len(), 1);
     }
     assert!(damaged(&filling));
@@ -435,10 +436,10 @@ fn mismatched_response_is_rejected() {
         chunk(None, 0, keys(6..7, VALUE)),
     ] {
         let (call, _) = filling.asked.pop().unwrap();
-        filling.step(Event::Answer { call, answer: wrong.clone() });
+        filling.step(Input::Answer { call, answer: wrong.clone() });
         assert!(filling.queue.is_empty() && filling.asked.is_empty(), "{wrong:?}");
         filling.now_ms += 100;
-        filling.step(Event::Tick);
+        filling.step(Input::Tick);
     }
     filling.finish();
     filling.check();
@@ -453,7 +454,7 @@ fn fill_stops_comparing_after_unanswered_requests() {
         assert!(matches!(filling.asked.last(), Some((_, Request::Chunk { have: Some(_), .. }))));
         filling.answer(How::Lost);
         filling.now_ms += 100;
-        filling.step(Event::Tick);
+        filling.step(Input::Tick);
     }
     assert!(matches!(filling.asked.last(), Some((_, Request::Chunk { have: None, .. }))));
     filling.finish();
@@ -498,7 +499,7 @@ fn progress_is_monotonic_and_reaches_total() {
             filling.answer(if i % 14 == 0 { How::Lost } else { How::Well });
         }
         filling.now_ms += 100;
-        filling.step(Event::Tick);
+        filling.step(Input::Tick);
     }
     assert!(filling.is_full());
     let progress = filling.progress();
@@ -520,7 +521,7 @@ fn fill_makes_progress_over_slow_link() {
         filling.answer_slowly(100);
         filling.store_all();
         filling.now_ms += 50;
-        filling.step(Event::Tick);
+        filling.step(Input::Tick);
         let progress = filling.progress().last().map_or(0, |(done, _)| *done);
         still_ms = if progress > done { 0 } else { still_ms + filling.now_ms - asked_ms };
         assert!(still_ms < 10_000, "nothing was done for so long: {done} bytes so far");
@@ -542,7 +543,7 @@ fn restarted_fill_resumes_over_slow_link() {
         filling.store_all();
         filling.answer_slowly(100);
         filling.now_ms += 50;
-        filling.step(Event::Tick);
+        filling.step(Input::Tick);
     }
     assert!(filling.is_full());
     filling.check();
@@ -555,8 +556,8 @@ fn new_empty_copy_is_not_read_before_fill() {
     let call = learner.open();
     learner.answer(call, None, position(1, 0), Vec::new());
     assert!(learner.is_full());
-    let effects = learner.replica.step(1, Event::Tick);
-    assert_eq!(effects, []);
+    let outputs = learner.replica.handle(1, Input::Tick);
+    assert_eq!(outputs, []);
     assert_eq!(learner.coordinator.migration.as_ref().map(|m| MigrationId(m.id)), Some(MigrationId(1)));
 }
 

@@ -9,7 +9,8 @@ const MAX_MESSAGE: u64 = 44 << 20;
 
 fn put_large(world: &mut World, keys: std::ops::Range<usize>) -> Vec<Ticket> {
     let value = Value::from(vec![7; LARGE]);
-    let write = |key: usize| Operation::Write { key: format!("k{key}").into(), value: Some(value.clone()) };
+    let write =
+        |key: usize| Operation::Write(ClientWrite::new(format!("k{key}").into(), Some(value.clone())));
     keys.map(|key| world.client(&node("n1"), &format!("k{key}"), write(key))).collect()
 }
 
@@ -59,7 +60,7 @@ fn missed_large_values_are_sent_in_pieces() {
 fn value_larger_than_a_message_is_refused() {
     let mut world = world();
     let value = Some(Value::from(vec![7; 50 << 20]));
-    let ticket = world.client(&node("n1"), "k", Operation::Write { key: "k".into(), value });
+    let ticket = world.client(&node("n1"), "k", Operation::Write(ClientWrite::new("k".into(), value)));
     assert_eq!(world.reply(ticket), Some(&Reply::Refused(Refusal::Unavailable)));
     let small = world.put(&node("n1"), "k", "v");
     world.run(0);

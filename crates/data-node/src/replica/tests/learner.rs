@@ -3,7 +3,7 @@
 use super::world::*;
 use super::*;
 
-/// A learner copy with its store. Store effects are executed, and all other effects are returned to the test.
+/// A learner copy with its store. Store outputs are executed, and all other outputs are returned to the test.
 pub(super) struct Learner {
     pub(super) replica: Replica,
     store: memory::MemoryStore,
@@ -21,20 +21,20 @@ impl Learner {
         learner
     }
 
-    pub(super) fn assign(&mut self, phase: Phase) -> Vec<Effect> {
+    pub(super) fn assign(&mut self, phase: Phase) -> Vec<Output> {
         self.coordinator.migration.as_mut().unwrap().phase = phase;
         let assignment = self.coordinator.assignment(&node("n3")).unwrap();
-        self.step(Event::Assigned(Box::new(assignment)))
+        self.step(assigned_input(assignment))
     }
 
-    pub(super) fn step(&mut self, event: Event) -> Vec<Effect> {
-        let mut todo = self.replica.step(1, event);
+    pub(super) fn step(&mut self, input: Input) -> Vec<Output> {
+        let mut todo = self.replica.handle(1, input);
         let mut others = Vec::new();
         while !todo.is_empty() {
             match todo.remove(0) {
-                Effect::Store { op, action } => {
+                Output::Store { op, action } => {
                     let result = self.store.carry_out(&action).unwrap();
-                    todo.extend(self.replica.step(1, Event::Stored { op, result }));
+                    todo.extend(self.replica.handle(1, Input::Stored { op, result }));
                 }
                 other => others.push(other),
             }
@@ -42,21 +42,21 @@ impl Learner {
         others
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> Vec<Effect> {
-        self.step(Event::Request { ticket: Ticket(1), from: node("n1"), request })
+    pub(super) fn ask(&mut self, request: Request) -> Vec<Output> {
+        self.step(Input::Request { ticket: Ticket(1), from: node("n1"), request })
     }
 
     pub(super) fn open(&mut self) -> CallId {
         self.ask(Request::Open { epoch: Epoch(1), base: position(0, 0) });
         let asked = self.assign(Phase::Copying);
-        let call = asked.iter().find_map(|effect| match effect {
-            Effect::Send { call, .. } => Some(*call),
+        let call = asked.iter().find_map(|output| match output {
+            Output::Send { call, .. } => Some(*call),
             _ => None,
         });
         call.expect("the first chunk is asked for")
     }
 
-    pub(super) fn forward(&mut self, n: u64, key: &str) -> Vec<Effect> {
+    pub(super) fn forward(&mut self, n: u64, key: &str) -> Vec<Output> {
         let prev = if n == 1 { position(0, 0) } else { position(1, n - 1) };
         let write = wire::Write { position: position(1, n), key: key.into(), value: Some(Value::from("v")) };
         self.ask(Request::forward(Epoch(1), prev, vec![write]))
@@ -66,7 +66,7 @@ impl Learner {
     pub(super) fn answer(&mut self, call: CallId, upto: Option<Key>, at: Position, writes: Vec<wire::Write>) {
         let chunk = wire::Chunk { after: None, upto, at, writes, total_bytes: None };
         let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
-        self.step(Event::Answer { call, answer });
+        self.step(Input::Answer { call, answer });
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -92,12 +92,12 @@ fn gap_ends_fill_and_is_reported() {
     let mut learner = Learner::new();
     let call = learner.open();
     learner.forward(1, "j");
-    let effects = learner.forward(3, "l");
+    let outputs = learner.forward(3, "l");
     let gap = Answer::Gap { epoch: Epoch(1), last: position(1, 1) };
-    assert!(effects.contains(&Effect::Answer { ticket: Ticket(1), answer: gap }), "{effects:?}");
+    assert!(outputs.contains(&Output::Answer { ticket: Ticket(1), answer: gap }), "{outputs:?}");
     let reported =
-        |e: &Effect| matches!(e, Effect::Report { body, .. } if body.error.as_deref() == Some("gap"));
-    assert!(effects.iter().any(reported), "{effects:?}");
+        |e: &Output| matches!(e, Output::Report { body, .. } if body.error.as_deref() == Some("gap"));
+    assert!(outputs.iter().any(reported), "{outputs:?}");
     learner.answer(call, None, position(1, 1), Vec::new());
     assert!(!learner.is_full());
 }

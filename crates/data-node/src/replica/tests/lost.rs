@@ -61,7 +61,7 @@ fn fail_a_write_at(world: &mut World, replica: &NodeId) {
         world.deliver(message);
     }
     let (op, _) = world.nodes.get_mut(replica).unwrap().queue.pop_front().unwrap();
-    world.step(replica, Event::Stored { op, result: store::StoreResult::Failed });
+    world.step(replica, Input::Stored { op, result: store::StoreResult::Failed });
 }
 
 #[test]
@@ -106,38 +106,38 @@ fn failed_learner_is_recreated_only_in_preparing() {
         let id = ruvector_cluster_protocol::ids::MigrationId(1);
         let migration = AssignedMigration { id, phase, kind, source: None, target: Some(target.clone()) };
         let of_primary = world.coordinator.assignment(&n1).unwrap();
-        Event::Assigned(Box::new(Assignment {
+        assigned_input(Assignment {
             role: Role::Learner,
             in_sync_version: version,
             migration: Some(migration),
             ..of_primary
-        }))
+        })
     };
-    let creates = |effects: &[Effect]| {
-        effects.iter().any(|effect| matches!(effect, Effect::Store { action: StoreAction::Create, .. }))
+    let creates = |outputs: &[Output]| {
+        outputs.iter().any(|output| matches!(output, Output::Store { action: StoreAction::Create, .. }))
     };
     let found = store::StoreState { adopted: Epoch(1), full: true, ..Default::default() };
     let mut replica = Replica::new(n2, ShardId(0), Limits::default(), Some(found));
-    let gap = |effect: &Effect| match effect {
-        Effect::Report { report, body } if body.error.as_deref() == Some("gap") => Some(*report),
+    let gap = |output: &Output| match output {
+        Output::Report { report, body } if body.error.as_deref() == Some("gap") => Some(*report),
         _ => None,
     };
-    let effects = replica.step(0, learner(1, Phase::Admitting));
-    let report = effects.iter().find_map(gap).expect("a copy without a stream reports it");
+    let outputs = replica.handle(0, learner(1, Phase::Admitting));
+    let report = outputs.iter().find_map(gap).expect("a copy without a stream reports it");
     let request = Request::Adopt { epoch: Epoch(2), marks: vec![position(0, 0)] };
-    let effects = replica.step(0, Event::Request { ticket: Ticket(1), from: n1.clone(), request });
-    let op = effects.iter().find_map(|effect| match effect {
-        Effect::Store { op, .. } => Some(*op),
+    let outputs = replica.handle(0, Input::Request { ticket: Ticket(1), from: n1.clone(), request });
+    let op = outputs.iter().find_map(|output| match output {
+        Output::Store { op, .. } => Some(*op),
         _ => None,
     });
-    let failed = Event::Stored { op: op.unwrap(), result: store::StoreResult::Failed };
-    assert!(!creates(&replica.step(0, failed)));
-    assert!(!creates(&replica.step(0, learner(2, Phase::Admitting))));
-    let effects = replica.step(5_000, Event::Reported { report, outcome: ReportOutcome::Accepted });
+    let failed = Input::Stored { op: op.unwrap(), result: store::StoreResult::Failed };
+    assert!(!creates(&replica.handle(0, failed)));
+    assert!(!creates(&replica.handle(0, learner(2, Phase::Admitting))));
+    let outputs = replica.handle(5_000, Input::Reported { report, outcome: ReportOutcome::Accepted });
     assert!(
-        effects.iter().any(|effect| gap(effect).is_some()),
-        "one that failed reports it too: {effects:?}"
+        outputs.iter().any(|output| gap(output).is_some()),
+        "one that failed reports it too: {outputs:?}"
     );
-    let effects = replica.step(5_000, learner(2, Phase::Preparing));
-    assert!(creates(&effects), "{effects:?}");
+    let outputs = replica.handle(5_000, learner(2, Phase::Preparing));
+    assert!(creates(&outputs), "{outputs:?}");
 }

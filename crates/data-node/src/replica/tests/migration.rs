@@ -61,7 +61,7 @@ fn held_write_does_not_start_under_a_later_epoch() {
     let (n1, n2) = (node("n1"), node("n2"));
     world.coordinator.migrate(MigrationKind::Promote, &n2, None);
     world.install(&n1);
-    let delete = Operation::Write { key: "k".into(), value: None };
+    let delete = Operation::Write(ClientWrite::new("k".into(), None));
     let held = world.routed_client(&n1, Some(Epoch(1)), "k", delete);
     assert_eq!(world.reply(held), None);
     // The primary role returns to n1, which misses the assignment in between.
@@ -161,14 +161,14 @@ fn new_primary_reports_done_only_after_epoch_is_durable() {
     let mut replica = Replica::new(n1, ShardId(0), Limits::default(), Some(found));
     assert!(!replica.status().begins);
     let assigned = Assignment { epoch: Epoch(2), migration: Some(migration), ..of_primary };
-    let is_done = |effect: &Effect| matches!(effect, Effect::Report { body, .. } if body.done);
-    let effects = replica.step(0, Event::Assigned(Box::new(assigned)));
-    assert!(replica.status().begins && !effects.iter().any(is_done), "{effects:?}");
-    let adopts = effects.iter().find_map(|effect| match effect {
-        Effect::Store { op, action: StoreAction::Adopt(Epoch(2)) } => Some(*op),
+    let is_done = |output: &Output| matches!(output, Output::Report { body, .. } if body.done);
+    let outputs = replica.handle(0, assigned_input(assigned));
+    assert!(replica.status().begins && !outputs.iter().any(is_done), "{outputs:?}");
+    let adopts = outputs.iter().find_map(|output| match output {
+        Output::Store { op, action: StoreAction::Adopt(Epoch(2)) } => Some(*op),
         _ => None,
     });
-    let stored = Event::Stored { op: adopts.unwrap(), result: store::StoreResult::Done };
-    assert!(replica.step(0, stored).iter().any(is_done));
+    let stored = Input::Stored { op: adopts.unwrap(), result: store::StoreResult::Done };
+    assert!(replica.handle(0, stored).iter().any(is_done));
     assert!(!replica.status().begins);
 }

@@ -4,7 +4,7 @@ use super::*;
 
 fn needing_two(nodes: usize, copies: usize) -> World {
     let mut world = opened(nodes, copies);
-    world.nodes.values_mut().flat_map(|node| &mut node.replica).for_each(|copy| copy.set_min_in_sync(2));
+    world.names().iter().for_each(|name| world.step(name, Input::MinInSync(2)));
     world
 }
 

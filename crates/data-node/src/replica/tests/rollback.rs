@@ -48,7 +48,7 @@ fn a_copy_below_its_checkpoint_does_not_lead_and_keeps_its_content() {
     let (mut world, n1) = (after_outage(&["n1"]), node("n1"));
     let before = world.nodes[&n1].store.copy();
     world.restart(&n1);
-    replica(&mut world, &n1).require(position(1, 2));
+    world.step(&n1, Input::Checkpoint(position(1, 2)));
     world.install(&n1);
     assert!(reports_rollback(&world), "{:?}", world.messages);
     assert!(replica(&mut world, &n1).status().begins, "no move may end on its heartbeat");
@@ -69,7 +69,7 @@ fn a_copy_below_its_checkpoint_does_not_lead_and_keeps_its_content() {
 fn a_replica_below_its_checkpoint_is_filled_again() {
     let (mut world, n2) = (after_outage(&["n2"]), node("n2"));
     world.names().iter().for_each(|name| world.restart(name));
-    replica(&mut world, &n2).require(position(1, 2));
+    world.step(&n2, Input::Checkpoint(position(1, 2)));
     world.install(&n2);
     assert!(reports_rollback(&world), "{:?}", world.messages);
     world.run(10_000);
@@ -80,7 +80,7 @@ fn a_replica_below_its_checkpoint_is_filled_again() {
 fn an_intact_copy_that_returns_alone_leads() {
     let (mut world, n2) = (after_outage(&[]), node("n2"));
     world.restart(&n2);
-    replica(&mut world, &n2).require(position(1, 2));
+    world.step(&n2, Input::Checkpoint(position(1, 2)));
     world.run(10_000);
     assert_eq!(world.serving(), [n2]);
 }
@@ -90,9 +90,9 @@ fn copy_that_opens_late_is_checked_against_checkpoint() {
     for (checkpoint, is_set_back) in [(position(1, 1), false), (position(1, 2), true)] {
         let found = after_outage(&["n1"]).nodes[&node("n1")].store.state().unwrap();
         let mut replica = Replica::new(node("n1"), ShardId(0), Limits::default(), None).unread();
-        replica.require(checkpoint);
+        replica.handle(0, Input::Checkpoint(checkpoint));
         assert!(!replica.is_set_back() && replica.may_be_set_back());
-        replica.store_found(0, found);
+        replica.handle(0, Input::StoreFound(found));
         assert_eq!(replica.is_set_back(), is_set_back);
     }
 }

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::Report;
+use ruvector_cluster_protocol::wire::{Assignment, Report};
 
 use super::coordinator::Coordinator;
-use crate::replica::event::*;
+use crate::replica::event::ReportOutcome;
+use crate::replica::input::{ClientWrite, Operation};
 use crate::replica::memory::{MemoryCopy, MemoryStore};
 use crate::replica::store::{ReplicaStore, StoreAction};
-use crate::replica::wire::{Answer, Request};
+use crate::replica::wire::{Answer, Request, Write};
 use crate::replica::*;
 
 pub(super) const LEASE_MS: u64 = 3_000;
@@ -18,6 +20,8 @@ pub(super) struct Node {
     pub(super) replica: Option<Replica>,
     pub(super) store: MemoryStore,
     pub(super) queue: VecDeque<(OpId, StoreAction)>,
+    /// The results of reads of stamps that the replica has not received yet.
+    pub(super) stamp_reads: VecDeque<Input>,
     pub(super) installed: u64,
     incarnation: u64,
 }
@@ -76,6 +80,11 @@ pub(super) fn node(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
+/// Returns the input for an assignment of a shard without cuts.
+pub(super) fn assigned_input(assignment: Assignment) -> Input {
+    Input::Assigned { assignment: Box::new(assignment), cuts: Cuts::default() }
+}
+
 impl World {
     pub(super) fn new(nodes: usize, copies: usize) -> Self {
         let names: Vec<NodeId> = (1..=nodes).map(|i| node(&format!("n{i}"))).collect();
@@ -102,57 +111,65 @@ impl World {
         for name in names {
             let replica = Replica::new(name.clone(), ShardId(0), world.limits.clone(), None);
             let store = MemoryStore::default();
-            let queue = VecDeque::new();
+            let (queue, stamp_reads) = (VecDeque::new(), VecDeque::new());
             world.granted.insert(name.clone(), world.now_ms);
-            world
-                .nodes
-                .insert(name, Node { replica: Some(replica), store, queue, installed: 0, incarnation: 1 });
+            world.nodes.insert(
+                name,
+                Node { replica: Some(replica), store, queue, stamp_reads, installed: 0, incarnation: 1 },
+            );
         }
         world
     }
 
-    pub(super) fn step(&mut self, name: &NodeId, event: Event) {
+    pub(super) fn step(&mut self, name: &NodeId, input: Input) {
         let now_ms = self.now_ms;
         let Some(replica) = &mut self.nodes.get_mut(name).unwrap().replica else { return };
-        let effects = replica.step(now_ms, event);
-        self.take_effects(name, effects);
+        let outputs = replica.handle(now_ms, input);
+        self.take_outputs(name, outputs);
     }
 
     /// Makes the node's store fail, so that its actions wait.
     pub(super) fn fail_store(&mut self, name: &NodeId) {
-        let Some(replica) = &mut self.nodes.get_mut(name).unwrap().replica else { return };
-        self.stuck.insert(name.clone());
-        let effects = replica.store_fails(self.now_ms);
-        self.take_effects(name, effects);
+        if self.nodes[name].replica.is_some() {
+            self.stuck.insert(name.clone());
+            self.step(name, Input::StoreFails);
+        }
     }
 
     /// Makes the node's store work again.
     pub(super) fn repair_store(&mut self, name: &NodeId) {
         self.stuck.remove(name);
-        let Some(replica) = &mut self.nodes.get_mut(name).unwrap().replica else { return };
-        let effects = replica.store_works(self.now_ms);
-        self.take_effects(name, effects);
+        self.step(name, Input::StoreWorks);
     }
 
-    pub(super) fn take_effects(&mut self, name: &NodeId, effects: Vec<Effect>) {
+    pub(super) fn take_outputs(&mut self, name: &NodeId, outputs: Vec<Output>) {
         let run = self.nodes[name].incarnation;
-        for effect in effects {
-            match effect {
-                Effect::Store { op, action } => {
+        for output in outputs {
+            match output {
+                Output::Store { op, action } => {
                     self.nodes.get_mut(name).unwrap().queue.push_back((op, action))
                 }
-                Effect::Send { call, to, request } => {
+                Output::ReadStamps { op, keys } => {
+                    let node = self.nodes.get_mut(name).unwrap();
+                    let stamp = |write: Write| write.value.map(|_| write.position);
+                    let stamps = node.store.read_keys(&keys).unwrap().into_iter().map(stamp).collect();
+                    node.stamp_reads.push_back(Input::StampsRead { op, stamps: Some(stamps) });
+                }
+                Output::RequestConfirmation(_) | Output::Confirmation(_) | Output::Inheritance(_) => {
+                    panic!("this world has neither fencing nor cuts: {output:?}")
+                }
+                Output::Send { call, to, request } => {
                     let from = name.clone();
                     self.messages.push(Message::Request { from, run, call, to: to.node, request });
                 }
-                Effect::Answer { ticket, answer } => {
+                Output::Answer { ticket, answer } => {
                     let request = self.peer_requests.remove(&ticket);
                     let request = request.expect("an answer to a request that waits");
                     let PeerRequest { from: to, run, call, .. } = request;
                     self.messages.push(Message::Answer { to, run, call, answer });
                 }
-                Effect::Reply { ticket, reply } => self.on_reply(name, ticket, reply),
-                Effect::Report { report, body } => {
+                Output::Reply { ticket, reply } => self.on_reply(name, ticket, reply),
+                Output::Report { report, body } => {
                     self.messages.push(Message::Report { from: name.clone(), run, id: report, body });
                 }
             }
@@ -189,6 +206,7 @@ impl World {
                     }
                 }
             }
+            Reply::ConditionFailed { epoch } => self.answered(name, *epoch),
             Reply::Refused(_) => {}
         }
         self.replies.push((name.clone(), ticket, reply));
@@ -219,21 +237,21 @@ impl World {
         }
         let began = self.seen.get(key).map(|seen| seen.0).unwrap_or_default();
         let value = match &operation {
-            Operation::Write { value, .. } => value.clone(),
+            Operation::Write(write) => write.value.clone(),
             Operation::Read => None,
         };
         self.waiting.insert(ticket, Waiting { at: name.clone(), key: key.to_owned(), value, began });
-        self.step(name, Event::Client { ticket, epoch, operation });
+        self.step(name, Input::Client { ticket, epoch, operation });
         ticket
     }
 
     pub(super) fn put(&mut self, name: &NodeId, key: &str, value: &str) -> Ticket {
         let value = Some(Value::from(value.to_owned()));
-        self.client(name, key, Operation::Write { key: key.into(), value })
+        self.client(name, key, Operation::Write(ClientWrite::new(key.into(), value)))
     }
 
     pub(super) fn delete(&mut self, name: &NodeId, key: &str) -> Ticket {
-        self.client(name, key, Operation::Write { key: key.into(), value: None })
+        self.client(name, key, Operation::Write(ClientWrite::new(key.into(), None)))
     }
 
     pub(super) fn read(&mut self, name: &NodeId, key: &str) -> Ticket {
@@ -244,15 +262,18 @@ impl World {
         self.replies.iter().find(|(_, replied, _)| *replied == ticket).map(|(_, _, reply)| reply)
     }
 
-    /// Executes a node's oldest store action.
+    /// Completes a node's oldest read of stamps, or else its oldest store action.
     pub(super) fn complete_store(&mut self, name: &NodeId) {
         if self.stuck.contains(name) {
             return;
         }
         let node = self.nodes.get_mut(name).unwrap();
+        if let Some(read) = node.stamp_reads.pop_front() {
+            return self.step(name, read);
+        }
         let Some((op, action)) = node.queue.pop_front() else { return };
         let result = node.store.carry_out(&action).unwrap();
-        self.step(name, Event::Stored { op, result });
+        self.step(name, Input::Stored { op, result });
     }
 
     pub(super) fn deliver(&mut self, message: Message) {
@@ -278,16 +299,16 @@ impl World {
                 let ticket = Ticket(self.tickets);
                 self.peer_requests
                     .insert(ticket, PeerRequest { at: to.clone(), from: from.clone(), run, call });
-                self.step(&to, Event::Request { ticket, from, request });
+                self.step(&to, Input::Request { ticket, from, request });
             }
             Message::Answer { to, run, call, answer } => {
                 if self.nodes[&to].incarnation == run {
-                    self.step(&to, Event::Answer { call, answer });
+                    self.step(&to, Input::Answer { call, answer });
                 }
             }
             Message::Failed { to, run, call } => {
                 if self.nodes[&to].incarnation == run {
-                    self.step(&to, Event::CallFailed(call));
+                    self.step(&to, Input::CallFailed(call));
                 }
             }
             Message::Report { from, run, id, body } => {
@@ -299,7 +320,7 @@ impl World {
             }
             Message::Outcome { to, run, id, outcome } => {
                 if self.nodes[&to].incarnation == run {
-                    self.step(&to, Event::Reported { report: id, outcome });
+                    self.step(&to, Input::Reported { report: id, outcome });
                 }
             }
         }
@@ -325,9 +346,8 @@ impl World {
             return;
         }
         node.installed = revision;
-        let event =
-            self.coordinator.assignment(name).map_or(Event::Unassigned, |a| Event::Assigned(Box::new(a)));
-        self.step(name, event);
+        let input = self.coordinator.assignment(name).map_or(Input::Unassigned, assigned_input);
+        self.step(name, input);
     }
 
     /// Simulates a heartbeat and its immediate response. A node that is behind or down gets no lease.
@@ -346,7 +366,7 @@ impl World {
         if !(handing && *name == self.coordinator.primary) {
             self.granted.insert(name.clone(), self.now_ms);
         }
-        self.step(name, Event::LeaseUntil(self.now_ms + LEASE_MS));
+        self.step(name, Input::LeaseUntil(self.now_ms + LEASE_MS));
     }
 
     /// Declares a node down if its lease has expired.
@@ -367,6 +387,7 @@ impl World {
         let node = self.nodes.get_mut(name).unwrap();
         node.replica = None;
         node.queue.clear();
+        node.stamp_reads.clear();
         node.incarnation = u64::MAX;
         self.waiting.retain(|_, waiting| waiting.at != *name);
         // Connections to the dead process break.
@@ -397,7 +418,7 @@ impl World {
     pub(super) fn tick(&mut self, ms: u64) {
         self.now_ms += ms;
         for name in self.names() {
-            self.step(&name, Event::Tick);
+            self.step(&name, Input::Tick);
         }
     }
 
@@ -415,7 +436,10 @@ impl World {
         let until = self.now_ms + ms;
         loop {
             for _ in 0..10_000 {
-                let works = |name: &NodeId| !self.nodes[name].queue.is_empty() && !self.stuck.contains(name);
+                let works = |name: &NodeId| {
+                    let Node { queue, stamp_reads, .. } = &self.nodes[name];
+                    queue.len() + stamp_reads.len() > 0 && !self.stuck.contains(name)
+                };
                 let queued = self.names().into_iter().find(works);
                 let behind = self.names().into_iter().find(|name| {
                     let node = &self.nodes[name];

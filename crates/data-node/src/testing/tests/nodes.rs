@@ -1,145 +1,23 @@
 //! An in-process test cluster: data nodes with in-memory copies, a mock network, and one mock coordinator.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
-use ruvector_cluster_protocol::clock::Clock;
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::NodeAddr;
+use ruvector_cluster_protocol::ids::Position;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SHARD;
-use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
-use crate::copies::{Blocking, BlockingStore, Copies, CopySize, Messenger, NodeStore, Outcome, Parts, Spawn};
-use crate::replica::memory::MemoryStore;
-use crate::replica::store::{ReplicaStore, StoreError, StoreState};
-use crate::replica::wire::{Alignment, Answer, Chunk, Request, Write};
-use crate::replica::{Key, Value};
+use crate::agent::{Agent, AgentConfig, LeaseWatch, Outbox};
+pub(super) use crate::copies::tests::world::name;
+use crate::copies::tests::world::{Net, TestClock, TestDisk, TestStore};
+use crate::copies::{Blocking, Copies, Outcome, Parts, Spawn};
+use crate::replica::store::ReplicaStore;
+use crate::replica::wire::Write;
 use crate::testing::{Coordinator, CoordinatorOptions};
-
-pub(super) fn name(n: u64) -> NodeId {
-    NodeId::new(&format!("d{n}")).unwrap()
-}
-
-struct TestClock(Instant);
-
-impl Clock for TestClock {
-    fn boot_ms(&self) -> u64 {
-        1_000 + u64::try_from(self.0.elapsed().as_millis()).unwrap()
-    }
-    fn wall_ms(&self) -> u64 {
-        0
-    }
-}
-
-/// A copy that outlives its node's process.
-pub(super) struct Store(Arc<MemoryStore>);
-
-impl ReplicaStore for Store {
-    fn state(&self) -> Result<Option<StoreState>, StoreError> {
-        self.0.state()
-    }
-    fn get(&self, key: &str) -> Result<Option<Value>, StoreError> {
-        self.0.get(key)
-    }
-    fn create(&self) -> Result<(), StoreError> {
-        self.0.create()
-    }
-    fn adopt(&self, epoch: Epoch) -> Result<(), StoreError> {
-        self.0.adopt(epoch)
-    }
-    fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
-        self.0.append(writes)
-    }
-    fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
-        self.0.align(alignment)
-    }
-    fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
-        self.0.begin_fill(base)
-    }
-    fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
-        self.0.fill_range(epoch, base, chunk)
-    }
-    fn end_fill(&self) -> Result<(), StoreError> {
-        self.0.end_fill()
-    }
-    fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
-        self.0.read_keys(keys)
-    }
-    fn read_chunk(
-        &self,
-        after: Option<&Key>,
-        until: Option<&Key>,
-        max_bytes: u64,
-    ) -> Result<Chunk, StoreError> {
-        self.0.read_chunk(after, until, max_bytes)
-    }
-    fn delete(&self) -> Result<(), StoreError> {
-        self.0.delete()
-    }
-}
-
-impl BlockingStore for Store {
-    fn size(&self) -> Option<CopySize> {
-        let vectors = self.0.copy()?.writes.len() as u64;
-        Some(CopySize { vectors, bytes: 10 * vectors })
-    }
-}
-
-/// A node's disk, which outlives its process.
-#[derive(Clone, Default)]
-pub(super) struct Disk {
-    stores: Arc<Mutex<BTreeMap<ShardId, Arc<MemoryStore>>>>,
-    generation: Arc<AtomicU64>,
-}
-
-#[async_trait]
-impl NodeStore for Disk {
-    type Copy = Blocking<Store>;
-
-    async fn shards(&self) -> Result<Vec<ShardId>, HostError> {
-        Ok(self.stores.lock().unwrap().keys().copied().collect())
-    }
-    async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
-        let mut stores = self.stores.lock().unwrap();
-        let store = stores.entry(shard).or_insert_with(|| Arc::new(MemoryStore::from(None)));
-        Ok(Blocking::new(Store(store.clone())))
-    }
-    fn generation(&self) -> u64 {
-        self.generation.load(Ordering::SeqCst)
-    }
-    async fn save_generation(&self, generation: u64) -> Result<(), HostError> {
-        self.generation.store(generation, Ordering::SeqCst);
-        Ok(())
-    }
-    fn free_bytes(&self) -> Option<u64> {
-        None
-    }
-}
-
-/// The mock network, which maps addresses to nodes.
-#[derive(Clone, Default)]
-struct Net(Arc<Mutex<BTreeMap<String, Weak<Copies<Disk>>>>>);
-
-#[async_trait]
-impl Messenger for Net {
-    async fn message(
-        &self,
-        to: &NodeAddr,
-        shard: ShardId,
-        from: &NodeId,
-        request: Request,
-    ) -> Option<Answer> {
-        let copies = self.0.lock().unwrap().get(&to.addr)?.upgrade()?;
-        Some(copies.message(shard, from.clone(), request).await)
-    }
-}
 
 /// The tasks of a simulated process. They are aborted when it ends.
 #[derive(Default)]
@@ -152,7 +30,7 @@ impl Spawn for Tasks {
 }
 
 struct Process {
-    copies: Arc<Copies<Disk>>,
+    copies: Arc<Copies<TestDisk>>,
     lease: LeaseWatch,
     tasks: Arc<Tasks>,
 }
@@ -166,7 +44,7 @@ impl Drop for Process {
 pub(super) struct Cluster {
     pub(super) coordinator: Coordinator,
     net: Net,
-    disks: BTreeMap<u64, Disk>,
+    disks: BTreeMap<u64, TestDisk>,
     processes: BTreeMap<u64, Process>,
 }
 
@@ -210,7 +88,7 @@ impl Cluster {
             spawn: tasks.clone(),
         };
         let copies = Copies::open(parts, disk).await.unwrap();
-        self.net.0.lock().unwrap().insert(format!("d{n}:1"), Arc::downgrade(&copies));
+        self.net.connect(n, &copies);
         let registration = format!(r#"{{"addr":"d{n}:1","store_id":"s{n}"}}"#);
         let config = AgentConfig::new(name(n), serde_json::from_str(&registration).unwrap());
         let client = self.coordinator.client().unwrap();
@@ -222,13 +100,13 @@ impl Cluster {
 
     /// Stops the node abruptly, as SIGKILL would.
     pub(super) fn kill(&mut self, n: u64) {
-        self.net.0.lock().unwrap().remove(&format!("d{n}:1"));
+        self.net.refuse(n);
         assert!(self.processes.remove(&n).is_some());
     }
 
     /// Erases the node's disk. The node keeps its identity.
     pub(super) fn wipe(&mut self, n: u64) {
-        self.disks.insert(n, Disk::default());
+        self.disks.insert(n, TestDisk::default());
     }
 
     pub(super) fn lease(&self, n: u64) -> &LeaseWatch {
@@ -254,7 +132,7 @@ impl Cluster {
     /// Whether the primary of shard 0 has the key.
     pub(super) async fn has(&self, key: &str) -> bool {
         for _ in 0..5_000 {
-            let read = |store: Arc<Blocking<Store>>| {
+            let read = |store: Arc<Blocking<TestStore>>| {
                 let key = key.to_owned();
                 async move { store.run(move |store| store.get(&key)).await?.ok() }
             };

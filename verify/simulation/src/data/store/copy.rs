@@ -12,7 +12,7 @@ use ruvector_cluster_data_node::replica::cutting::has_key;
 use ruvector_cluster_data_node::replica::store::{StoreAction, StoreError, StoreState};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{Position, ShardId};
 
 use super::halves::Division;
 use super::{DataDisk, Life};
@@ -131,6 +131,14 @@ impl CopyStore for DiskCopy {
             // The process has ended, so the call never returns.
             None => std::future::pending().await,
         }
+    }
+
+    async fn read_stamps(&self, keys: Vec<Key>) -> Option<Vec<Option<Position>>> {
+        tokio::time::sleep(self.disk.sync_time() / 4).await;
+        let stamp = |key| self.disk.read(self.shard, key).map(|write| write.value.map(|_| write.position));
+        let stamps = keys.iter().map(stamp).collect();
+        tokio::time::sleep(self.disk.sync_time() / 4).await;
+        stamps
     }
 
     fn size(&self) -> Option<CopySize> {

@@ -213,12 +213,16 @@ impl Cluster {
         assert_eq!(self.nodes[0].machine().served.violations(WithoutQuorum::Serve), []);
         let records = self.records();
         assert_epochs_never_fall(&records);
+        assert_eq!(crate::data::conditions::check(&records), []);
         assert_eq!(wrong_reads_of_own_keys(&records), Vec::<String>::new());
         for record in records.iter().filter(|record| record.client == 99) {
             let Recorded::Read(Some(found)) = &record.act else { continue };
             let written = |other: &&Record| {
                 let value = match &other.act {
-                    Recorded::Write { value, outcome } if *outcome != WriteOutcome::NotDone => value,
+                    Recorded::Write {
+                        value,
+                        outcome: WriteOutcome::Acknowledged { .. } | WriteOutcome::Unknown,
+                    } => value,
                     Recorded::Write { .. } | Recorded::Read(_) => return false,
                 };
                 other.key == record.key && *value == found.value

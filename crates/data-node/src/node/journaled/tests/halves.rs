@@ -40,7 +40,7 @@ fn assert_halves((lower, upper): &(Store, Store), (state, rows): &(StoreState, V
     let (moved, kept): (Vec<_>, Vec<_>) =
         rows.iter().cloned().partition(|row| Cuts::default().next_moves(&row.key));
     assert!(matches!(lower.read(ShardId(7), &moved[0].key), Err(StoreError::Missing)));
-    assert!(upper.stamps(ShardId(9), &[kept[0].key.clone()]).is_none());
+    assert!(matches!(upper.read(ShardId(9), &kept[0].key), Err(StoreError::Missing)));
     assert!(everything(&**lower) == (state.clone(), kept) && everything(&**upper) == (state.clone(), moved));
     assert_eq!((&*lower.cuts(), &*upper.cuts()), (&[cut()][..], &[cut()][..]));
 }

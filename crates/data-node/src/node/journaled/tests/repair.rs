@@ -182,7 +182,7 @@ async fn scrub_replaces_a_row_that_the_majority_contradicts() {
     nodes.iter().for_each(|node| _ = node.store().tend(Idle::Yes).unwrap());
     let store = nodes[0].store();
     corrupt(&store, "b");
-    let position = store.stamps(SHARD, &["b".into()]).unwrap()[0].unwrap();
+    let position = store.read_stamps(&["b".into()]).unwrap()[0].unwrap();
     let wrong = Version { key: "b".into(), position, checksum: Some(checksum("b", position, b"wrong")) };
     store.copy().unwrap().content.write().unwrap().set_checksum(&wrong);
     assert_eq!(nodes[1].verify().await.copies, []);

@@ -1,0 +1,119 @@
+//! Tests of conditional writes. The model checker covers their fencing, and splits.
+
+use super::*;
+
+const FAILED: Option<&Reply> = Some(&Reply::ConditionFailed { epoch: Epoch(1) });
+
+/// Returns two copies whose key `k` has the stamp (1, 1), and their primary.
+fn with_key() -> (World, NodeId) {
+    let (mut world, n1) = (opened(2, 2), node("n1"));
+    world.put(&n1, "k", "first");
+    world.run(0);
+    (world, n1)
+}
+
+fn write_if(world: &mut World, key: &str, value: Option<&'static str>, stamp: Position) -> Ticket {
+    let write = ClientWrite { key: key.into(), value: value.map(Value::from), if_stamp: Some(stamp) };
+    world.client(&world.coordinator.primary.clone(), key, Operation::Write(write))
+}
+
+#[test]
+fn write_applies_only_at_the_expected_stamp() {
+    let (mut world, n1) = with_key();
+    let wrong = write_if(&mut world, "k", Some("wrong"), position(1, 7));
+    let absent = write_if(&mut world, "absent", Some("wrong"), position(1, 1));
+    let right = write_if(&mut world, "k", Some("right"), position(1, 1));
+    let second = write_if(&mut world, "k", Some("second"), position(1, 1));
+    world.run(0);
+    assert_eq!([wrong, absent, second].map(|ticket| world.reply(ticket)), [FAILED; 3]);
+    assert_eq!(world.reply(right).cloned(), written(1, 2));
+    assert_eq!(world.nodes[&n1].store.get("k").unwrap(), Some("right".into()));
+}
+
+#[test]
+fn failure_waits_for_the_write_that_caused_it() {
+    let (mut world, n1) = with_key();
+    let abandoned = world.put(&n1, "k", "in flight");
+    world.step(&n1, Input::ClientGone(abandoned));
+    let conditional = write_if(&mut world, "k", None, position(1, 1));
+    assert!(world.nodes[&n1].stamp_reads.is_empty(), "the write in flight decides");
+    assert_eq!(world.reply(conditional), None);
+    world.run(0);
+    assert_eq!(world.reply(conditional), FAILED);
+}
+
+#[test]
+fn condition_may_name_a_put_in_flight_but_no_delete() {
+    let (mut world, n1) = with_key();
+    world.put(&n1, "d", "in flight");
+    let after_put = write_if(&mut world, "d", None, position(1, 2));
+    let after_delete = write_if(&mut world, "d", Some("wrong"), position(1, 3));
+    world.run(0);
+    assert_eq!((world.reply(after_put).cloned(), world.reply(after_delete)), (written(1, 3), FAILED));
+}
+
+#[test]
+fn conditional_write_keeps_its_place_and_delays_only_its_key() {
+    let (mut world, n1) = with_key();
+    let conditional = write_if(&mut world, "k", Some("conditional"), position(1, 1));
+    let (same_key, other_key) = (world.put(&n1, "k", "later"), world.put(&n1, "other", "v"));
+    world.run(0);
+    let replies = [other_key, conditional, same_key].map(|ticket| world.reply(ticket).cloned());
+    assert_eq!(replies, [written(1, 2), written(1, 3), written(1, 4)]);
+}
+
+#[test]
+fn stamp_that_was_read_before_a_write_is_not_used() {
+    let (mut world, n1) = with_key();
+    let abandoned = write_if(&mut world, "k", Some("abandoned"), position(1, 1));
+    let outdated = world.nodes.get_mut(&n1).unwrap().stamp_reads.pop_front().unwrap();
+    world.put(&n1, "k", "later");
+    world.step(&n1, Input::ClientGone(abandoned));
+    world.run(0);
+    let conditional = write_if(&mut world, "k", Some("wrong"), position(1, 1));
+    world.step(&n1, outdated);
+    world.run(0);
+    assert_eq!(world.reply(conditional), FAILED);
+}
+
+#[test]
+fn batch_needs_two_reads_of_stamps() {
+    let (mut world, n1) = with_key();
+    let tickets = ["a", "b", "c", "d"].map(|key| write_if(&mut world, key, None, position(1, 1)));
+    world.complete_store(&n1);
+    world.complete_store(&n1);
+    assert_eq!(tickets.map(|ticket| world.reply(ticket)), [FAILED; 4]);
+}
+
+#[test]
+fn unreadable_store_refuses_without_deciding() {
+    let (mut world, n1) = with_key();
+    let conditional = write_if(&mut world, "k", None, position(1, 1));
+    let read = world.nodes.get_mut(&n1).unwrap().stamp_reads.pop_front();
+    let Some(Input::StampsRead { op, .. }) = read else { panic!("{read:?}") };
+    world.step(&n1, Input::StampsRead { op, stamps: None });
+    assert_eq!(world.reply(conditional), Some(&Reply::Refused(Refusal::Unavailable)));
+}
+
+#[test]
+fn failure_is_decided_again_after_the_primary_discards_its_cause() {
+    let (mut world, n1) = with_key();
+    let discarded = world.put(&n1, "k", "never replicated");
+    world.messages.clear();
+    let conditional = write_if(&mut world, "k", Some("conditional"), position(1, 1));
+    world.coordinator.epoch += 1;
+    world.coordinator.revision += 1;
+    world.run(500);
+    assert_eq!(world.reply(discarded), Some(&Reply::Refused(Refusal::OutcomeUnknown)));
+    assert_eq!(world.reply(conditional).cloned(), written(2, 2));
+}
+
+#[test]
+fn stamp_survives_a_failover() {
+    let (mut world, n1) = with_key();
+    world.crash(&n1, 0);
+    world.run(2 * LEASE_MS);
+    let conditional = write_if(&mut world, "k", Some("conditional"), position(1, 1));
+    world.run(0);
+    assert_eq!(world.reply(conditional).cloned(), written(2, 2));
+}
