@@ -50,7 +50,6 @@ pub(crate) use app::Setup;
 pub use compat::{ApiError, Code, news};
 pub(crate) use error::HttpError;
 pub use error::no_place;
-pub(crate) use handlers::verifications::recorder::record_damage;
 pub use limits::{Limits, Place};
 pub use peers::codec::{answer_forwarded, is_urgent};
 pub use route::{AnsweredBy, Query, Route};

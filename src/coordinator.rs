@@ -1,35 +1,50 @@
-//! The coordinator decides on failovers and migrations. It runs only on the leader, and proposes its decisions as commands.
+//! The coordinator makes the leader's decisions: liveness, failovers, migrations and splits. It also commits
+//! what the leader observes, such as checkpoints, damage and the control nodes' membership.
 //!
-//! `decide` is a pure function. It takes the replicated state, the [`LeaderView`] and the time, and returns a list of commands. A
-//! single task, the *driver*, calls `decide` and proposes the commands. Each proposal is fenced: the command is appended to the
-//! Raft log only if this node still leads in the term in which the command was decided.
+//! `decide` is a pure function. It takes the replicated state, the leader's soft state and the time, and returns
+//! operations. A single task, the *driver*, calls `decide` and proposes them. Each proposal is fenced: it is
+//! appended to the Raft log only if this node still leads in the term in which it was decided.
 //!
-//! Between decisions, the coordinator remembers only the [`LeaderView`], which can be rebuilt from heartbeats. So a new leader
-//! needs only the committed state to continue.
+//! Between decisions, the coordinator remembers only soft state, which heartbeats rebuild. So a new leader needs
+//! only the committed state to continue.
 
+mod batches;
 mod checkpoints;
 mod compat;
+mod damage;
 mod decide;
 mod driver;
 mod explain;
 pub(crate) mod minority;
 mod restored_cuts;
 mod resume;
+mod routine;
+mod security;
 pub(crate) mod splits;
+pub(crate) mod storage_reports;
 mod unfit_primaries;
 mod verdicts;
 
 pub use crate::leader_view::{HeardOf, LastHeartbeat, LeaderView, Now, Progress};
 #[allow(deprecated, reason = "released paths")]
 pub use crate::leader_view::{Soft, SoftNode};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{Decision, Scope, decide, observe_heartbeat};
+pub(crate) use driver::Host;
 #[allow(deprecated, reason = "a released path")]
-pub use compat::observe_heartbeat;
-pub use decide::{Decision, Scope, decide};
-pub use driver::{Control, Coordinator, HeartbeatError, aside, record_heartbeat};
+pub use driver::compat::Control;
+pub use driver::{Coordinator, HeartbeatError, aside, record_heartbeat};
 pub use explain::explain;
 pub use restored_cuts::cuts_to_restore;
 pub use resume::{ResumePlan, plan_resume};
+pub(crate) use routine::LocalFacts;
+pub(crate) use security::SecurityDirectory;
 pub use splits::plan_split_steps;
+
+/// What `crate::unstable` exports.
+pub(crate) mod for_tools {
+    pub use super::decide::{Decision, Lane, decide};
+}
 
 #[cfg(test)]
 pub(crate) mod tests;

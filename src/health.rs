@@ -31,7 +31,6 @@ pub(crate) mod safe_to_stop;
 pub(crate) mod security;
 pub(crate) mod splits;
 pub(crate) mod state;
-pub(crate) mod storage_reports;
 #[cfg(test)]
 mod tests;
 pub(crate) mod vectors;

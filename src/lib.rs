@@ -137,6 +137,8 @@ pub mod server;
 #[doc(hidden)]
 pub mod state_machine;
 mod text;
+#[doc(hidden)]
+pub mod unstable;
 
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
 #[allow(deprecated, reason = "released paths")]

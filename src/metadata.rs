@@ -7,19 +7,21 @@
 //! serde and the API's wire types. So two control nodes that applied the same entries hold equal states, and their stored rows
 //! are byte-identical.
 
-mod applied;
 mod apply;
 mod bounds;
 pub mod check;
 mod checkpoints;
 mod command;
+mod compat;
 mod cow;
+mod effects;
 mod entry;
 mod events;
 pub(crate) mod integrity;
 mod location;
 mod logged;
 pub(crate) mod members;
+mod messages;
 mod migration;
 mod node;
 mod outcome;
@@ -37,21 +39,25 @@ mod splits;
 mod state;
 mod state_id;
 mod stops;
+mod tables;
 pub mod view;
 mod wall_clock;
 
-pub use applied::{Applied, Changed};
-pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, apply, apply_entry, end_the_drain};
+pub(crate) use apply::apply_log_entry;
+pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
 pub use checkpoints::RaiseCheckpoints;
 pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{
-    Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume,
-    Step, Wish,
+    Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume, Step, Wish,
 };
-pub use entry::{Entry, Extension, Operation};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{
+    Applied, Changed, Entry, Envelope, Extension, Opaque, Operation, RowKey, apply, apply_entry, superseded,
+};
+pub(crate) use effects::{Effects, Modified};
+pub(crate) use entry::{LogEntry, Op};
 pub use events::EventRow;
 pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
-pub use integrity::IntegrityCommand;
 pub(crate) use location::ChangedPlace;
 pub use members::RecordMembers;
 pub use migration::MigrationRow;
@@ -60,15 +66,24 @@ pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
 pub(crate) use recovery::KNOWS_RECOVERY;
 pub use recovery::RecoveryCommand;
 pub use restore::RESTORE_STEP;
-pub use rows::{RowKey, RowsError, superseded};
+pub use rows::RowsError;
+pub(crate) use rows::{RowId, local_home};
 pub use runtime_settings::SettingsCommand;
 pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};
 pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
 pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
-pub use stops::CoordinateStops;
+pub(crate) use stops::CoordinateStops;
 pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
+
+/// What `crate::unstable` exports.
+pub(crate) mod for_tools {
+    pub use super::apply::apply_log_entry;
+    pub use super::effects::{Effects, Modified};
+    pub use super::entry::{LogEntry, Op};
+    pub use super::rows::RowId;
+}
 
 #[cfg(test)]
 pub(crate) mod tests;

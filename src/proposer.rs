@@ -5,44 +5,25 @@
 //! all control nodes support: the version *in force*. This module rejects any command whose version is above the version in
 //! force. Only [`propose_upgrade`] and the bootstrap of a cluster raise the version in force.
 
+mod compat;
+
 use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeError};
 
-use crate::metadata::members::{MemberChange, RECORDS_MEMBERS, RecordMembers, SeenMember, SeenMembers};
-use crate::metadata::{
-    COMMAND_VERSION, Command, Entry, Envelope, Extension, Metadata, Outcome, Rejection, RejectionCode,
-};
+use crate::metadata::members::{MemberChange, RecordMembers, SeenMember, SeenMembers};
+use crate::metadata::{Command, LogEntry, Metadata, Op, Outcome, Rejection, RejectionCode};
 use crate::state_machine::encode;
 
-/// Proposes a command and waits for its outcome. Works only on the leader.
-///
-/// # Errors
-/// The reason why there is no outcome.
-pub async fn propose(node: &Node, envelope: &Envelope) -> Result<Outcome, ProposeError> {
-    propose_entry(node, None, &envelope.clone().into()).await
-}
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{propose, propose_entry, propose_fenced};
 
-/// Like [`propose`], but only if this node still leads in the term of `leadership`.
-///
-/// # Errors
-/// The same as for `propose`.
-pub async fn propose_fenced(
-    node: &Node,
-    leadership: Leadership,
-    envelope: &Envelope,
-) -> Result<Outcome, ProposeError> {
-    propose_entry(node, Some(leadership), &envelope.clone().into()).await
-}
-
-/// Proposes an entry of any version and waits for its outcome. With a `fence`, behaves like [`propose_fenced`].
-///
-/// # Errors
-/// The same as for [`propose`].
-pub async fn propose_entry(
+/// Proposes an entry and waits for its outcome. Works only on the leader. With a `fence`, proposes only if this
+/// node still leads in that term.
+pub(crate) async fn propose_log_entry(
     node: &Node,
     fence: Option<Leadership>,
-    entry: &Entry,
+    entry: &LogEntry,
 ) -> Result<Outcome, ProposeError> {
     if let Some(refused) = too_new(entry, node.version_in_force()) {
         return Ok(refused);
@@ -58,7 +39,7 @@ pub async fn propose_entry(
 /// nodes support it.
 ///
 /// # Errors
-/// The same as for [`propose`].
+/// The reason why there is no outcome.
 pub async fn propose_upgrade(node: &Node, leadership: Leadership) -> Result<Outcome, ProposeError> {
     propose_in_newest_version(node, leadership, Command::Coordinate { changes: Vec::new() }).await
 }
@@ -69,8 +50,7 @@ pub(crate) async fn propose_in_newest_version(
     leadership: Leadership,
     command: Command,
 ) -> Result<Outcome, ProposeError> {
-    let envelope = Envelope { version: COMMAND_VERSION, ..Envelope::new("coordinator", None, command) };
-    outcome(node.propose_fenced(leadership, encoded(&envelope.into())?).await?)
+    outcome(node.propose_fenced(leadership, encoded(&LogEntry::upgrading("coordinator", command))?).await?)
 }
 
 /// Returns the command that records the control nodes and `requested`, with its fence. Returns `None` if there is nothing new to
@@ -81,9 +61,14 @@ pub(crate) fn members_to_record(
     node: &Node,
     state: &Metadata,
     requested: Vec<MemberChange>,
-) -> Option<(Leadership, Extension)> {
-    let leadership =
-        node.leadership().borrow().mine.filter(|_| state.command_version() >= RECORDS_MEMBERS)?;
+) -> Option<(Leadership, Op)> {
+    let (leadership, seen) = seen_members(node)?;
+    Some((leadership, Op::RecordMembers(RecordMembers::due(state, seen, requested)?)))
+}
+
+/// Returns the control nodes as Raft lists them, or `None` if this node does not lead.
+pub(crate) fn seen_members(node: &Node) -> Option<(Leadership, SeenMembers)> {
+    let leadership = node.leadership().borrow().mine?;
     let members = node.members().into_iter().filter_map(|member| {
         Some(SeenMember {
             raft_id: member.info.raft_id,
@@ -97,13 +82,12 @@ pub(crate) fn members_to_record(
         leader: NodeId::new(node.name()).ok()?,
         members: members.collect(),
     };
-    let is_new = !requested.is_empty() || state.members().is_none_or(|row| row.seen != seen);
-    is_new.then_some((leadership, Extension::RecordMembers(RecordMembers { seen, requested })))
+    Some((leadership, seen))
 }
 
 /// Returns a rejection if the entry uses or declares a version above the one in force.
-fn too_new(entry: &Entry, in_force: u32) -> Option<Outcome> {
-    let needed = entry.version.max(entry.operation.since());
+fn too_new(entry: &LogEntry, in_force: u32) -> Option<Outcome> {
+    let needed = entry.version.max(entry.op.since());
     let detail = || {
         format!(
             "this request needs command version {needed}, and version {in_force} is in force until all control nodes run a \
@@ -111,14 +95,14 @@ fn too_new(entry: &Entry, in_force: u32) -> Option<Outcome> {
         )
     };
     // The bootstrapping nodes have connected over TLS, so all their builds support this command.
-    let is_known = matches!(entry.operation.as_command(), Some(Command::FoundSecure { .. }));
+    let is_known = matches!(entry.op.as_command(), Some(Command::FoundSecure { .. }));
     (needed > in_force && !is_known).then(|| Outcome {
         revision: Revision(0),
         result: Err(Rejection { code: RejectionCode::Conflict, detail: detail() }),
     })
 }
 
-fn encoded(entry: &Entry) -> Result<Bytes, ProposeError> {
+fn encoded(entry: &LogEntry) -> Result<Bytes, ProposeError> {
     encode(entry).map_err(|_| ProposeError::Unknown)
 }
 
@@ -131,10 +115,11 @@ fn outcome(committed: Committed) -> Result<Outcome, ProposeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata::COMMAND_VERSION;
 
     #[test]
     fn newer_command_is_rejected_until_its_version_is_in_force() {
-        let old = Entry::new("client", None, Command::SetPaused { paused: true });
+        let old = LogEntry::new("client", None, Command::SetPaused { paused: true });
         assert_eq!(too_new(&old, 1), None);
         let mut newer = old;
         newer.version = COMMAND_VERSION;

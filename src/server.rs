@@ -4,14 +4,12 @@
 //! clock. [`run`] returns on shutdown or after a fatal error.
 
 mod bootstrap;
-mod checkpoints;
-mod clock_offset;
+mod clock_watch;
 mod error;
 mod event_log;
 mod forwarding;
-mod members;
+mod host;
 mod parts;
-mod splits;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -20,16 +18,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::Router;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::{
-    FatalError, Leadership, LeadershipState, Node, NodeConfig, ProposeError, ReadError,
-};
+use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
@@ -39,18 +34,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, App, Limits, Setup};
 use crate::config::{Config, Extras};
-use crate::coordinator::{Control, Coordinator};
+use crate::coordinator::Coordinator;
 use crate::gossip;
-use crate::metadata::{
-    COMMAND_VERSION, CoordinateStops, Entry, Envelope, Extension, Metadata, Outcome, Settings,
-};
+use crate::metadata::{COMMAND_VERSION, Metadata, Settings};
 use crate::metrics::Metrics;
-use crate::proposer;
 use crate::security::enforcement::{self, Marker};
 use crate::security::{Security, handshakes};
 use crate::state_machine::{self, LogClock, Machine};
 pub use error::ServerError;
 use forwarding::Forwarding;
+use host::ControlNode;
 pub use parts::Parts;
 pub(crate) use parts::transport;
 
@@ -67,38 +60,6 @@ const MAX_CONNECTIONS: usize = 40_000;
 const MAX_STREAMS: u32 = 200;
 /// The file descriptors reserved for peers, the log, the row store and outgoing requests.
 const OWN_DESCRIPTORS: usize = 1_024;
-
-/// Adapts the Raft node to the coordinator's interface.
-struct ControlledNode(Node);
-
-#[async_trait]
-impl Control for ControlledNode {
-    fn leadership(&self) -> watch::Receiver<LeadershipState> {
-        self.0.leadership()
-    }
-
-    async fn propose_fenced(
-        &self,
-        leadership: Leadership,
-        envelope: &Envelope,
-    ) -> Result<Outcome, ProposeError> {
-        proposer::propose_fenced(&self.0, leadership, envelope).await
-    }
-
-    async fn propose_stops(
-        &self,
-        leadership: Leadership,
-        envelope: &Envelope,
-        stops: CoordinateStops,
-    ) -> Result<Outcome, ProposeError> {
-        let entry = Entry::new(&envelope.actor, None, Extension::CoordinateStops(stops));
-        proposer::propose_entry(&self.0, Some(leadership), &entry).await
-    }
-
-    async fn confirm(&self, leadership: Leadership) -> Result<(), ReadError> {
-        self.0.confirm(leadership).await.map(drop)
-    }
-}
 
 /// A running control node without a client listener. Send requests to its `router`.
 pub struct Running {
@@ -153,8 +114,9 @@ pub async fn start_with(
         return Err(ServerError::Setup(error.into()));
     }
     let ending = CancellationToken::new();
-    let control = Arc::new(ControlledNode(node.clone()));
-    let (coordinator, coordinating) = Coordinator::new(control, state.clone(), clock.clone(), ending.clone());
+    let host =
+        Arc::new(ControlNode { node: node.clone(), clock: log_clock.clone(), security: security.clone() });
+    let (coordinator, coordinating) = Coordinator::hosted(host, state.clone(), clock.clone(), ending.clone());
     let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
     let bootstrapping =
         bootstrap::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
@@ -162,12 +124,9 @@ pub async fn start_with(
     let mut tasks = vec![
         (node.spawn(logging), "event log"),
         (node.spawn(coordinating), "coordinator"),
-        (node.spawn(checkpoints::run(node.clone(), coordinator.clone(), ending.clone())), "checkpoints"),
-        (node.spawn(splits::run(node.clone(), coordinator.clone(), state.clone(), ending.clone())), "splits"),
         (node.spawn(bootstrapping), "bootstrap"),
         (node.spawn(upgrade::run(node.clone(), state.clone(), ending.clone())), "upgrade"),
-        (node.spawn(members::run(node.clone(), state.clone(), ending.clone())), "membership events"),
-        (node.spawn(clock_offset::run(node.clone(), log_clock, ending.clone())), "clock offset"),
+        (node.spawn(clock_watch::run(node.clone(), log_clock, ending.clone())), "log clock"),
     ];
     if let Some(security) = &security {
         let enforcing = enforcement::begin(security.clone(), marker, node.clone(), state.clone());
@@ -198,7 +157,6 @@ pub async fn start_with(
         Limits::new(max_connections()),
         parts.request_prefix,
     );
-    tasks.push((node.spawn(api::record_damage(app.clone())), "damage reports"));
     let router = api::router_allowing(app.with(setup, security.clone()), extras.allowed_origins);
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);

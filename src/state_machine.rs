@@ -24,7 +24,8 @@ use ruvector_cluster_raft::{Applied, RestoreError, StateMachine, StoredState};
 use tokio::sync::watch;
 
 use crate::metadata::{
-    COMMAND_VERSION, Changed, Entry, FIRST_VERSION, Metadata, RowKey, RowsError, apply_entry, superseded,
+    COMMAND_VERSION, FIRST_VERSION, LogEntry, Metadata, Modified, RowId, RowsError, apply_log_entry,
+    local_home,
 };
 
 pub use changes::{ChangeLog, Compacted, Logged};
@@ -75,7 +76,7 @@ struct Versioned {
 /// # Panics
 /// If this build does not support the entry's version, if the entry has an unknown field or variant, or if it is damaged. The
 /// version is checked first, because a newer command may have any shape.
-fn decode_entry(index: u64, command: &[u8]) -> Entry {
+fn decode_entry(index: u64, command: &[u8]) -> LogEntry {
     if !command.starts_with(FIRST)
         && let Ok(Versioned { version }) = decode(command)
     {
@@ -85,25 +86,25 @@ fn decode_entry(index: u64, command: &[u8]) -> Entry {
              `command_version` (GET /version) is at least {version}; no data is lost, and that build continues from this entry"
         );
     }
-    let entry: Entry = match decode(command) {
+    let entry: LogEntry = match decode(command) {
         Ok(entry) => entry,
         Err(error) => {
             panic!("log entry {index} can't be decoded ({}): run the newest build", with_causes(&error))
         }
     };
     assert!(
-        entry.version >= entry.operation.since(),
+        entry.version >= entry.op.since(),
         "log entry {index} declares command version {}, but contains a command of version {}: run the newest build",
         entry.version,
-        entry.operation.since()
+        entry.op.since()
     );
     entry
 }
 
 /// Passes the fail points at which tests kill a control node that has applied a phase change but not yet published it.
-fn pass_fail_points(state: &Metadata, changes: &[Changed]) {
+fn pass_fail_points(state: &Metadata, changes: &[Modified]) {
     for change in changes {
-        if let Changed::Migration(id) = change
+        if let Modified::Migration(id) = change
             && let Some(row) = state.migration(*id)
         {
             fail_point::pass("applied", row.phase.name());
@@ -117,12 +118,12 @@ impl StateMachine for Machine {
         if let Some(observer) = &self.observer {
             observer(index, time_ms, command);
         }
-        let applied = apply_entry(&mut self.state, index, time_ms, &entry);
+        let applied = apply_log_entry(&mut self.state, index, time_ms, &entry);
         self.changes.note(&self.state, &applied.changes);
         pass_fail_points(&self.state, &applied.changes);
         let outcome = asked.then(|| Box::new(applied.outcome) as ruvector_cluster_raft::Outcome);
         let rows = std::mem::take(&mut self.outdated).into_iter();
-        Applied { outcome, rows: rows.chain(applied.rows.iter().map(RowKey::bytes)).collect() }
+        Applied { outcome, rows: rows.chain(applied.rows.iter().map(RowId::bytes)).collect() }
     }
 
     fn is_quick(&self, command: &[u8]) -> bool {
@@ -158,17 +159,17 @@ impl StateMachine for Machine {
 
 /// Returns the keys of rows in an older format, and the keys that replace them.
 fn outdated(rows: &[(Vec<u8>, Bytes)]) -> BTreeSet<Vec<u8>> {
-    let moved = rows.iter().filter_map(|(key, _)| superseded(key).map(|to| [key.clone(), to.bytes()]));
+    let moved = rows.iter().filter_map(|(key, _)| local_home(key).map(|to| [key.clone(), to.bytes()]));
     moved.flatten().collect()
 }
 
 impl StoredState for Metadata {
     fn row(&self, key: &[u8]) -> Option<Bytes> {
-        self.stored_row(key).map(Bytes::from)
+        self.local_row(key).map(Bytes::from)
     }
 
     fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send> {
-        Box::new(self.to_stored_rows().map(|(key, value)| (key, Bytes::from(value))))
+        Box::new(self.local_rows().map(|(key, value)| (key, Bytes::from(value))))
     }
 }
 

@@ -62,6 +62,16 @@ pub(crate) fn some(all: impl IntoIterator<Item = impl Display>) -> String {
     }
 }
 
+/// Quotes the `first` of the ids of `count` rows. An id may have any characters.
+pub(crate) fn row_ids(count: u64, first: &[String]) -> String {
+    let named = some(first.iter().map(|id| format!("{id:?}")));
+    match count.saturating_sub(first.len() as u64) {
+        0 => named,
+        _ if first.is_empty() => "unknown".to_owned(),
+        more => format!("{named} and {more} more"),
+    }
+}
+
 /// Formats a count with its noun, like `1 shard` or `2 shards`.
 pub(crate) fn counted(count: impl Display, noun: &str) -> String {
     let count = count.to_string();

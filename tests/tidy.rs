@@ -77,9 +77,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("proposer", &["metadata", "state_machine"]),
     ("config", &["metadata"]),
-    ("security", &["metadata", "config", "proposer"]),
+    ("security", &["metadata", "config"]),
     ("admin", &["config", "backup", "health", "text"]),
     ("compat", &["leader_view", "state_machine"]),
+    ("unstable", &["metadata", "coordinator"]),
     ("cli", &["config", "admin"]),
     (
         "api",
@@ -175,9 +176,6 @@ const NOT_FOR_DATA_NODES: &[&str] = &["openraft", "sled", "axum"];
 /// The packages that must not name axum.
 const WITHOUT_AXUM: &[&str] =
     &["clients/rust/", "crates/data-node/", "crates/protocol/", "crates/security/", "storage/"];
-
-/// Imports that [`check_api_cycles`] ignores. `App` owns the reports that the damage recorder's loop reads through `App`.
-const CYCLE_EXCEPTIONS: &[(&str, &str)] = &[("src/api/app.rs", "src/api/handlers/verifications/recorder.rs")];
 
 /// A file of the repository: its path from the root with `/`, and its text.
 #[derive(Clone)]
@@ -430,17 +428,12 @@ fn check_compat_imports(source: &Source) -> Vec<String> {
 }
 
 /// No file of src/api imports itself through other files. Returns one cycle, if there is any.
-fn check_api_cycles(sources: &[Source], exceptions: &[(&str, &str)]) -> Vec<String> {
+fn check_api_cycles(sources: &[Source]) -> Vec<String> {
     let in_api = |source: &&Source| source.path.starts_with("src/") && top_module(&source.path) == "api";
     let sources: Vec<&Source> = sources.iter().filter(in_api).filter(|source| !source.is_test()).collect();
     let files: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
     let mut imports: BTreeMap<&str, BTreeSet<&str>> =
         sources.iter().map(|source| (source.path.as_str(), imported_files(source, &files))).collect();
-    for (from, to) in exceptions {
-        if !imports.get_mut(from).is_some_and(|imported| imported.remove(to)) {
-            return vec![format!("{from} no longer imports {to}: delete the exception")];
-        }
-    }
     // A file that imports none of the remaining files is in no cycle.
     while let Some((&leaf, _)) = imports.iter().find(|(_, to)| to.iter().all(|to| !imports.contains_key(to)))
     {
@@ -767,7 +760,7 @@ fn every_source_keeps_every_rule() {
 
 #[test]
 fn api_has_no_import_cycle() {
-    assert_eq!(check_api_cycles(&files(".rs"), CYCLE_EXCEPTIONS), Vec::<String>::new());
+    assert_eq!(check_api_cycles(&files(".rs")), Vec::<String>::new());
 }
 
 #[test]
@@ -1054,7 +1047,7 @@ fn import_from_a_compat_module_is_refused() {
 
 #[test]
 fn import_cycle_in_api_is_refused() {
-    let check = |app: &str, exceptions: &[(&str, &str)]| {
+    let check = |app: &str| {
         let sources = [
             Source::new("src/api.rs", "mod app;\nmod handlers;\npub use app::App;"),
             Source::new("src/api/app.rs", app),
@@ -1063,7 +1056,7 @@ fn import_cycle_in_api_is_refused() {
             Source::new("src/api/handlers/map.rs", "use super::{rows::{self as r, node}};"),
             Source::new("src/api/handlers/rows.rs", "use crate::api::{app::App, error::*};"),
         ];
-        check_api_cycles(&sources, exceptions)
+        check_api_cycles(&sources)
     };
     let cycle = "an import cycle: src/api/app.rs -> src/api/handlers/map.rs -> src/api/handlers/rows.rs -> src/api/app.rs";
     for bad in [
@@ -1071,13 +1064,10 @@ fn import_cycle_in_api_is_refused() {
         "struct App(super::handlers::map::Cache);",
         "use super::handlers;\nstruct App(handlers::map::Cache);",
     ] {
-        assert_eq!(check(bad, &[]), [cycle], "{bad}");
+        assert_eq!(check(bad), [cycle], "{bad}");
     }
-    assert_eq!(check("use crate::api::App;", &[]).len(), 1, "a cycle through a re-export");
+    assert_eq!(check("use crate::api::App;").len(), 1, "a cycle through a re-export");
     let good =
         "// handlers::map\nuse std::sync::Arc;\n#[cfg(test)]\nmod tests { use crate::api::handlers::map; }";
-    assert!(check(good, &[]).is_empty());
-    let exception = [("src/api/app.rs", "src/api/handlers/map.rs")];
-    assert!(check("use crate::api::handlers::map::Cache;", &exception).is_empty());
-    assert_eq!(check(good, &exception).len(), 1, "an unused exception");
+    assert!(check(good).is_empty());
 }

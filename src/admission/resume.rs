@@ -14,8 +14,8 @@ use crate::health::returns::Returns;
 use crate::health::{must_stop, restore};
 use crate::leader_view::LeaderView;
 use crate::metadata::{
-    Entry, Extension, MAX_BATCH, Metadata, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
-    apply_entry,
+    LogEntry, MAX_BATCH, Metadata, Op, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
+    apply_log_entry,
 };
 use crate::text::some;
 
@@ -77,7 +77,7 @@ impl Survey {
         // The cuts are committed before the resume, so the plan needs a state that has them.
         let (cuts, mut with_cuts) = (cuts_to_restore(state, &leader_view), state.clone());
         for (command, index) in restoring(&cuts).zip(state.revision().0 + 1..) {
-            apply_entry(&mut with_cuts, index, 0, &Entry::new("coordinator", None, command));
+            apply_log_entry(&mut with_cuts, index, 0, &LogEntry::new("coordinator", None, command));
         }
         let mut plan = plan_resume(&with_cuts, &leader_view, &without);
         for node in returns.unregistered(state, restore::refused_nodes(&refusals)) {
@@ -99,12 +99,11 @@ impl Survey {
     }
 
     /// Returns the commands that precede the resume. They record the highest reported epoch, and the cuts that the backup lacks.
-    pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Extension> {
+    pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Op> {
         let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
         let epoch = held.map(|held| held.epoch).chain(self.cuts.iter().map(|cut| cut.epoch)).max();
         let epoch = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering());
-        let seen =
-            epoch.map(|epoch| Extension::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
+        let seen = epoch.map(|epoch| Op::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
         seen.into_iter().chain(restoring(&self.cuts)).collect()
     }
 }
@@ -122,8 +121,8 @@ pub(crate) fn plan_batches(plan: &ResumePlan, options: &ResumeOptions) -> impl I
     })
 }
 
-fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Extension> {
-    cuts.chunks(MAX_BATCH).map(|cuts| Extension::Split(SplitCommand::Restore(cuts.to_vec())))
+fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Op> {
+    cuts.chunks(MAX_BATCH).map(|cuts| Op::Split(SplitCommand::Restore(cuts.to_vec())))
 }
 
 /// Returns why the resume needs the operator's explicit consent, if it does.

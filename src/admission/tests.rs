@@ -10,8 +10,8 @@ use super::{Refusal, migrations, recovery, reports, rollback, security, settings
 use crate::coordinator::ResumePlan;
 use crate::metadata::members::MemberChange;
 use crate::metadata::{
-    COMMAND_VERSION, Command, Envelope, MAX_BATCH, Metadata, RejectionCode, Settings, SettingsCommand, Wish,
-    apply,
+    COMMAND_VERSION, Command, LogEntry, MAX_BATCH, Metadata, RejectionCode, Settings, SettingsCommand, Wish,
+    apply_log_entry,
 };
 
 fn id(name: &str) -> NodeId {
@@ -23,8 +23,9 @@ fn parse<T: DeserializeOwned>(json: Value) -> T {
 }
 
 fn commit(state: &mut Metadata, command: Command) {
-    let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-    apply(state, state.revision().0 + 1, 0, &envelope).outcome.result.unwrap();
+    let entry =
+        LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+    apply_log_entry(state, state.revision().0 + 1, 0, &entry).outcome.result.unwrap();
 }
 
 /// Builds a cluster with the data nodes d1 and d2, whose stores have their names.

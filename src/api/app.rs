@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
-use crate::api::handlers::verifications::recorder::DamageRecorder;
 use crate::api::limits::Limits;
 use crate::api::local::arrivals::Arrivals;
 use crate::api::local::control_nodes::ControlNodes;
@@ -31,7 +30,7 @@ use crate::api::parameters::{Consistency, Params};
 use crate::coordinator::{self, Coordinator};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{
-    Answer, Command, Entry, KNOWS_SECURITY, Metadata, Operation, Outcome, Rejection, RequestKey,
+    Answer, Command, KNOWS_SECURITY, LogEntry, Metadata, Op, Outcome, Rejection, RequestKey,
 };
 use crate::metrics::Metrics;
 use crate::proposer;
@@ -84,7 +83,6 @@ pub struct App {
     /// Data nodes that return after a restore.
     pub(crate) arrivals: Arrivals,
     pub(crate) nodes_ahead: NodesAhead,
-    pub(crate) damage: DamageRecorder,
     pub(crate) control_nodes: ControlNodes,
     /// Unset if security is disabled.
     pub(crate) security: OnceLock<Arc<Security>>,
@@ -130,7 +128,6 @@ impl App {
             foreign_nodes: ForeignNodes::default(),
             arrivals: Arrivals::default(),
             nodes_ahead: NodesAhead::default(),
-            damage: DamageRecorder::default(),
             control_nodes: ControlNodes::default(),
             security: OnceLock::new(),
             setup: OnceLock::new(),
@@ -320,7 +317,7 @@ impl App {
         &self,
         caller: &Caller,
         key: Option<RequestKey>,
-        operation: impl Into<Operation>,
+        operation: impl Into<Op>,
     ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
         self.propose_fenced(caller, key, None, operation)
     }
@@ -332,13 +329,13 @@ impl App {
         caller: &Caller,
         key: Option<RequestKey>,
         fence: Option<Leadership>,
-        operation: impl Into<Operation>,
+        operation: impl Into<Op>,
     ) -> impl Future<Output = Result<(Revision, Answer), HttpError>> {
         let (has_key, command_version) = (key.is_some(), self.state.borrow().command_version());
-        let entry = Entry::new(caller.actor(command_version), key, operation.into());
+        let entry = LogEntry::new(caller.actor(command_version), key, operation.into());
         async move {
             let started = Instant::now();
-            let proposed = proposer::propose_entry(&self.node, fence, &entry).await;
+            let proposed = proposer::propose_log_entry(&self.node, fence, &entry).await;
             self.limits.adaptive.observe_proposal(proposed.as_ref().err(), started.elapsed(), Instant::now());
             let outcome: Outcome = proposed?;
             self.metrics.work.commit_seconds.observe(started.elapsed().as_secs_f64());

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::NodeId;
 
 use super::*;
-use crate::metadata::{COMMAND_VERSION, Command, Envelope, Register, Settings, apply, view};
+use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Register, Settings, apply_log_entry, view};
 
 fn state() -> Metadata {
     let settings = Settings {
@@ -31,8 +31,9 @@ fn state() -> Metadata {
     let found = Command::Found { cluster_id: "c1".to_owned(), settings };
     let mut state = Metadata::new();
     for (index, command) in (1..).zip([found, register("d1"), register("d2")]) {
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, command };
-        apply(&mut state, index, index * 1_000, &envelope).outcome.result.unwrap();
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, op: command.into() };
+        apply_log_entry(&mut state, index, index * 1_000, &entry).outcome.result.unwrap();
     }
     state
 }

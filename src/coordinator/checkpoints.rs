@@ -8,7 +8,8 @@
 //!   So a position qualifies only after every in-sync copy has reported reaching it. A reported position counts only if the
 //!   reporting node had already applied its current assignment for the shard.
 //!
-//! Neither case depends on which control node leads, so uncommitted checkpoints stay valid after a leadership change.
+//! Neither case depends on which control node leads, so uncommitted checkpoints stay valid after a leadership
+//! change. A node that becomes the leader again commits them then.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,9 @@ use ruvector_cluster_protocol::wire::{Checkpoint, Checkpoints};
 use crate::leader_view::LeaderView;
 use crate::metadata::{KEEPS_CHECKPOINTS, KNOWS_FENCING, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};
 
+/// The pause per shard after a batch. It limits checkpoints to 1,000 rows per second, however large the cluster is.
+const PAUSE_PER_SHARD_MS: u64 = 1;
+
 /// Checkpoints that are above the committed ones: at most one for each shard and each node.
 #[derive(Debug, Default)]
 pub(super) struct PendingCheckpoints {
@@ -26,18 +30,14 @@ pub(super) struct PendingCheckpoints {
     fenced: BTreeMap<NodeId, Incarnation>,
     /// Where the next batch begins, so that busy shards with low numbers don't starve the others.
     next: ShardId,
+    /// The boot clock time before which no shard is in a batch.
+    paused_until_ms: u64,
 }
 
 impl PendingCheckpoints {
-    /// Records the positions of `node`, whose heartbeat `leader_view` has just observed. Returns whether a checkpoint rose.
-    pub(super) fn observe_positions(
-        &mut self,
-        state: &Metadata,
-        leader_view: &LeaderView,
-        node: &NodeId,
-    ) -> bool {
-        let Some(last) = leader_view.nodes.get(node).filter(|_| is_active(state)) else { return false };
-        let mut has_risen = false;
+    /// Records the positions of `node`, whose heartbeat `leader_view` has just observed.
+    pub(super) fn observe_positions(&mut self, state: &Metadata, leader_view: &LeaderView, node: &NodeId) {
+        let Some(last) = leader_view.nodes.get(node).filter(|_| is_active(state)) else { return };
         for held in last.held.values().filter(|held| held.position > 0) {
             let known = self.checkpoint(state, held.id);
             if (Position { epoch: held.epoch, n: held.position }) <= known {
@@ -47,42 +47,28 @@ impl PendingCheckpoints {
             let position = row.and_then(|row| common_position(state, leader_view, row));
             if let Some(position) = position.filter(|position| position.n > 0 && *position > known) {
                 self.shards.insert(held.id, position);
-                has_risen = true;
             }
         }
-        has_risen
     }
 
-    /// Records that `node` has persisted `incarnation`. Returns whether that is new.
-    pub(super) fn observe_stored(
-        &mut self,
-        state: &Metadata,
-        node: &NodeId,
-        incarnation: Incarnation,
-    ) -> bool {
+    /// Records that `node` has persisted `incarnation`.
+    pub(super) fn observe_stored(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
         // Only the current incarnation is known to belong to the current store.
-        let Some(row) = state.node(node).filter(|row| row.incarnation == incarnation) else { return false };
+        let Some(row) = state.node(node).filter(|row| row.incarnation == incarnation) else { return };
         let is_new = is_active(state) && incarnation > self.stored_incarnation(state, node);
         if is_new {
             self.stores.insert(node.clone(), (row.store_id.clone(), incarnation));
         }
-        is_new
     }
 
-    /// Records that an incarnation of `node` is fenced by copies. Returns whether that still has to be committed.
-    pub(super) fn observe_fenced(
-        &mut self,
-        state: &Metadata,
-        node: &NodeId,
-        incarnation: Incarnation,
-    ) -> bool {
+    /// Records that an incarnation of `node` is fenced by copies.
+    pub(super) fn observe_fenced(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
         let is_current = state.node(node).is_some_and(|row| row.incarnation == incarnation);
         let is_new =
             is_current && state.command_version() >= KNOWS_FENCING && !state.is_fenced_by_copies(node);
         if is_new {
             self.fenced.insert(node.clone(), incarnation);
         }
-        is_new
     }
 
     /// Returns the checkpoints that a newly registered node must have on disk.
@@ -100,11 +86,12 @@ impl PendingCheckpoints {
         checkpoints
     }
 
-    /// Returns the next command, or `None` if nothing is pending. Its entries stay pending until [`Self::remove`].
-    pub(super) fn batch(&mut self) -> Option<RaiseCheckpoints> {
+    /// Returns the next command, or `None` if nothing is due. Its entries stay pending until it is applied.
+    pub(super) fn batch(&self, now_ms: u64) -> Option<RaiseCheckpoints> {
+        // Nodes are never held back: they change rarely, and a prompt failover depends on `fenced`.
+        let most = if now_ms < self.paused_until_ms { 0 } else { MAX_BATCH };
         let in_turn = self.shards.range(self.next..).chain(self.shards.range(..self.next));
-        let shards: Vec<_> = in_turn.take(MAX_BATCH).map(|(shard, at)| (*shard, at.epoch, at.n)).collect();
-        self.next = shards.last().map_or(self.next, |(shard, ..)| ShardId(shard.0.wrapping_add(1)));
+        let shards: Vec<_> = in_turn.take(most).map(|(shard, at)| (*shard, at.epoch, at.n)).collect();
         let stores = self.stores.iter().take(MAX_BATCH);
         let stores: Vec<_> =
             stores.map(|(node, (store_id, run))| (node.clone(), store_id.clone(), *run)).collect();
@@ -114,7 +101,11 @@ impl PendingCheckpoints {
     }
 
     /// Drops the entries of a command that was applied, unless they have risen since.
-    pub(super) fn remove(&mut self, applied: &RaiseCheckpoints) {
+    pub(super) fn observe_applied(&mut self, applied: &RaiseCheckpoints, now_ms: u64) {
+        if let Some((last, ..)) = applied.shards.last() {
+            self.next = ShardId(last.0.wrapping_add(1));
+            self.paused_until_ms = now_ms.saturating_add(PAUSE_PER_SHARD_MS * applied.shards.len() as u64);
+        }
         for &(shard, epoch, n) in &applied.shards {
             if self.shards.get(&shard) == Some(&Position { epoch, n }) {
                 self.shards.remove(&shard);

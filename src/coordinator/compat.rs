@@ -5,9 +5,54 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{FullHeartbeat, HeartbeatRequest, HeartbeatResponse};
 
+use super::decide::{self as current, Lane};
 use super::{HeartbeatError, LeaderView, Now, record_heartbeat};
 use crate::liveness::Grant;
-use crate::metadata::Metadata;
+use crate::load::LoadWatch;
+use crate::metadata::{Command, Metadata, Op};
+
+/// Which decisions to make.
+#[deprecated(note = "internal to the control node")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Verdicts, failovers and migration steps. The cost grows with what is down or migrating.
+    Urgent,
+    /// Background decisions: completed drains, stray copies, initial assignments and the plan. These walk the
+    /// whole state.
+    Patient,
+    /// Both urgent and background decisions.
+    Whole,
+}
+
+/// The result of one decision.
+#[deprecated(note = "internal to the control node")]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The commands to propose, in order. Each has at most `MAX_BATCH` changes.
+    pub commands: Vec<Command>,
+    /// The new value of [`LeaderView::levelling`], or `None` if it was not evaluated.
+    pub levelling: Option<bool>,
+    /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
+    pub load_watch: Option<LoadWatch>,
+}
+
+/// Computes the commands on liveness, failovers and migrations. The same state, leader view and time always give
+/// the same commands. Returns none if there is nothing to do.
+#[deprecated(note = "internal to the control node")]
+pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Scope) -> Decision {
+    let lanes: &[Lane<'_>] = match scope {
+        Scope::Urgent => &[Lane::Urgent],
+        Scope::Patient => &[Lane::Background],
+        Scope::Whole => &[Lane::Urgent, Lane::Background],
+    };
+    let current::Decision { ops, balancing, load_watch } = current::decide(metadata, leader_view, now, lanes);
+    Decision { commands: ops.iter().filter_map(as_command).collect(), levelling: balancing, load_watch }
+}
+
+/// Converts a batch of changes to a command with the same effect. It records a graceful stop as an expired lease.
+pub(super) fn as_command(op: &Op) -> Option<Command> {
+    Some(Command::Coordinate { changes: op.changes()?.to_vec() })
+}
 
 /// Calls [`record_heartbeat`] with a superseded request type.
 ///

@@ -1,5 +1,8 @@
-//! Decides which commands the leader should propose now, such as failovers and migration steps. The decision is a pure function
-//! of the replicated state, the leader view and the time.
+//! Decides which operations the leader should propose now. The decision is a pure function of the replicated
+//! state, the leader's soft state and the time.
+//!
+//! Decisions are grouped into [`Lane`]s by how soon they are needed and how long they take, so that the driver
+//! can keep the slow ones out of a failover's way.
 //!
 //! In a new cluster, the leader waits for data nodes to join, and then places the first copies of all shards in one plan. The
 //! leader makes that plan when no data node has joined for two heartbeat intervals, or at the latest 10 s after the first node
@@ -7,23 +10,19 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
-use super::splits::is_dividing;
+use super::batches::batches;
+use super::routine::{self, Observed};
+use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
 use super::unfit_primaries::Handovers;
 use super::verdicts::Verdicts;
 use crate::leader_view::{LeaderView, Now};
 use crate::load::LoadWatch;
-use crate::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, NodeRow};
+use crate::metadata::{Change, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand};
 use crate::migration::{self, Parties, Slots, Turn};
 use crate::placement::{LoadMoves, PlanOptions, Planned, Purpose, Room, planned};
-
-/// The size limit of the changes in one command (docs/internals/design.md, "Commands and batches").
-pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
-
-/// An upper bound on the JSON size of a change, excluding its node ids and text.
-const CHANGE_BYTES: usize = 240;
 
 /// The initial assignment waits until no node has joined for this many heartbeat intervals.
 const SETTLED_INTERVALS: u64 = 2;
@@ -31,92 +30,112 @@ const SETTLED_INTERVALS: u64 = 2;
 /// The initial assignment waits at most this long after the first node joined.
 const MAX_SETTLING_MS: u64 = 10_000;
 
-/// Which decisions to make.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+/// A group of decisions.
+#[derive(Clone, Copy, Debug)]
+pub enum Lane<'a> {
     /// Verdicts, failovers and migration steps. The cost grows with what is down or migrating.
     Urgent,
-    /// Background decisions: completed drains, stray copies, initial assignments and the plan. These walk the whole state.
-    Patient,
-    /// Both urgent and background decisions.
-    Whole,
-}
-
-impl Scope {
-    fn has_urgent(self) -> bool {
-        match self {
-            Self::Urgent | Self::Whole => true,
-            Self::Patient => false,
-        }
-    }
-
-    fn has_background(self) -> bool {
-        match self {
-            Self::Patient | Self::Whole => true,
-            Self::Urgent => false,
-        }
-    }
+    /// Steps of splits, and records of what the leader has observed, such as checkpoints and damage.
+    Routine(&'a Observed),
+    /// Completed drains, stray copies, initial assignments, moves and automatic splits. These walk the whole
+    /// state.
+    Background,
 }
 
 /// The result of one decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// The commands to propose, in order. Each has at most [`MAX_BATCH`] changes.
-    pub commands: Vec<Command>,
+    /// The operations to propose, in order. A batch has at most `MAX_BATCH` changes.
+    pub ops: Vec<Op>,
     /// The new value of [`LeaderView::levelling`], or `None` if it was not evaluated.
-    pub levelling: Option<bool>,
+    pub balancing: Option<bool>,
     /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
     pub load_watch: Option<LoadWatch>,
 }
 
-/// Computes the commands to propose. The same state, leader view and time always give the same commands. Returns none if there is
-/// nothing to do.
-pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Scope) -> Decision {
-    let Some(founded) = metadata.founded().filter(|_| !metadata.is_suspended()) else {
-        return Decision::default();
-    };
-    let mut changes = Vec::new();
-    if scope.has_urgent() {
-        let verdicts = Verdicts::due(metadata, leader_view, now);
-        changes.extend(verdicts.changes(metadata, leader_view, now));
-        let answering = verdicts.answering(metadata);
-        let handovers = Handovers::due(&answering, leader_view, now);
-        let steps =
-            migration::steps(&answering, leader_view, now).into_iter().filter(|step| handovers.leaves(step));
-        let steps: Vec<Change> = steps.collect();
-        let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
-        changes.extend(others);
+/// Computes the operations that are due in `lanes`. The same inputs always give the same operations.
+pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[Lane<'_>]) -> Decision {
+    let (mut decision, mut changes) = (Decision::default(), Vec::new());
+    if metadata.founded().is_none() {
+        return decision;
     }
-    let (mut levelling, mut load_watch) = (None, None);
-    if scope.has_background() {
-        // Log time may be ahead of this leader's clock.
-        let now_ms = now.wall_ms.max(metadata.log_time_ms());
-        changes.extend(intents(metadata, now_ms));
-        changes.extend(strays(metadata, leader_view));
-        let may_assign = is_settled(metadata, founded.settings.heartbeat_interval_ms, now_ms);
-        let may_migrate = !metadata.paused() && !Slots::wanted(metadata, leader_view, now).is_full();
-        if may_assign || may_migrate {
-            let mut planned = plan(metadata, leader_view, now);
-            levelling = Some(planned.is_levelling);
-            load_watch = watched(metadata, leader_view, &planned, now);
-            if may_assign {
-                changes.extend(assignments(metadata, &planned));
+    for lane in lanes {
+        match lane {
+            Lane::Routine(observed) => {
+                decision.ops.extend(routine::due(metadata, leader_view, observed, now))
             }
-            if !leader_view.all_holders_reported(metadata) {
-                // Skip balancing until every node with copies has reported whether it can serve.
-                planned.plan.moves.truncate(planned.forced);
-                planned.for_load = 0;
+            // After a restore, the map is outdated until the operator resumes.
+            Lane::Urgent | Lane::Background if metadata.is_suspended() => {}
+            Lane::Urgent => changes.extend(urgent_changes(metadata, leader_view, now)),
+            Lane::Background => {
+                changes.extend(intents(metadata, now.wall_ms.max(metadata.log_time_ms())));
+                changes.extend(strays(metadata, leader_view));
+                changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
+                decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
             }
-            if may_migrate {
-                changes.extend(migrations(metadata, leader_view, &planned, now));
-            }
-        } else if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some()
-        {
-            // All slots are taken, so nothing was planned. Load balancing is still in progress.
-            load_watch = Some(leader_view.load_watch.seen(true, now.boot_ms));
         }
     }
-    Decision { commands: batches(changes), levelling, load_watch }
+    let batches = batches(changes).into_iter();
+    let batches =
+        batches.map(|changes| CoordinateStops::batch(changes, metadata, leader_view.liveness.stopped()));
+    // Failovers and moves come first. A split that they make stale is dropped or rejected.
+    decision.ops.splice(..0, batches);
+    decision
+}
+
+fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+    let verdicts = Verdicts::due(metadata, leader_view, now);
+    let mut changes = verdicts.changes(metadata, leader_view, now);
+    // The other changes share a command with the verdicts, so they must fit the state after those.
+    let after_verdicts = verdicts.answering(metadata);
+    let handovers = Handovers::due(&after_verdicts, leader_view, now);
+    let mut steps = migration::steps(&after_verdicts, leader_view, now);
+    steps.retain(|step| handovers.leaves(step));
+    let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
+    changes.extend(others);
+    changes
+}
+
+/// Runs the planner if its result could be used. Records the state of balancing in `decision`.
+fn planned_changes(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    now: Now,
+    decision: &mut Decision,
+) -> Vec<Change> {
+    // Log time may be ahead of this leader's clock.
+    let now_ms = now.wall_ms.max(metadata.log_time_ms());
+    let interval_ms = metadata.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
+    let may_assign = is_settled(metadata, interval_ms, now_ms);
+    let may_migrate = !metadata.paused() && !Slots::wanted(metadata, leader_view, now).is_full();
+    if !may_assign && !may_migrate {
+        // All slots are taken, so nothing is planned. Load balancing is still in progress.
+        if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some() {
+            decision.load_watch = Some(leader_view.load_watch.seen(true, now.boot_ms));
+        }
+        return Vec::new();
+    }
+    let mut planned = plan(metadata, leader_view, now);
+    decision.balancing = Some(planned.is_levelling);
+    decision.load_watch = watched(metadata, leader_view, &planned, now);
+    let mut changes = if may_assign { assignments(metadata, &planned) } else { Vec::new() };
+    if !leader_view.all_holders_reported(metadata) {
+        // Skip balancing until every node with copies has reported whether it can serve.
+        planned.plan.moves.truncate(planned.forced);
+        planned.for_load = 0;
+    }
+    if may_migrate {
+        changes.extend(migrations(metadata, leader_view, &planned, now));
+    }
+    changes
+}
+
+fn automatic_splits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<SplitCommand> {
+    let policy = metadata.split_policy();
+    // A split that is about to start doesn't occupy its nodes yet, so they would get a second one.
+    let may_queue =
+        (policy.hot || policy.bytes.is_some()) && plan_split_steps(metadata, leader_view, now).is_empty();
+    if may_queue { plan_automatic_splits(metadata, leader_view, now) } else { Vec::new() }
 }
 
 /// Returns the `others` that don't concern a shard with a failover in `changes`. The failover makes such a change stale.
@@ -266,10 +285,12 @@ pub(super) fn migrations(
         if free.slots.is_full() {
             break;
         }
+        // A shard has one migration at a time. Its later moves wait for the next plan.
         let is_first = seen.insert(step.shard);
         let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
         let is_forced = index < planned.forced;
         let too_early = step.kind == MigrationKind::Promote && is_moving;
+        // Repairs and drains are never held back for the sake of balance.
         let is_held = !is_forced
             && (too_early
                 || is_dividing(metadata, step.shard)
@@ -305,6 +326,7 @@ fn for_load_migrations<'a>(
         let halves = 1 + usize::from(moves.get(1).is_some_and(|second| is_swap(first, second)));
         let (exchange, rest) = moves.split_at(halves);
         moves = rest;
+        // Reserved on a copy, which is discarded unless every half fits.
         let mut taken = free.clone();
         let turns = [Turn::Queue, Turn::QueueToo];
         let migrations = exchange
@@ -352,71 +374,4 @@ fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<
             reason: step.reason.clone(),
         })
     })
-}
-
-/// Removes the stale changes from a command that was decided at revision `base`. A change is stale if its shard has changed
-/// since. A move is also stale if an operator has paused migrations, or changed the policy or the replication factor. Returns
-/// `None` if nothing remains.
-pub(super) fn drop_stale_changes(command: Command, base: Revision, metadata: &Metadata) -> Option<Command> {
-    let Command::Coordinate { mut changes } = command else { return Some(command) };
-    let may_migrate = !metadata.paused()
-        && metadata.policy_revision() <= base
-        && metadata.replication_changed_at() <= Some(base);
-    let is_unchanged = |shard: &ShardId| metadata.shard(*shard).is_some_and(|row| row.revision <= base);
-    changes.retain(|change| match change {
-        Change::Migrate(NewMigration { shard, .. }) => may_migrate && is_unchanged(shard),
-        Change::Assign { shard, .. } | Change::Retire { shard, .. } | Change::Failover { shard, .. } => {
-            is_unchanged(shard)
-        }
-        Change::Down { .. }
-        | Change::Alive { .. }
-        | Change::Drained { .. }
-        | Change::MaintenanceOver { .. }
-        | Change::Step { .. } => true,
-    });
-    (!changes.is_empty()).then_some(Command::Coordinate { changes })
-}
-
-/// Splits changes into commands within the batch limits.
-fn batches(changes: Vec<Change>) -> Vec<Command> {
-    let mut batches: Vec<Vec<Change>> = Vec::new();
-    let mut bytes = 0;
-    for change in changes {
-        let size = size_bytes(&change);
-        match batches.last_mut() {
-            Some(batch) if batch.len() < MAX_BATCH && bytes + size <= MAX_BATCH_BYTES => {
-                bytes += size;
-                batch.push(change);
-            }
-            Some(_) | None => {
-                bytes = size;
-                batches.push(vec![change]);
-            }
-        }
-    }
-    batches.into_iter().map(|changes| Command::Coordinate { changes }).collect()
-}
-
-/// Returns an upper bound on the encoded size of a change.
-fn size_bytes(change: &Change) -> usize {
-    let text = match change {
-        Change::Down { node, .. }
-        | Change::Alive { node, .. }
-        | Change::Retire { node, .. }
-        | Change::Drained { node }
-        | Change::MaintenanceOver { node }
-        | Change::Failover { to: node, .. } => node.as_str().len(),
-        Change::Assign { primary, replicas, .. } => {
-            replicas.iter().chain([primary]).map(|node| node.as_str().len() + 3).sum()
-        }
-        Change::Migrate(request) => {
-            let nodes = request.from.iter().chain(&request.to).map(|node| node.as_str().len());
-            nodes.sum::<usize>() + request.reason.len()
-        }
-        Change::Step { step, .. } => match step {
-            crate::metadata::Step::TakeBack { error } | crate::metadata::Step::Abort { error } => error.len(),
-            crate::metadata::Step::Start | crate::metadata::Step::CutOver => 0,
-        },
-    };
-    CHANGE_BYTES + text
 }

@@ -1,10 +1,9 @@
-//! Runs [`decide`] in a task on the leader, and proposes the resulting commands. This module also has the methods that the API
-//! calls when a data node registers, or sends a heartbeat or a report.
+//! Runs [`decide`] in a task on the leader, and proposes the resulting operations. This module also has the
+//! methods that the API calls when a data node registers, or sends a heartbeat or a report.
 //!
-//! The task starts and stops with this control node's leadership. The task works in *rounds*. Each round recomputes its commands
-//! from the latest applied state and the [`LeaderView`]. A round never retries a failed proposal, because the next round decides
-//! again. The task proposes one command at a time. So within a term, a data node's status changes in the order in which the task
-//! decided on those changes. Slow decisions, such as planning, run concurrently with the rounds (`rounds.rs`).
+//! The task starts and stops with this control node's leadership. It works in *rounds* (`rounds.rs`). Each round
+//! decides from the latest applied state and the leader's soft state. A round never retries a failed proposal,
+//! because the next round decides again.
 //!
 //! Invariants:
 //! 1. The leader's lease timers belong to one term. The leader grants a lease only after a quorum has confirmed its leadership in
@@ -16,9 +15,10 @@
 //! 4. While the leader has no quorum, no data node can renew its lease. A node's silence during that time is no evidence of a
 //!    failure, so the leader never declares a node down because of it.
 
+mod background;
 mod blocking;
-mod checkpoints;
-mod compat;
+pub(super) mod compat;
+mod observed;
 mod rounds;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,11 +33,11 @@ use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeErro
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::decide::{Decision, Scope, decide};
+use super::decide::{Decision, Lane, decide};
+use super::routine::{LocalFacts, Observed};
 use crate::leader_view::{HeardOf, LeaderView, Now};
 use crate::liveness::{Beat, Committed, Grant};
-use crate::metadata::{CoordinateStops, Envelope, Metadata, MigrationRow, Outcome};
-use checkpoints::CheckpointQueue;
+use crate::metadata::{LogEntry, Metadata, MigrationRow, Op, Outcome};
 use rounds::Driver;
 
 pub use blocking::aside;
@@ -45,35 +45,28 @@ pub use blocking::aside;
 /// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
 
-/// The coordinator's interface to the control cluster. The Raft node implements it, and tests use a fake.
+/// The coordinator's interface to the control node that it runs in. Tests use a fake.
 #[async_trait]
-pub trait Control: Send + Sync + 'static {
+pub(crate) trait Host: Send + Sync + 'static {
+    /// Returns the control node's name.
+    fn name(&self) -> &str;
+
     /// Subscribes to this control node's view of the leadership.
     fn leadership(&self) -> watch::Receiver<LeadershipState>;
 
-    /// Proposes a command, but only if this node still leads in the term of `leadership`.
-    ///
-    /// # Errors
-    /// The reason why there is no outcome. If the outcome is unknown, the command may still be applied.
-    async fn propose_fenced(
-        &self,
-        leadership: Leadership,
-        envelope: &Envelope,
-    ) -> Result<Outcome, ProposeError>;
+    /// Reads the inputs of routine decisions that no heartbeat carries. Must not block.
+    fn local_facts(&self) -> LocalFacts;
 
-    /// Proposes `stops` in place of the command in `envelope`. The default proposes `envelope`, which has the
-    /// same effect, but records each stop as an expired lease.
+    /// Returns whether the host can propose `op`.
+    fn supports(&self, _op: &Op) -> bool {
+        true
+    }
+
+    /// Proposes an entry, but only if this node still leads in the term of `leadership`.
     ///
     /// # Errors
-    /// The same as for [`Control::propose_fenced`].
-    async fn propose_stops(
-        &self,
-        leadership: Leadership,
-        envelope: &Envelope,
-        _stops: CoordinateStops,
-    ) -> Result<Outcome, ProposeError> {
-        self.propose_fenced(leadership, envelope).await
-    }
+    /// The reason why there is no outcome. If the outcome is unknown, the entry may still be applied.
+    async fn propose(&self, leadership: Leadership, entry: &LogEntry) -> Result<Outcome, ProposeError>;
 
     /// Waits until a quorum confirms, after this call, that this node leads in the term of `leadership`. By then, everything that
     /// was acknowledged before the call is published locally.
@@ -113,7 +106,7 @@ pub struct Coordinator {
 }
 
 struct Shared {
-    control: Arc<dyn Control>,
+    host: Arc<dyn Host>,
     published: watch::Receiver<Arc<Metadata>>,
     clock: Arc<dyn Clock>,
     /// Set while this node leads and tracks leases.
@@ -124,7 +117,8 @@ struct Shared {
     reported: Notify,
     /// The data nodes that gossip sees, tracked on followers too. Held only briefly. Lock order: `leading` first.
     heard_of: Mutex<HeardOf>,
-    checkpoints: CheckpointQueue,
+    /// Lock order: `leading` first.
+    observed: Mutex<Observed>,
 }
 
 struct Leading {
@@ -161,28 +155,28 @@ impl Leading {
 
 impl Coordinator {
     /// Creates a coordinator and its task. The task acts while this node is the leader, and ends when `shutdown` is cancelled.
-    pub fn new(
-        control: Arc<dyn Control>,
+    pub(crate) fn hosted(
+        host: Arc<dyn Host>,
         published: watch::Receiver<Arc<Metadata>>,
         clock: Arc<dyn Clock>,
         shutdown: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let planner: Planner =
-            Arc::new(|metadata, leader_view, now| decide(metadata, leader_view, now, Scope::Patient));
-        Self::with_planner(control, published, clock, shutdown, planner)
+            Arc::new(|metadata, leader_view, now| decide(metadata, leader_view, now, &[Lane::Background]));
+        Self::with_planner(host, published, clock, shutdown, planner)
     }
 
     fn with_planner(
-        control: Arc<dyn Control>,
+        host: Arc<dyn Host>,
         published: watch::Receiver<Arc<Metadata>>,
         clock: Arc<dyn Clock>,
         shutdown: CancellationToken,
         planner: Planner,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (leading, wake_up, heard_of) = (Mutex::new(None), Notify::new(), Mutex::default());
-        let (checkpoints, reported) = (CheckpointQueue::default(), Notify::new());
+        let (observed, reported) = (Mutex::default(), Notify::new());
         let shared =
-            Arc::new(Shared { control, published, clock, leading, wake_up, reported, heard_of, checkpoints });
+            Arc::new(Shared { host, published, clock, leading, wake_up, reported, heard_of, observed });
         let driver = Driver { shared: shared.clone(), planner };
         let task = async move {
             shutdown.run_until_cancelled(driver.run()).await;
@@ -207,17 +201,19 @@ impl Coordinator {
         let leadership = shared.leading().as_ref().map(|leading| leading.leadership);
         let Some(leadership) = leadership else { return Err(shared.not_leader()) };
         if !mutants::is_on(mutants::Mutant::LeaseWithoutRound) {
-            shared.control.confirm(leadership).await.map_err(HeartbeatError::Unconfirmed)?;
+            shared.host.confirm(leadership).await.map_err(HeartbeatError::Unconfirmed)?;
         }
         let mut leading = shared.leading();
+        // The node may have lost and regained the leadership meanwhile. The confirmation says nothing about the
+        // new term's timers.
         let Some(leading) = leading.as_mut().filter(|leading| leading.leadership == leadership) else {
             return Err(shared.not_leader());
         };
         leading.observe_confirmation(shared.clock.boot_ms());
-        let metadata = shared.published.borrow().clone();
+        let metadata = shared.state();
         let is_progress = leading.leader_view.may_complete_migration(node, request);
         let (answer, grant) = record_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
-        shared.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
+        shared.observed().checkpoints.observe_positions(&metadata, &leading.leader_view, node);
         let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
         // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
         let may_suspect = leading.leader_view.liveness.suspicions().has_open_reports();
@@ -236,7 +232,7 @@ impl Coordinator {
         let boot_ms = self.shared.clock.boot_ms();
         if !trouble.is_none() {
             // Drop unknown shards and nodes, to bound the retained data.
-            let metadata = self.shared.published.borrow().clone();
+            let metadata = self.shared.state();
             trouble.failing.retain(|copy| metadata.shard(copy.shard).is_some());
             trouble.unreachable.retain(|report| metadata.node(&report.node).is_some());
             trouble.unreachable.dedup_by(|one, other| one.node == other.node);
@@ -290,7 +286,7 @@ impl Coordinator {
     /// Records the accepted reports in the leader view. `results` are in the order of `reports`.
     pub fn observe_reports(&self, node: &NodeId, reports: &[Report], results: &[ReportResult]) {
         let boot_ms = self.shared.clock.boot_ms();
-        let metadata = self.shared.published.borrow().clone();
+        let metadata = self.shared.state();
         // A node resends `retired` if the first control node died. By then it may have a newer copy of the shard, and have listed
         // it.
         let is_outdated = |report: &Report| {
@@ -365,7 +361,7 @@ impl Coordinator {
     pub fn lease_over(&self, node: &NodeId) -> Option<(Leadership, Incarnation)> {
         let boot_ms = self.shared.clock.boot_ms();
         let mut leading = self.shared.leading();
-        let metadata = self.shared.published.borrow().clone();
+        let metadata = self.shared.state();
         let is_down = metadata.node(node)?.is_down();
         let leading = leading.as_mut().filter(|leading| is_down || leading.has_recent_quorum(boot_ms))?;
         let run = leading.leader_view.liveness.hold_if_over(node, is_down, boot_ms)?;
@@ -433,6 +429,14 @@ impl Shared {
         self.leading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn observed(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn state(&self) -> Arc<Metadata> {
+        self.published.borrow().clone()
+    }
+
     fn heard_of(&self) -> MutexGuard<'_, HeardOf> {
         self.heard_of.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -442,7 +446,7 @@ impl Shared {
     }
 
     fn not_leader(&self) -> HeartbeatError {
-        HeartbeatError::NotLeader { leader: self.control.leadership().borrow().leader.clone() }
+        HeartbeatError::NotLeader { leader: self.host.leadership().borrow().leader.clone() }
     }
 }
 

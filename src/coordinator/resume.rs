@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::HeldShard;
 
-use super::decide::MAX_BATCH_BYTES;
+use super::batches::MAX_BATCH_BYTES;
 use super::restored_cuts::copies_after_cuts;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Choice, HeardNode, MAX_BATCH, Metadata, NodeRow, ShardRow};

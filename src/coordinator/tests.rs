@@ -3,6 +3,7 @@
 mod bytes;
 mod cool_down;
 mod cut_off;
+mod damage;
 mod day;
 mod limits;
 mod load;

@@ -47,12 +47,15 @@ impl Handovers {
                 continue;
             };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
+            // Without a better copy, an unfit primary may still serve some requests.
             let Some(candidate) = best_candidate(answering, leader_view, shard, &led) else { continue };
+            // Its migration is the repair already, or is too far along to abort.
             if migration.is_some_and(|row| !must_be_aborted(answering, leader_view, shard, row)) {
                 continue;
             }
             let now_ms = now.wall_ms.max(metadata.log_time_ms());
             let failed = failed.get_or_insert_with(|| recently_failed(metadata, now_ms));
+            // Retrying at once would raise the epoch in a tight loop.
             if failed.contains(&shard.id) {
                 continue;
             }

@@ -24,6 +24,8 @@ pub(super) struct Verdicts {
 
 impl Verdicts {
     pub(super) fn due(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Self {
+        // The view may lag the state. A timer of an older incarnation, or a verdict that is committed, is
+        // ignored.
         let is_row = |node: &NodeId, incarnation, down| {
             metadata.node(node).is_some_and(|row| row.incarnation == incarnation && row.is_down() == down)
         };
@@ -45,7 +47,9 @@ impl Verdicts {
         let mut changes: Vec<Change> =
             alive.map(|(node, incarnation)| Change::Alive { node, incarnation }).collect();
         changes.extend(down.map(|(node, incarnation)| Change::Down { node, incarnation }));
+        // Failovers share a command with the verdicts, so they see liveness as it will be after those.
         let answering = self.answering(metadata);
+        // Counts this decision's promotions too, so that one node doesn't inherit all shards.
         let mut primaries = BTreeMap::new();
         let counts_as_down = |node: &NodeId| {
             let is_late = || leader_view.liveness.is_suspect(node, now.boot_ms);

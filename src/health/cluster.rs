@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::certificates::{self, TlsReport};
 use super::control_links::ControlLinks;
-use super::storage_reports::StorageReports;
 use super::{control_nodes, damage, data_nodes, drains, newest_copy, splits, state};
+use crate::coordinator::storage_reports::StorageReports;
 use crate::leader_view::{HeardOf, LeaderView, Now};
 use crate::metadata::Metadata;
 

@@ -10,11 +10,11 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailab
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
-use super::storage_reports::StorageReports;
+use crate::coordinator::storage_reports::StorageReports;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 use crate::metadata::integrity::{DamageCounts, DamageRow};
-use crate::text::{bytes, bytes_needed, counted, some};
+use crate::text::{bytes, bytes_needed, counted, row_ids, some};
 
 /// How long repaired damage is reported: a day, so that it outlasts a night.
 const RECENT_MS: u64 = 24 * 3_600_000;
@@ -60,7 +60,7 @@ impl Problem {
     pub(crate) fn describe(&self, node: &NodeId, copy: &CopyIntegrity) -> Option<String> {
         let (count, first) = Some((self.rows)(copy)).filter(|(count, _)| *count > 0)?;
         let kept = copy.kept.as_ref().map(|kept| format!("; damaged files are kept in {kept}"));
-        let (rows, ids, kept) = (counted(count, "row"), ids(count, first), kept.unwrap_or_default());
+        let (rows, ids, kept) = (counted(count, "row"), row_ids(count, first), kept.unwrap_or_default());
         Some(format!("{rows} of shard {} on {node} (ids: {ids}{kept})", copy.shard))
     }
 
@@ -75,16 +75,6 @@ impl Problem {
         let nodes: BTreeSet<&NodeId> = copies.iter().map(|(node, _)| *node).collect();
         let finding = Finding::new(status, self.code, format!("{}: {described}", self.what));
         Some(finding.about(nodes).remedy(&format!("{}. Then", self.advice), &remedy))
-    }
-}
-
-/// Quotes the `first` of `count` ids. An id may have any characters.
-pub(crate) fn ids(count: u64, first: &[String]) -> String {
-    let named = some(first.iter().map(|id| format!("{id:?}")));
-    match count.saturating_sub(first.len() as u64) {
-        0 => named,
-        _ if first.is_empty() => "unknown".to_owned(),
-        more => format!("{named} and {more} more"),
     }
 }
 

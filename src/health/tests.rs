@@ -14,7 +14,9 @@ use ruvector_cluster_protocol::wire::{
 use super::data_nodes::{self, findings};
 use super::state::assess;
 use crate::leader_view::{HeardOf, LeaderView};
-use crate::metadata::{COMMAND_VERSION, Change, Command, Envelope, Metadata, Register, Settings, apply};
+use crate::metadata::{
+    COMMAND_VERSION, Change, Command, LogEntry, Metadata, Register, Settings, apply_log_entry,
+};
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -25,8 +27,9 @@ fn cluster() -> (Metadata, LeaderView) {
     let (mut state, mut index) = (Metadata::new(), 0);
     let mut run = |state: &mut Metadata, command: Command| {
         index += 1;
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-        apply(state, index, 0, &envelope).outcome.result.unwrap();
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        apply_log_entry(state, index, 0, &entry).outcome.result.unwrap();
     };
     let settings = Settings {
         num_shards: 12,
@@ -137,7 +140,7 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
         let assign = Change::Assign { shard, if_epoch: Default::default(), primary, replicas };
         let changes = vec![assign, Change::Down { node: id("d3"), incarnation: Incarnation(1) }];
         for (index, command) in (10..).zip([Command::Coordinate { changes }, Command::SetPaused { paused }]) {
-            apply(&mut state, index, 0, &Envelope::new("test".to_owned(), None, command))
+            apply_log_entry(&mut state, index, 0, &LogEntry::new("test".to_owned(), None, command))
                 .outcome
                 .result
                 .unwrap();
@@ -167,7 +170,12 @@ fn a_down_node_that_sends_an_old_revision_is_named() {
         let (shard, if_epoch) = (ShardId(0), state.shard(ShardId(0)).unwrap().epoch);
         let assign = Change::Assign { shard, if_epoch, primary: id(primary), replicas: Vec::new() };
         let changes = vec![assign, Change::Down { node: id("d1"), incarnation: Incarnation(1) }];
-        apply(&mut state, index, 0, &Envelope::new("test".to_owned(), None, Command::Coordinate { changes }));
+        apply_log_entry(
+            &mut state,
+            index,
+            0,
+            &LogEntry::new("test".to_owned(), None, Command::Coordinate { changes }),
+        );
     }
     let behind = |wall_ms| Vec::from_iter(data_nodes::behind(&state, &leader_view, wall_ms));
     assert!(one(&behind(4_500), "nodes_behind").ends_with(": d1 (revision 4 of 11)"));

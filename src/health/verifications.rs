@@ -2,7 +2,7 @@
 
 use ruvector_cluster_protocol::wire::{DamagedCopy, Verification, VerificationStatus};
 
-use super::storage_reports::StorageReports;
+use crate::coordinator::storage_reports::StorageReports;
 use crate::metadata::integrity::{DamageCounts, UnresolvedRows, VerificationRow};
 use crate::metadata::{Metadata, view};
 

@@ -8,9 +8,9 @@
 //! At the end of a command, `commit` sets the revision of each changed record (*row*) to the entry's log index, and updates the
 //! state's lookup indexes. Rewriting a row with the same value is not a change, so applying a command twice is harmless.
 //!
-//! Never change the texts that this module and its submodules produce. Rejection details, event details and migration errors are
-//! part of the replicated state and of its hash, so every build must produce the same bytes. To improve the wording of such a
-//! text, add a template to `src/text/stored/templates.rs`. The template rewords the text only for display.
+//! New events and rejections are a code with arguments (`messages.rs`). Versions 1 to 7 store sentences,
+//! through `Tx::event` and `reject`. Never change those, since they are part of the state and of its hash. To
+//! improve one's wording, add a template to `src/text/stored/templates.rs`, which rewords it only for display.
 
 mod checkpoints;
 mod commit;
@@ -34,13 +34,13 @@ mod wall_clock;
 
 use ruvector_cluster_protocol::ids::Revision;
 
-use super::applied::{Applied, Changed};
 use super::check::check_applied;
-use super::command::{Change, Command, Envelope};
-use super::entry::{Entry, Extension, Operation};
+use super::command::{Change, Command};
+use super::effects::Effects;
+use super::entry::{LogEntry, Op};
 use super::node::NodeRow;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
-use super::rows::RowKey;
+use super::rows::{Layout, RowId, combined};
 use super::state::Metadata;
 use tx::{About, Tx};
 
@@ -49,7 +49,7 @@ pub use nodes::{DRAIN_OUTLASTS_MAINTENANCE, end_the_drain};
 /// Maximum number of changes, migrations or reports in one command (docs/internals/design.md, "Commands and batches").
 pub const MAX_BATCH: usize = 1_000;
 
-/// The highest version of an [`Envelope`] that this build applies.
+/// The highest version of a [`LogEntry`] that this build applies.
 ///
 /// - Version 2: a liveness verdict alone no longer ends a primary's move during its hand-over. A draining or drained node can't
 ///   enter maintenance.
@@ -62,55 +62,61 @@ pub const MAX_BATCH: usize = 1_000;
 ///   `without_quorum`.
 /// - Version 7: the replication factor can change, and shards can split.
 /// - Version 8: the state has the settings `min_in_sync` and `memory_watermark`. Graceful stops,
-///   verifications and damage are events.
+///   verifications and damage are events. Tables have their own rows.
 pub const COMMAND_VERSION: u32 = 8;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
-pub fn apply_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {
+pub fn apply_log_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
     if !cfg!(debug_assertions) {
         return apply_unchecked(state, index, time_ms, entry);
     }
     let before = state.clone();
     let applied = apply_unchecked(state, index, time_ms, entry);
-    let violations = check_applied(&before, state, &entry.operation, &applied);
+    let violations = check_applied(&before, state, &entry.op, &applied);
     assert!(violations.is_empty(), "{violations:?} after {entry:?}");
     applied
 }
 
-/// Like [`apply_entry`], for a command of versions 1 to 4.
-pub fn apply(state: &mut Metadata, index: u64, time_ms: u64, envelope: &Envelope) -> Applied {
-    apply_entry(state, index, time_ms, &envelope.clone().into())
-}
-
-fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {
+fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
+    // A new leader's clock may be behind its predecessor's, but log time never goes back.
     state.head.log_time_ms = state.head.log_time_ms.max(time_ms);
     if let Some(outcome) = entry.key.as_ref().and_then(|key| state.earlier_outcome(key)) {
-        return Applied { outcome, rows: vec![RowKey::Head], changes: Vec::new() };
+        return Effects { outcome, rows: vec![RowId::Head], changes: Vec::new() };
     }
+    let old_layout = Layout::of_version(state.command_version());
     let mut tx = Tx::new(state, Revision(index), &entry.actor);
     tx.adopt(entry.version);
-    let result = tx.run(&entry.operation);
+    let result = tx.run(&entry.op);
     let (mut rows, changes) = tx.commit();
-    let result = match entry.operation {
-        Operation::Command(_) => result.map(|answer| as_stored(state, answer)),
-        Operation::Extension(_) => result,
+    match (old_layout, Layout::of_version(state.command_version())) {
+        (_, Layout::Combined) => rows = rows.into_iter().map(combined::holder).collect(),
+        // The command's own rows are mapped too: a table's row that it deleted is still inside the holder.
+        (Layout::Combined, Layout::Separate) => {
+            let holders: Vec<RowId> = rows.iter().cloned().map(combined::holder).collect();
+            rows.extend(holders.into_iter().chain(combined::separated_rows(&state.tables)));
+        }
+        (Layout::Separate, Layout::Separate) => {}
+    }
+    // Rows get their revisions only at the commit. Later operations return no stored rows.
+    let result = match entry.op {
+        Op::Command(_) => result.map(|answer| as_stored(state, answer)),
+        _ => result,
     };
     let outcome = Outcome { revision: state.head.revision, result };
-    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.operation, &outcome)) {
+    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.op, &outcome)) {
         idempotency::remember(state, Revision(index), key, &outcome, &mut rows);
     }
-    rows.push(RowKey::Head);
-    Applied { outcome, rows, changes }
+    rows.push(RowId::Head);
+    Effects { outcome: outcome.rendered(), rows, changes }
 }
 
 /// Returns whether the outcome is cached for retries with the same idempotency key. Temporary rejections are not: a resume may
 /// succeed once more nodes have reported, and any command may succeed once the cluster is bootstrapped.
-fn is_final(operation: &Operation, outcome: &Outcome) -> bool {
+fn is_final(operation: &Op, outcome: &Outcome) -> bool {
     match &outcome.result {
         Ok(_) => true,
         Err(rejection) => {
-            !matches!(operation, Operation::Command(Command::Resume(_)))
-                && rejection.code != RejectionCode::Founding
+            !matches!(operation, Op::Command(Command::Resume(_))) && rejection.code != RejectionCode::Founding
         }
     }
 }
@@ -150,31 +156,26 @@ impl Tx<'_> {
         }
     }
 
-    fn run(&mut self, operation: &Operation) -> Result<Answer, Rejection> {
-        if self.state.founded.is_none()
-            && !matches!(operation.as_command(), Some(Command::Found { .. } | Command::FoundSecure { .. }))
-        {
+    /// Operations other than a `Command` run even while the cluster is suspended, unless they call
+    /// `require_serving`.
+    fn run(&mut self, op: &Op) -> Result<Answer, Rejection> {
+        let is_bootstrap = matches!(op, Op::Command(Command::Found { .. } | Command::FoundSecure { .. }));
+        if self.state.founded.is_none() && !is_bootstrap {
             return Err(reject(RejectionCode::Founding, "the cluster has not been founded yet"));
         }
-        match operation {
-            Operation::Command(command) => self.run_command(command),
-            Operation::Extension(extension) => self.run_extension(extension),
-        }
-    }
-
-    /// Runs an extension, even while the cluster is suspended. An extension that must not run then calls `require_serving`.
-    fn run_extension(&mut self, extension: &Extension) -> Result<Answer, Rejection> {
-        match extension {
-            Extension::RecordMembers(command) => {
+        let done = |()| Answer::Done;
+        match op {
+            Op::Command(command) => self.run_command(command),
+            Op::RecordMembers(command) => {
                 self.record_members(command);
                 Ok(Answer::Done)
             }
-            Extension::Recovery(command) => self.recover(command).map(|()| Answer::Done),
-            Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
-            Extension::CoordinateStops(command) => self.coordinate_stops(command),
-            Extension::Settings(command) => self.change_settings(command),
-            Extension::Split(command) => self.run_split(command),
-            Extension::Integrity(command) => self.change_integrity(&command.0).map(|()| Answer::Done),
+            Op::Recovery(command) => self.recover(command).map(done),
+            Op::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(done),
+            Op::CoordinateStops(command) => self.coordinate_stops(command),
+            Op::Settings(command) => self.change_settings(command),
+            Op::Split(command) => self.run_split(command),
+            Op::Integrity(change) => self.change_integrity(change).map(done),
         }
     }
 
@@ -218,6 +219,7 @@ impl Tx<'_> {
             Command::SetDay(offset) => self.set_day(*offset).map(done),
             Command::FoundSecure { cluster_id, settings, first } => {
                 self.found(cluster_id, settings)?;
+                // A repeated bootstrap succeeds too, and must not bring back the first tokens.
                 if self.founded {
                     self.begin_security(first)?;
                     self.enforce(true);
@@ -232,9 +234,7 @@ impl Tx<'_> {
     /// Applies one of the leader's decisions.
     fn change(&mut self, change: &Change) -> Result<(), Rejection> {
         match change {
-            Change::Down { node, incarnation } => {
-                self.down(node, *incarnation, format!("the lease of {node} ran out"))
-            }
+            Change::Down { node, incarnation } => self.down(node, *incarnation, None),
             Change::Alive { node, incarnation } => self.alive(node, *incarnation),
             Change::Failover { shard, if_epoch, to } => self.failover(*shard, *if_epoch, to),
             Change::Assign { shard, if_epoch, primary, replicas } => {
@@ -261,6 +261,7 @@ fn bounded(count: usize, most: usize, what: &str) -> Result<(), Rejection> {
     ))
 }
 
+/// Creates a rejection of versions 1 to 7, whose text is frozen. A new rejection is a `Reason`.
 fn reject(code: RejectionCode, detail: impl Into<String>) -> Rejection {
     Rejection { code, detail: detail.into() }
 }

@@ -70,8 +70,8 @@ use std::fmt;
 
 pub use step::check_step;
 
-use super::applied::{Applied, Changed};
-use super::entry::Operation;
+use super::effects::{Effects, Modified};
+use super::entry::Op;
 use super::state::Metadata;
 
 /// A violated invariant.
@@ -122,35 +122,35 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
 pub(super) fn check_applied(
     before: &Metadata,
     after: &Metadata,
-    operation: &Operation,
-    applied: &Applied,
+    operation: &Op,
+    applied: &Effects,
 ) -> Vec<Violation> {
     let mut findings = Findings::default();
     step::check_heads(before, after, applied.changes.is_empty(), &mut findings);
     for change in &applied.changes {
         match change {
-            Changed::Shard(id) => {
+            Modified::Shard(id) => {
                 splits::check_change(before, after, *id, &mut findings);
                 let (Some(was), Some(now)) = (before.shard(*id), after.shard(*id)) else { continue };
                 shard::check_shard(after, now, &mut findings);
                 after.retiring_in(*id).for_each(|row| shard::check_retiring(after, row, &mut findings));
                 step::check_shard_step((before, was), (after, now), operation, &mut findings);
             }
-            Changed::Migration(id) => {
+            Modified::Migration(id) => {
                 let row = after.migration(*id).filter(|row| !row.phase.is_ended());
                 row.into_iter().for_each(|row| shard::check_migration(after, row, &mut findings));
             }
-            Changed::Node(id) => {
+            Modified::Node(id) => {
                 let (was, now) = (before.node(id), after.node(id));
                 was.zip(now)
                     .into_iter()
                     .for_each(|(was, now)| step::check_node_step(was, now, &mut findings));
             }
-            Changed::Founded
-            | Changed::NodeRemoved(_)
-            | Changed::Assignments(_)
-            | Changed::Policy
-            | Changed::Event(..) => {}
+            Modified::Founded
+            | Modified::NodeRemoved(_)
+            | Modified::Assignments(_)
+            | Modified::Policy
+            | Modified::Event(..) => {}
         }
     }
     findings.0

@@ -17,7 +17,6 @@
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::cow::CowMap;
 use super::state::Metadata;
 
 /// The first command version with checkpoints, and with primaries that yield.
@@ -40,39 +39,35 @@ pub struct RaiseCheckpoints {
     pub fenced: Vec<(NodeId, Incarnation)>,
 }
 
-/// The replicated checkpoints. Each is stored in the row of its shard or node.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Checkpoints {
-    pub(super) shards: CowMap<ShardId, Position>,
-    pub(super) stores: CowMap<NodeId, (String, Incarnation)>,
-    pub(super) fenced: CowMap<NodeId, Incarnation>,
-}
-
 impl Metadata {
     /// Returns the shard's checkpoint. If its `n` is 0, no write is known.
     pub fn checkpoint(&self, shard: ShardId) -> Position {
         // A restore discards the writes that the chosen primaries lack.
         let floor = Position { epoch: self.epoch_floor(), n: 0 };
-        self.checkpoints.shards.get(&shard).map_or(floor, |checkpoint| floor.max(*checkpoint))
+        self.tables.checkpoints.get(&shard).map_or(floor, |checkpoint| floor.max(*checkpoint))
     }
 
     /// Returns the highest incarnation that the node's current store is known to have persisted, or 0.
     pub fn stored_incarnation(&self, node: &NodeId) -> Incarnation {
         let is_present = |store_id: &String| self.node(node).is_some_and(|row| row.store_id == *store_id);
-        let stored = self.checkpoints.stores.get(node).filter(|(store_id, _)| is_present(store_id));
+        let stored = self.tables.stores.get(node).filter(|(store_id, _)| is_present(store_id));
         stored.map_or(Incarnation(0), |(_, incarnation)| *incarnation)
     }
 
     /// Returns whether the primaries of the node's current incarnation are fenced by their other copies. They may then be
     /// replaced at any time, without waiting for the node's lease.
     pub fn is_fenced_by_copies(&self, node: &NodeId) -> bool {
-        let declared = self.checkpoints.fenced.get(node);
+        let declared = self.tables.fenced.get(node);
         declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
     }
 
     /// Returns the state without its checkpoints, which can differ between states of the same revision.
     #[must_use]
     pub fn without_checkpoints(&self) -> Self {
-        Self { checkpoints: Checkpoints::default(), ..self.clone() }
+        let mut state = self.clone();
+        state.tables.checkpoints = self.tables.checkpoints.emptied();
+        state.tables.stores = self.tables.stores.emptied();
+        state.tables.fenced = self.tables.fenced.emptied();
+        state
     }
 }

@@ -24,30 +24,6 @@ use super::wall_clock::DayOffset;
 /// The command version that every build supports.
 pub const FIRST_VERSION: u32 = 1;
 
-/// The content of a log entry: a command, its actor and its idempotency key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Envelope {
-    /// The command version. A control node that does not support it stops instead of applying the command. The first command of a
-    /// higher version switches all later commands to its rules, so the leader proposes one only once all control nodes support it
-    /// (`server/upgrade.rs`).
-    pub version: u32,
-    /// `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
-    pub actor: String,
-    /// Idempotency-Key of the request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<RequestKey>,
-    /// The command to apply.
-    pub command: Command,
-}
-
-impl Envelope {
-    /// Wraps `command` with the lowest version that supports all of its fields.
-    pub fn new(actor: impl Into<String>, key: Option<RequestKey>, command: Command) -> Self {
-        Self { version: command.since(), actor: actor.into(), key, command }
-    }
-}
-
 /// An Idempotency-Key and the fingerprint of its request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,31 +1,31 @@
-//! The content of a Raft log entry: either a [`Command`], or a newer kind of command, called an [`Extension`].
+//! The content of a Raft log entry: one operation, with its sender and its idempotency key.
 //!
-//! An [`Envelope`] wraps a `Command` together with the request's sender and idempotency key. `Envelope` and `Command` are
-//! exhaustive types of a released public API, so adding a field or variant to them would break other programs. New commands
-//! therefore need a separate type.
+//! [`Op`] has a variant for each subject, and the subject's module defines its commands. Each command belongs
+//! to a *command version* (`since.rs`).
 //!
-//! Each command belongs to a *command version* (`since.rs`). [`Command`] has the commands of versions 1 to 4. The commands of
-//! version 5 and later are in [`Extension`], which has one variant for each group of related commands.
-//!
-//! An entry with a `Command` is encoded exactly as its `Envelope`. An entry with an `Extension` has the field `extension` in
-//! place of `command`.
+//! In JSON, the commands of versions 1 to 4 are in the field `command`, and all later ones in `extension`.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
+use super::apply::COMMAND_VERSION;
 use super::checkpoints::RaiseCheckpoints;
-use super::command::{Command, Envelope, RequestKey};
-use super::integrity::IntegrityCommand;
+use super::command::{Change, Command, RequestKey};
+use super::integrity::IntegrityChange;
 use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
 use super::runtime_settings::SettingsCommand;
 use super::splits::SplitCommand;
 use super::stops::CoordinateStops;
 
-/// The commands from version 5 on, by subject. Each subject has a `#[non_exhaustive]` enum in a module of its own.
+/// An operation on the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-#[non_exhaustive]
-pub enum Extension {
+#[allow(clippy::large_enum_variant, reason = "a box would add an allocation to each entry")]
+#[allow(private_interfaces, reason = "tools pass operations on, and needn't see inside a new one")]
+pub enum Op {
+    /// A command of versions 1 to 4. [`LogEntry`] encodes it.
+    #[serde(skip)]
+    Command(Command),
     /// Records the control nodes and their leader.
     RecordMembers(RecordMembers),
     /// What a restored cluster learns about the time after its backup.
@@ -39,92 +39,99 @@ pub enum Extension {
     /// Splits a shard.
     Split(SplitCommand),
     /// Records damaged data, or starts or ends a verification.
-    Integrity(IntegrityCommand),
+    Integrity(IntegrityChange),
 }
 
-/// The operation that an entry requests.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-#[allow(clippy::large_enum_variant, reason = "a box would add an allocation to each entry")]
-pub enum Operation {
-    /// A command of versions 1 to 4.
-    Command(Command),
-    /// A later command.
-    Extension(Extension),
-}
-
-impl Operation {
+impl Op {
     /// Returns the command, if it is one of versions 1 to 4.
     pub fn as_command(&self) -> Option<&Command> {
+        if let Self::Command(command) = self { Some(command) } else { None }
+    }
+
+    /// Returns the changes, if this is a batch of the leader's decisions.
+    pub fn changes(&self) -> Option<&[Change]> {
         match self {
-            Self::Command(command) => Some(command),
-            Self::Extension(_) => None,
+            Self::Command(Command::Coordinate { changes })
+            | Self::CoordinateStops(CoordinateStops { changes, .. }) => Some(changes),
+            _ => None,
         }
     }
 }
 
-impl From<Command> for Operation {
+impl From<Command> for Op {
     fn from(command: Command) -> Self {
         Self::Command(command)
     }
 }
 
-impl From<Extension> for Operation {
-    fn from(extension: Extension) -> Self {
-        Self::Extension(extension)
-    }
-}
-
-/// The content of a log entry: an [`Envelope`] that can also hold an [`Extension`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Fields")]
-#[non_exhaustive]
-pub struct Entry {
-    /// As [`Envelope::version`].
+/// The content of a log entry.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Decoded")]
+pub struct LogEntry {
+    /// The command version. A control node that does not support it stops instead of applying the entry. The
+    /// first entry of a higher version switches all later ones to its rules, so the leader proposes it only
+    /// once all control nodes support it (`server/upgrade.rs`).
     pub version: u32,
-    /// As [`Envelope::actor`].
+    /// `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
     pub actor: String,
-    /// As [`Envelope::key`].
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The Idempotency-Key of the request.
     pub key: Option<RequestKey>,
     /// The operation to apply.
-    #[serde(flatten)]
-    pub operation: Operation,
+    pub op: Op,
 }
 
-impl Entry {
-    /// Creates an entry with the lowest version that supports `operation`.
-    pub fn new(actor: impl Into<String>, key: Option<RequestKey>, operation: impl Into<Operation>) -> Self {
-        let operation = operation.into();
-        Self { version: operation.since(), actor: actor.into(), key, operation }
+impl LogEntry {
+    /// Creates an entry with the lowest version that supports `op`.
+    pub fn new(actor: impl Into<String>, key: Option<RequestKey>, op: impl Into<Op>) -> Self {
+        let op = op.into();
+        Self { version: op.since(), actor: actor.into(), key, op }
+    }
+
+    /// Creates an entry that puts this build's command version in force.
+    pub fn upgrading(actor: impl Into<String>, op: impl Into<Op>) -> Self {
+        Self { version: COMMAND_VERSION, ..Self::new(actor, None, op) }
     }
 }
 
-impl From<Envelope> for Entry {
-    fn from(Envelope { version, actor, key, command }: Envelope) -> Self {
-        Self { version, actor, key, operation: command.into() }
+impl Serialize for LogEntry {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { version, actor, key, op } = self;
+        let command = op.as_command();
+        let extension = Some(op).filter(|_| command.is_none());
+        Encoded { version: *version, actor, key: key.as_ref(), command, extension }.serialize(serializer)
     }
+}
+
+#[derive(Serialize)]
+struct Encoded<'a> {
+    version: u32,
+    actor: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a RequestKey>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<&'a Command>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    extension: Option<&'a Op>,
 }
 
 /// An entry as it is decoded. `flatten` would buffer the command, and ignore unknown fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fields {
+struct Decoded {
     version: u32,
     actor: String,
     key: Option<RequestKey>,
     command: Option<Command>,
-    extension: Option<Extension>,
+    extension: Option<Op>,
 }
 
-impl TryFrom<Fields> for Entry {
+impl TryFrom<Decoded> for LogEntry {
     type Error = &'static str;
 
-    fn try_from(Fields { version, actor, key, command, extension }: Fields) -> Result<Self, Self::Error> {
-        let operation = command.map(Operation::from).xor(extension.map(Operation::from));
-        let operation = operation.ok_or("an entry must have either `command` or `extension`")?;
-        Ok(Self { version, actor, key, operation })
+    fn try_from(Decoded { version, actor, key, command, extension }: Decoded) -> Result<Self, Self::Error> {
+        let op = command.map(Op::Command).xor(extension);
+        let op = op.ok_or("an entry must have either `command` or `extension`")?;
+        Ok(Self { version, actor, key, op })
     }
 }
 
@@ -133,20 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entry_with_a_command_is_encoded_as_its_envelope() {
-        for key in [None, Some(RequestKey { key: "k".to_owned(), fingerprint: "f".to_owned() })] {
-            let envelope = Envelope::new("client", key, Command::SetPaused { paused: true });
-            let (json, entry) = (serde_json::to_string(&envelope).unwrap(), Entry::from(envelope));
-            assert_eq!(serde_json::to_string(&entry).unwrap(), json);
-            assert_eq!(serde_json::from_str::<Entry>(&json).unwrap(), entry);
-        }
-    }
-
-    #[test]
     fn entry_without_an_operation_or_with_an_unknown_field_is_refused() {
-        let error = |json| serde_json::from_str::<Entry>(json).unwrap_err().to_string();
+        let error = |json| serde_json::from_str::<LogEntry>(json).unwrap_err().to_string();
         assert!(error(r#"{"version":5,"actor":"a"}"#).contains("either `command` or `extension`"));
         assert!(error(r#"{"version":5,"actor":"a","colour":1}"#).contains("unknown field `colour`"));
         assert!(error(r#"{"version":5,"actor":"a","extension":{"fly":1}}"#).contains("unknown variant"));
+        assert!(error(r#"{"version":5,"actor":"a","extension":{"command":1}}"#).contains("unknown variant"));
     }
 }

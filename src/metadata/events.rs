@@ -10,12 +10,13 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, RebalancePolicy};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use super::bounds::{MAX_EVENTS_PER_KIND, MAX_HISTORY};
 use super::cow::CowMap;
 use super::logged;
+use super::messages::Message;
 use super::node::NodeRow;
 
 /// The first command version in which events have field changes and addresses, and are retained per kind.
@@ -59,14 +60,45 @@ pub struct EventRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Edit(pub(crate) String, pub(crate) String, pub(crate) String);
 
-/// An event as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// An event with all that is stored about it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "EventFields<EventRow, Vec<Edit>, Message>")]
 pub(crate) struct StoredEvent {
-    #[serde(flatten)]
     pub(crate) row: EventRow,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) changes: Vec<Edit>,
+    /// If set, `row.detail` is this build's rendering of it, and is not stored.
+    pub(super) message: Option<Message>,
+}
+
+/// The encoding of an event, with owned or borrowed fields.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EventFields<R, C, M> {
+    #[serde(flatten)]
+    row: R,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<C>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<M>,
+}
+
+impl Serialize for StoredEvent {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { row, changes, message } = self;
+        let without_detail = message.as_ref().map(|_| EventRow { detail: String::new(), ..row.clone() });
+        let changes = Some(changes).filter(|changes| !changes.is_empty());
+        EventFields { row: without_detail.as_ref().unwrap_or(row), changes, message: message.as_ref() }
+            .serialize(serializer)
+    }
+}
+
+impl From<EventFields<EventRow, Vec<Edit>, Message>> for StoredEvent {
+    fn from(EventFields { mut row, changes, message }: EventFields<EventRow, Vec<Edit>, Message>) -> Self {
+        if let Some(message) = &message {
+            row.detail = message.render().1;
+        }
+        Self { row, changes: changes.unwrap_or_default(), message }
+    }
 }
 
 impl StoredEvent {

@@ -8,13 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Metadata;
 
-/// The first command version with [`IntegrityCommand`].
+/// The first command version with [`IntegrityChange`].
 pub(crate) const KNOWS_INTEGRITY: u32 = 8;
 
-/// A command about damaged data. Only the leader creates one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IntegrityCommand(pub(crate) IntegrityChange);
-
+/// The commands about damaged data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum IntegrityChange {
@@ -24,12 +21,6 @@ pub(crate) enum IntegrityChange {
     Finish { id: Revision, result: VerificationResult },
     /// Records the counters of a node's copies. Each rise becomes an event.
     Record { node: NodeId, incarnation: Incarnation, copies: Vec<DamageRecord> },
-}
-
-impl From<IntegrityChange> for super::Operation {
-    fn from(change: IntegrityChange) -> Self {
-        super::Extension::Integrity(IntegrityCommand(change)).into()
-    }
 }
 
 /// Counts damage and repairs.
@@ -122,7 +113,7 @@ impl VerificationRow {
     }
 }
 
-/// All state of this module. It is stored in the policy's row. Both lists are bounded, and oldest first.
+/// All state of this module. Both lists are bounded, and oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct IntegrityRow {
@@ -133,7 +124,7 @@ pub(super) struct IntegrityRow {
 
 impl Metadata {
     pub(crate) fn verifications(&self) -> &[VerificationRow] {
-        self.policy.integrity.as_ref().map_or(&[], |row| &row.verifications)
+        self.tables.integrity.row().map_or(&[], |row| &row.verifications)
     }
 
     pub(crate) fn running_verifications(&self) -> impl Iterator<Item = &VerificationRow> {
@@ -142,11 +133,11 @@ impl Metadata {
 
     /// Returns the copies that were damaged most recently, oldest first.
     pub(crate) fn recorded_damage(&self) -> &[DamageRow] {
-        self.policy.integrity.as_ref().map_or(&[], |row| &row.damage)
+        self.tables.integrity.row().map_or(&[], |row| &row.damage)
     }
 
     /// Returns all damage since the cluster was bootstrapped or restored.
     pub(crate) fn total_damage(&self) -> DamageCounts {
-        self.policy.integrity.as_ref().map(|row| row.total).unwrap_or_default()
+        self.tables.integrity.row().map(|row| row.total).unwrap_or_default()
     }
 }

@@ -96,7 +96,15 @@ pub(super) struct MemberEvent {
 impl Metadata {
     /// Returns `None` until the first record.
     pub(crate) fn members(&self) -> Option<&MembersRow> {
-        self.policy.members.as_deref()
+        self.tables.members.row().map(AsRef::as_ref)
+    }
+}
+
+impl RecordMembers {
+    /// Returns the command, unless it would record nothing new or the cluster's version doesn't support it.
+    pub(crate) fn due(state: &Metadata, seen: SeenMembers, requested: Vec<MemberChange>) -> Option<Self> {
+        let is_new = !requested.is_empty() || state.members().is_none_or(|row| row.seen != seen);
+        (is_new && state.command_version() >= RECORDS_MEMBERS).then_some(Self { seen, requested })
     }
 }
 
@@ -232,7 +240,7 @@ mod tests {
 
     use super::MemberChange::{Demote, Election, Promote, Remove};
     use super::*;
-    use crate::metadata::{Command, Entry, RowKey, Settings, apply_entry};
+    use crate::metadata::{Command, LogEntry, RowId, Settings, apply_log_entry};
 
     fn id(number: u64) -> NodeId {
         format!("n{number}").parse().unwrap()
@@ -268,7 +276,7 @@ mod tests {
     fn duplicate_entry_adds_one_event_and_record_is_stored() {
         let json = r#"{"version":5,"actor":"coordinator","extension":{"record_members":{"requested":[],
             "seen":{"term":2,"leader":"n1","members":[{"raft_id":7,"name":"n1","is_voter":true,"client_url":"http://a:1"}]}}}}"#;
-        let (entry, mut state): (Entry, _) = (serde_json::from_str(json).unwrap(), Metadata::new());
+        let (entry, mut state): (LogEntry, _) = (serde_json::from_str(json).unwrap(), Metadata::new());
         let settings = Settings {
             num_shards: 1,
             replication_factor: 1,
@@ -277,16 +285,16 @@ mod tests {
             heartbeat_interval_ms: 1_000,
         };
         let command = Command::Found { cluster_id: "c".to_owned(), settings };
-        apply_entry(&mut state, 1, 0, &Entry::new("coordinator", None, command));
-        assert!(apply_entry(&mut state, 2, 0, &entry).rows.contains(&RowKey::Policy));
-        apply_entry(&mut state, 3, 0, &entry);
+        apply_log_entry(&mut state, 1, 0, &LogEntry::new("coordinator", None, command));
+        assert!(apply_log_entry(&mut state, 2, 0, &entry).rows.contains(&RowId::Policy));
+        apply_log_entry(&mut state, 3, 0, &entry);
         let elections = state.events(Revision(0), usize::MAX).filter(|event| event.kind == "leader_elected");
         assert_eq!(
             (elections.count(), state.revision(), state.policy_revision()),
             (1, Revision(2), Revision(1))
         );
         let request = json.replace("[],", r#"[{"remove":"n1"},"election"],"#);
-        apply_entry(&mut state, 4, 0, &serde_json::from_str::<Entry>(&request).unwrap());
+        apply_log_entry(&mut state, 4, 0, &serde_json::from_str::<LogEntry>(&request).unwrap());
         assert_eq!(state.events(Revision(3), 1).next().unwrap().detail, "remove n1, transfer leadership");
         assert_eq!(Metadata::from_rows(state.to_rows()).unwrap().members(), Some(state.members().unwrap()));
     }

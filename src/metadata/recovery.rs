@@ -161,7 +161,7 @@ impl Metadata {
 
     /// Returns the shard's last acknowledged write according to the backup, if any.
     pub(crate) fn backup_checkpoint(&self, shard: ShardId) -> Option<Position> {
-        self.checkpoints.shards.get(&shard).copied().filter(|position| position.n > 0)
+        self.tables.checkpoints.get(&shard).copied().filter(|position| position.n > 0)
     }
 
     /// Whether it is news that `node` shared a shard after the backup. It may have registered already, with an empty disk.

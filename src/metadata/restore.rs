@@ -28,10 +28,10 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
-use super::runtime_settings::{LimitsRow, ReplicationRow, SettingsRow};
 use super::shard::ShardRow;
-use super::splits::SplitPolicy;
+use super::splits::SplitRow;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
+use super::tables::Tables;
 
 /// An upper bound for how far a cluster's counters advance after its backup.
 pub const RESTORE_STEP: u64 = 1 << 32;
@@ -105,27 +105,9 @@ impl Metadata {
         }
         state.security = self.security.restored(now);
         state.day = self.day.clone();
-        state.splits = self.splits.restored();
-        state.checkpoints.shards = self.checkpoints.shards.clone();
-        state.policy = Arc::new(PolicyRow {
-            revision: raise.revision(self.policy.revision),
-            integrity: None,
-            members: self.members().map(|row| Arc::new(row.restored())),
-            settings: self
-                .policy
-                .settings
-                .map(|row| SettingsRow { revision: raise.revision(row.revision), ..row }),
-            replication: self
-                .policy
-                .replication
-                .map(|row| ReplicationRow { revision: raise.revision(row.revision), ..row }),
-            splits: self
-                .policy
-                .splits
-                .map(|row| SplitPolicy { revision: raise.revision(row.revision), ..row }),
-            limits: self.policy.limits.map(|row| LimitsRow { revision: raise.revision(row.revision), ..row }),
-            ..self.policy.as_ref().clone()
-        });
+        let revision = raise.revision(self.policy.revision);
+        state.policy = Arc::new(PolicyRow { revision, ..self.policy.as_ref().clone() });
+        state.tables = restored_tables(&self.tables, raise);
         for row in self.nodes() {
             state.nodes.insert(row.id.clone(), Arc::new(restored_node(row, raise)));
         }
@@ -210,8 +192,23 @@ impl Metadata {
             detail,
             actor: "client".to_owned(),
         };
-        self.events.add(StoredEvent { row, changes: Vec::new() });
+        self.events.add(StoredEvent { row, changes: Vec::new(), message: None });
         self.trim_events();
+    }
+}
+
+/// Names every table, so that a new one does not compile until it has a rule for restores.
+fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
+    Tables {
+        settings: backup.settings.map(|row| row.restored(|revision| raise.revision(revision))),
+        members: backup.members.map(|row| Arc::new(row.restored())),
+        integrity: backup.integrity.emptied(),
+        last_shard: backup.last_shard.clone(),
+        splits: backup.splits.map(|row| Arc::new(SplitRow { active: None, ..SplitRow::clone(row) })),
+        checkpoints: backup.checkpoints.clone(),
+        // These name incarnations, which the restore raises.
+        stores: backup.stores.emptied(),
+        fenced: backup.fenced.emptied(),
     }
 }
 

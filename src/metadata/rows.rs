@@ -2,24 +2,21 @@
 //!
 //! A row's key is a prefix and an id. The row's value is a format tag of one byte, followed by JSON.
 //!
-//! In the table below, "version" means the command version. That version selects the rules for applying commands, and rises after
-//! all control nodes are upgraded. The "counters" are values for the whole state, such as its revision and the last migration id.
-//! "Log time" is the time in the timestamps of log entries. From version 5 on, a data node's row also records the last
-//! incarnation that the node is known to have persisted in its store. An incarnation is "fenced by copies" if its primaries may
-//! be replaced before its lease expires (`checkpoints.rs`).
+//! In the table below, "version" means the command version. That version selects the rules for applying
+//! commands, and rises after all control nodes are upgraded. The "counters" are values for the whole state,
+//! such as its revision and the last migration id. "Log time" is the time in the timestamps of log entries.
 //!
 //! | key | value |
 //! |---|---|
-//! | `head`, `founded`, `policy` | the counters, the bootstrap record, the rebalance policy and run-time settings |
+//! | `head`, `founded`, `policy` | the counters, the bootstrap record and the rebalance policy |
 //! | `restored` | the record of a restore, if any; from version 5 on, also what data nodes reported after the restore |
 //! | `command_version` | from version 2 on: the version in effect; from 3 on, older builds reject this row's format tag |
 //! | `day` | from version 3 on: the offsets between log time and wall-clock time |
 //! | `security` | from version 3 on: the id of the cluster's CA files (trust id), and whether access control is enforced |
 //! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
-//! | `n/` id | a data node; from version 5 on, `[node, [store id, incarnation]]` once a persisted incarnation is recorded |
-//! | | from version 6 on, a third element is the incarnation that is fenced by copies; the second may then be `null` |
-//! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
-//! | | from version 7 on, a third element has the shard's cuts and its split; the second may then be `null` |
+//! | `n/` id | a data node |
+//! | `s/` number (4 bytes) | a shard; one that was never assigned has no row |
+//! | table name, `/`, key | from version 8 on: a row of a table (`tables.rs`); before, see `rows/combined.rs` |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
 //! | `E/` number (8 bytes) | in local storage: the events of 64 revisions |
@@ -34,23 +31,25 @@
 //! storage is written constantly, and each command adds events. To reduce the number of rows, the local format groups several
 //! events in one row. Loading accepts both formats.
 
-mod key;
+pub(super) mod combined;
+mod id;
 mod load;
 
 use ruvector_cluster_protocol::ids::Revision;
 use serde::Serialize;
 
-pub use key::{RowKey, superseded};
+pub use id::RowId;
+pub(crate) use id::local_home;
 pub use load::RowsError;
 
-use super::checkpoints::Checkpoints;
 use super::command::FIRST_VERSION;
 use super::events::StoredEvent;
 use super::node::NodeRow;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
-use super::splits::Splits;
 use super::state::{Metadata, Remembered};
+use super::tables::Tables;
+use combined::{CombinedPolicy, SEPARATES_TABLES};
 
 /// The format tag for this build's JSON, stored as the first byte of each value.
 const FORMAT: u8 = 1;
@@ -66,31 +65,41 @@ const GUARDED_SINCE: u32 = 3;
 const PART_BYTES: usize = 32 * 1024;
 
 /// Key and value.
-type Row = (Vec<u8>, Vec<u8>);
+pub(super) type Row = (Vec<u8>, Vec<u8>);
 
-fn value(row: &impl Serialize) -> Vec<u8> {
+pub(super) fn value(row: &impl Serialize) -> Vec<u8> {
     let mut value = vec![FORMAT];
     serde_json::to_writer(&mut value, row).expect("rows are plain data with string keys");
     value
 }
 
-fn checkpointed(row: &impl Serialize, checkpoint: Option<&impl Serialize>) -> Vec<u8> {
-    checkpoint.map_or_else(|| value(row), |checkpoint| value(&(row, checkpoint)))
+/// Where the tables are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Inside the rows of the policy, the nodes and the shards (`rows/combined.rs`).
+    Combined,
+    /// In their own rows.
+    Separate,
 }
 
-fn shard_value(row: &ShardRow, checkpoint: Option<&impl Serialize>, splits: &Splits) -> Vec<u8> {
-    splits
-        .rows
-        .get(&row.id)
-        .map_or_else(|| checkpointed(row, checkpoint), |splits| value(&(row, checkpoint, splits)))
-}
+impl Layout {
+    pub(super) fn of_version(command_version: u32) -> Self {
+        if command_version >= SEPARATES_TABLES { Self::Separate } else { Self::Combined }
+    }
 
-fn node_value(row: &NodeRow, checkpoints: &Checkpoints) -> Vec<u8> {
-    let stored = checkpoints.stores.get(&row.id);
-    checkpoints
-        .fenced
-        .get(&row.id)
-        .map_or_else(|| checkpointed(row, stored), |fenced| value(&(row, stored, fenced)))
+    fn node_value(self, row: &NodeRow, tables: &Tables) -> Vec<u8> {
+        match self {
+            Self::Combined => combined::node_value(row, tables),
+            Self::Separate => value(row),
+        }
+    }
+
+    fn shard_value(self, row: &ShardRow, tables: &Tables) -> Vec<u8> {
+        match self {
+            Self::Combined => combined::shard_value(row, tables),
+            Self::Separate => value(row),
+        }
+    }
 }
 
 fn version_value(version: u32) -> Vec<u8> {
@@ -122,58 +131,76 @@ impl Metadata {
     pub fn to_rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + Send + use<> {
         let remembers = !mutants::is_on(mutants::Mutant::SnapshotWithoutRequests);
         let requests = self.remembered.owned().filter(move |_| remembers);
-        self.common_rows()
+        self.common_rows(self.layout())
             .chain(self.events.owned().map(|row| event(&row)))
             .chain(requests.flat_map(|(index, row)| request_in_parts(index, &row)))
     }
 
     /// Iterates over all rows in the format of local storage. Entries applied later are not visible.
-    pub fn to_stored_rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + Send + use<> {
+    pub(crate) fn local_rows(&self) -> impl Iterator<Item = Row> + Send + use<> {
+        self.local_rows_in(self.layout())
+    }
+
+    pub(super) fn local_rows_in(&self, layout: Layout) -> impl Iterator<Item = Row> + Send + use<> {
         let mut events = self.events.owned().peekable();
         let shared = std::iter::from_fn(move || {
             let first = events.next()?;
-            let number = key::number_of(first.row.revision);
+            let number = id::number_of(first.row.revision);
             let mut rows = vec![first];
-            while let Some(row) = events.next_if(|next| key::number_of(next.row.revision) == number) {
+            while let Some(row) = events.next_if(|next| id::number_of(next.row.revision) == number) {
                 rows.push(row);
             }
-            Some((RowKey::Events(number).bytes(), value(&rows)))
+            Some((RowId::Events(number).bytes(), value(&rows)))
         });
         let requests = self.remembered.owned();
-        let requests = requests.map(|(index, row)| (RowKey::Request(index).bytes(), value(&*row)));
-        self.common_rows().chain(shared).chain(requests)
+        let requests = requests.map(|(index, row)| (RowId::Request(index).bytes(), value(&*row)));
+        self.common_rows(layout).chain(shared).chain(requests)
     }
 
-    /// Returns the value that [`Metadata::to_stored_rows`] has for `key`. Returns `None` if there is none, or if the key belongs
+    /// Returns the value that [`Metadata::local_rows`] has for `key`. Returns `None` if there is none, or if the key belongs
     /// to the snapshot format.
-    pub fn stored_row(&self, key: &[u8]) -> Option<Vec<u8>> {
-        match RowKey::parse(key)? {
-            RowKey::Head => Some(value(&self.head)),
-            RowKey::Founded => self.founded().map(value),
-            RowKey::Restored => RestoredRow::of(self).as_ref().map(value),
-            RowKey::CommandVersion => {
+    pub(crate) fn local_row(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.local_row_in(self.layout(), RowId::parse(key)?)
+    }
+
+    pub(super) fn local_row_in(&self, layout: Layout, id: RowId) -> Option<Vec<u8>> {
+        match id {
+            RowId::Head => Some(value(&self.head)),
+            RowId::Founded => self.founded().map(value),
+            RowId::Restored => RestoredRow::of(self).as_ref().map(value),
+            RowId::CommandVersion => {
                 (self.command_version() > FIRST_VERSION).then(|| version_value(self.command_version))
             }
-            RowKey::Day => (!self.day.is_empty()).then(|| value(&*self.day)),
-            RowKey::Policy => self.founded().map(|_| value(&*self.policy)),
-            RowKey::Security => self.security.row.as_ref().map(value),
-            RowKey::Token(name) => self.security.tokens.get(&name).map(value),
-            RowKey::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
-            RowKey::Node(id) => self.node(&id).map(|row| node_value(row, &self.checkpoints)),
-            RowKey::Shard(id) => {
+            RowId::Day => (!self.day.is_empty()).then(|| value(&*self.day)),
+            RowId::Policy => self.founded().map(|_| match layout {
+                Layout::Combined => value(&CombinedPolicy::of(self)),
+                Layout::Separate => value(&*self.policy),
+            }),
+            RowId::Security => self.security.row.as_ref().map(value),
+            RowId::Token(name) => self.security.tokens.get(&name).map(value),
+            RowId::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
+            RowId::Node(id) => self.node(&id).map(|row| layout.node_value(row, &self.tables)),
+            RowId::Shard(id) => {
                 let row = self.shard(id).filter(|row| self.was_assigned(row))?;
-                Some(shard_value(row, self.checkpoints.shards.get(&id), &self.splits))
+                Some(layout.shard_value(row, &self.tables))
             }
-            RowKey::Retiring(shard, node) => self.retiring_row(shard, &node).map(value),
-            RowKey::Migration(id) => self.migration(id).map(value),
-            RowKey::Events(number) => {
-                let rows = self.events.from(key::first_of(number));
+            RowId::Retiring(shard, node) => self.retiring_row(shard, &node).map(value),
+            RowId::Migration(id) => self.migration(id).map(value),
+            RowId::Events(number) => {
+                let rows = self.events.from(id::first_of(number));
                 let rows: Vec<_> =
-                    rows.take_while(|event| key::number_of(event.row.revision) == number).collect();
+                    rows.take_while(|event| id::number_of(event.row.revision) == number).collect();
                 (!rows.is_empty()).then(|| value(&rows))
             }
-            RowKey::Request(index) => self.remembered.get(&index).map(|row| value(&**row)),
+            RowId::Request(index) => self.remembered.get(&index).map(|row| value(&**row)),
+            RowId::Table(name, key) => {
+                self.tables.named(name).filter(|_| layout == Layout::Separate)?.encode(&key)
+            }
         }
+    }
+
+    fn layout(&self) -> Layout {
+        Layout::of_version(self.command_version())
     }
 
     /// Returns whether the shard's row has changed since bootstrap.
@@ -182,42 +209,42 @@ impl Metadata {
     }
 
     /// Iterates over the rows that are the same in both formats.
-    fn common_rows(&self) -> impl Iterator<Item = Row> + Send + use<> {
+    fn common_rows(&self, layout: Layout) -> impl Iterator<Item = Row> + Send + use<> {
         let once = [
-            RowKey::Head,
-            RowKey::Founded,
-            RowKey::Restored,
-            RowKey::CommandVersion,
-            RowKey::Day,
-            RowKey::Policy,
-            RowKey::Security,
+            RowId::Head,
+            RowId::Founded,
+            RowId::Restored,
+            RowId::CommandVersion,
+            RowId::Day,
+            RowId::Policy,
+            RowId::Security,
         ]
         .into_iter();
-        let once = once.map(|key| key.bytes()).filter_map(|key| self.stored_row(&key).map(|row| (key, row)));
+        let once = once.filter_map(|id| Some((id.bytes(), self.local_row_in(layout, id)?)));
         let once: Vec<Row> = once.collect();
         let never_assigned = self.founded().map(|founded| founded.revision);
         let shards = self.shards.owned().filter(move |(_, entry)| Some(entry.row.revision) != never_assigned);
-        let (checkpoints, positions) = (self.checkpoints.clone(), self.checkpoints.shards.clone());
+        let tables = self.tables.clone();
         let nodes = self
             .nodes
             .owned()
-            .map(move |(id, row)| (RowKey::Node(id).bytes(), node_value(&row, &checkpoints)));
-        let splits = self.splits.clone();
-        let shards = shards.map(move |(id, entry)| {
-            (RowKey::Shard(id).bytes(), shard_value(&entry.row, positions.get(&id), &splits))
-        });
+            .map(move |(id, row)| (RowId::Node(id).bytes(), layout.node_value(&row, &tables)));
+        let tables = self.tables.clone();
+        let shards = shards
+            .map(move |(id, entry)| (RowId::Shard(id).bytes(), layout.shard_value(&entry.row, &tables)));
+        let tables = self.tables.all().filter(|_| layout == Layout::Separate);
+        let tables: Vec<_> = tables.map(|table| table.encode_all()).collect();
         once.into_iter()
-            .chain(self.security.tokens.owned().map(|(name, row)| (RowKey::Token(name).bytes(), value(&row))))
-            .chain(
-                self.security.keys.owned().map(|row| (RowKey::NodeKey(row.0.clone()).bytes(), value(&row))),
-            )
+            .chain(self.security.tokens.owned().map(|(name, row)| (RowId::Token(name).bytes(), value(&row))))
+            .chain(self.security.keys.owned().map(|row| (RowId::NodeKey(row.0.clone()).bytes(), value(&row))))
             .chain(nodes)
             .chain(shards)
             .chain(
                 self.retiring
                     .owned()
-                    .map(|((shard, node), row)| (RowKey::Retiring(shard, node).bytes(), value(&*row))),
+                    .map(|((shard, node), row)| (RowId::Retiring(shard, node).bytes(), value(&*row))),
             )
-            .chain(self.migrations.owned().map(|(id, row)| (RowKey::Migration(id).bytes(), value(&*row))))
+            .chain(self.migrations.owned().map(|(id, row)| (RowId::Migration(id).bytes(), value(&*row))))
+            .chain(tables.into_iter().flatten())
     }
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node::{NodeRow, Verdict};
 use super::settings::Settings;
+use super::splits::SplitPolicy;
 use super::state::Metadata;
 
 /// The first command version with run-time settings.
@@ -62,6 +63,32 @@ pub enum SettingsCommand {
     },
 }
 
+/// The stored settings. A part is `None` until it is first set, and has the revision of its last change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RuntimeSettingsRow {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) quorum: Option<QuorumRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replication: Option<ReplicationRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) splits: Option<SplitPolicy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) limits: Option<LimitsRow>,
+}
+
+impl RuntimeSettingsRow {
+    /// Returns the row for a restored cluster, whose revisions `raise` converts.
+    pub(super) fn restored(&self, raise: impl Fn(Revision) -> Revision) -> Self {
+        Self {
+            quorum: self.quorum.map(|row| QuorumRow { revision: raise(row.revision), ..row }),
+            replication: self.replication.map(|row| ReplicationRow { revision: raise(row.revision), ..row }),
+            splits: self.splits.map(|row| SplitPolicy { revision: raise(row.revision), ..row }),
+            limits: self.limits.map(|row| LimitsRow { revision: raise(row.revision), ..row }),
+        }
+    }
+}
+
 /// A replication factor that replaces the one from bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -82,7 +109,7 @@ pub(super) struct LimitsRow {
 /// The stored value of `without_quorum`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SettingsRow {
+pub(super) struct QuorumRow {
     pub(super) without_quorum: WithoutQuorum,
     /// The log time at which `without_quorum` changed from `serve` to its current value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,37 +118,40 @@ pub(super) struct SettingsRow {
 }
 
 impl Metadata {
+    pub(super) fn runtime_settings(&self) -> RuntimeSettingsRow {
+        self.tables.settings.row().copied().unwrap_or_default()
+    }
+
     /// Returns what data nodes that are fenced by copies do once their lease has expired.
     pub fn without_quorum(&self) -> WithoutQuorum {
-        self.policy.settings.map(|row| row.without_quorum).unwrap_or_default()
+        self.runtime_settings().quorum.map(|row| row.without_quorum).unwrap_or_default()
     }
 
     /// Returns the revision at which the run-time settings last changed.
     pub fn settings_revision(&self) -> Revision {
         let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
-        self.policy
-            .settings
-            .map(|row| row.revision)
-            .max(self.replication_changed_at())
-            .max(self.policy.splits.map(|row| row.revision))
-            .max(self.policy.limits.map(|row| row.revision))
+        let RuntimeSettingsRow { quorum, replication, splits, limits } = self.runtime_settings();
+        (quorum.map(|row| row.revision))
+            .max(replication.map(|row| row.revision))
+            .max(splits.map(|row| row.revision))
+            .max(limits.map(|row| row.revision))
             .unwrap_or(bootstrap)
     }
 
     /// Returns how many in-sync copies a shard needs to accept writes.
     pub(crate) fn min_in_sync(&self) -> u32 {
-        self.policy.limits.map_or(1, |row| row.min_in_sync)
+        self.runtime_settings().limits.map_or(1, |row| row.min_in_sync)
     }
 
     /// Returns the fraction of its memory at which a data node takes no new copies.
     pub(crate) fn memory_watermark(&self) -> Thousandths {
-        self.policy.limits.map_or(DEFAULT_MEMORY_WATERMARK, |row| row.memory_watermark)
+        self.runtime_settings().limits.map_or(DEFAULT_MEMORY_WATERMARK, |row| row.memory_watermark)
     }
 
     /// Returns the replication factor as the API reports it, or 0 before bootstrap.
     pub(crate) fn replication_setting(&self) -> u32 {
         let at_bootstrap = || self.founded().map_or(0, |founded| founded.settings.replication_factor);
-        self.policy.replication.map_or_else(at_bootstrap, |row| row.factor)
+        self.runtime_settings().replication.map_or_else(at_bootstrap, |row| row.factor)
     }
 
     /// Returns the bootstrap settings, with the current replication factor.
@@ -131,12 +161,12 @@ impl Metadata {
 
     /// Returns the revision at which the replication factor last changed, if it ever did.
     pub(crate) fn replication_changed_at(&self) -> Option<Revision> {
-        self.policy.replication.map(|row| row.revision)
+        self.runtime_settings().replication.map(|row| row.revision)
     }
 
     /// Returns whether `without_quorum` was set, by an operator or as the default of a new cluster.
     pub(crate) fn is_without_quorum_set(&self) -> bool {
-        self.policy.settings.is_some()
+        self.runtime_settings().quorum.is_some()
     }
 
     /// Returns whether the node's current incarnation keeps serving if it is cut off from the control cluster.
@@ -157,6 +187,6 @@ impl Metadata {
     }
 
     fn serve_ended_ms(&self) -> Option<u64> {
-        self.policy.settings?.serve_ended_ms
+        self.runtime_settings().quorum?.serve_ended_ms
     }
 }

@@ -5,14 +5,14 @@
 //! entry carries N, so a control node that doesn't support N stops instead of applying the entry.
 //!
 //! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a
-//! new variant to a new field: other programs construct the existing variants, and a new field would break their code.
+//! new variant to a new field: other programs construct the released variants, and a new field would break their code.
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::command::{
-    Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
+    Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
-use super::entry::{Extension, Operation};
-use super::integrity::{IntegrityChange, IntegrityCommand, KNOWS_INTEGRITY};
+use super::entry::Op;
+use super::integrity::{IntegrityChange, KNOWS_INTEGRITY};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
@@ -21,27 +21,11 @@ use super::splits::{KNOWS_SPLITS, SplitCommand};
 use super::stops::{CoordinateStops, RECORDS_STOPS};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
-impl Envelope {
-    /// Returns whether the declared version supports the whole command. No build writes an entry for which this is false.
-    pub fn is_of_its_version(&self) -> bool {
-        self.version >= self.command.since()
-    }
-}
-
-impl Operation {
+impl Op {
     /// Returns the first version that supports the whole operation.
     pub fn since(&self) -> u32 {
         match self {
             Self::Command(command) => command.since(),
-            Self::Extension(extension) => extension.since(),
-        }
-    }
-}
-
-impl Extension {
-    /// Returns the first version that supports the whole extension.
-    pub fn since(&self) -> u32 {
-        match self {
             Self::RecordMembers(_) => RECORDS_MEMBERS,
             Self::Recovery(_) => KNOWS_RECOVERY,
             Self::RaiseCheckpoints(RaiseCheckpoints { shards: _, stores: _, fenced }) => {
@@ -69,11 +53,11 @@ impl Extension {
                 | SplitCommand::Cancel { shard: _, into: _, reason: _ }
                 | SplitCommand::Restore(_),
             ) => KNOWS_SPLITS,
-            Self::Integrity(IntegrityCommand(
+            Self::Integrity(
                 IntegrityChange::Verify { shard: _ }
                 | IntegrityChange::Finish { id: _, result: _ }
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
-            )) => KNOWS_INTEGRITY,
+            ) => KNOWS_INTEGRITY,
         }
     }
 }

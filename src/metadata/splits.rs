@@ -3,15 +3,12 @@
 //! A split is `queued`, then `dividing`, and ends with the *cut*: one command that makes two shards of one, with the same copies
 //! and a higher epoch. A cut is safe at any time. The phases only make it quick, by letting the data nodes prepare it.
 
-use std::sync::Arc;
-
 use ruvector_cluster_protocol::hashing::{Cut, Cuts, follow_cuts};
 use ruvector_cluster_protocol::ids::{Epoch, Revision, ShardId};
 use ruvector_cluster_protocol::wire::SplitPhase;
 use serde::{Deserialize, Serialize};
 
 use super::Metadata;
-use super::cow::CowMap;
 
 /// The first command version with splits.
 pub(crate) const KNOWS_SPLITS: u32 = 7;
@@ -88,7 +85,7 @@ pub struct ActiveSplit {
     pub is_automatic: bool,
 }
 
-/// A shard's splits. It is stored with the shard's row.
+/// A shard's splits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SplitRow {
@@ -96,33 +93,6 @@ pub(super) struct SplitRow {
     /// The log time at which the last split ended.
     pub(super) ended_ms: Option<u64>,
     pub(super) active: Option<ActiveSplit>,
-}
-
-/// The rows of the shards that have ever had a split.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Splits {
-    pub(super) rows: CowMap<ShardId, Arc<SplitRow>>,
-    /// Derived: the shards with a split in progress.
-    active: CowMap<ShardId, ()>,
-}
-
-impl Splits {
-    pub(super) fn put(&mut self, shard: ShardId, row: SplitRow) {
-        match row.active {
-            Some(_) => self.active.insert(shard, ()),
-            None => self.active.remove(&shard),
-        };
-        self.rows.insert(shard, Arc::new(row));
-    }
-
-    /// Returns the rows for a restored cluster, which drops the splits in progress.
-    pub(super) fn restored(&self) -> Self {
-        let mut restored = Self::default();
-        for (shard, row) in self.rows.iter() {
-            restored.put(*shard, SplitRow { active: None, ..SplitRow::clone(row) });
-        }
-        restored
-    }
 }
 
 /// When the leader splits shards by itself.
@@ -151,22 +121,22 @@ pub struct SplitPolicyChange {
 impl Metadata {
     /// Returns the cuts that lead to `shard`.
     pub fn cuts_of(&self, shard: ShardId) -> Cuts {
-        self.splits.rows.get(&shard).map(|row| row.cuts.clone()).unwrap_or_default()
+        self.tables.splits.get(&shard).map(|row| row.cuts.clone()).unwrap_or_default()
     }
 
     /// Returns the shard's split in progress.
     pub fn split_of(&self, shard: ShardId) -> Option<&ActiveSplit> {
-        self.splits.rows.get(&shard)?.active.as_ref()
+        self.tables.splits.get(&shard)?.active.as_ref()
     }
 
     /// Iterates over the splits in progress, in order of their shards.
     pub fn active_splits(&self) -> impl Iterator<Item = (ShardId, &ActiveSplit)> {
-        self.splits.active.iter().filter_map(|(shard, ())| Some((*shard, self.split_of(*shard)?)))
+        self.splitting.iter().filter_map(|(shard, ())| Some((*shard, self.split_of(*shard)?)))
     }
 
     /// Returns the shard of `key`, or `None` before bootstrap.
     pub fn shard_of_key(&self, key: &str) -> Option<ShardId> {
-        let split_off = |shard, depth: usize| Some(self.splits.rows.get(&shard)?.cuts.get(depth)?.into);
+        let split_off = |shard, depth: usize| Some(self.tables.splits.get(&shard)?.cuts.get(depth)?.into);
         Some(follow_cuts(key, self.founded()?.settings.num_shards, split_off))
     }
 
@@ -182,12 +152,12 @@ impl Metadata {
 
     /// Whether a split was ever queued. From then on, the cluster rejects data nodes that can't split.
     pub(crate) fn requires_splits(&self) -> bool {
-        self.policy.last_shard.is_some()
+        self.tables.last_shard.row().is_some()
     }
 
     /// Returns a number above the ids of all shards and splits.
     pub(crate) fn shard_id_bound(&self) -> u32 {
-        self.policy.last_shard.map_or(self.num_shards(), |last| last.0.saturating_add(1))
+        self.tables.last_shard.row().map_or(self.num_shards(), |last| last.0.saturating_add(1))
     }
 
     /// Whether an earlier generation may have given out `id`.
@@ -204,12 +174,12 @@ impl Metadata {
 
     /// Returns the log time before which the leader does not split `shard` by itself.
     pub(crate) fn next_automatic_split_ms(&self, shard: ShardId) -> u64 {
-        let ended_ms = self.splits.rows.get(&shard).and_then(|row| row.ended_ms);
+        let ended_ms = self.tables.splits.get(&shard).and_then(|row| row.ended_ms);
         ended_ms.map_or(0, |ms| self.timeout_start_ms(ms).saturating_add(self.split_policy().interval_ms))
     }
 
     pub(crate) fn split_policy(&self) -> SplitPolicy {
-        self.policy.splits.unwrap_or(SplitPolicy {
+        self.runtime_settings().splits.unwrap_or(SplitPolicy {
             bytes: None,
             hot: false,
             interval_ms: DEFAULT_INTERVAL_MS,

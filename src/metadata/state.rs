@@ -6,21 +6,17 @@ use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Re
 use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
-use super::checkpoints::Checkpoints;
 use super::cow::CowMap;
 use super::events::Events;
-use super::integrity::IntegrityRow;
 use super::logged;
-use super::members::MembersRow;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
 use super::recovery::Recovery;
-use super::runtime_settings::{LimitsRow, ReplicationRow, SettingsRow};
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
-use super::splits::{SplitPolicy, Splits};
+use super::tables::Tables;
 use super::wall_clock::DayOffset;
 
 /// The replicated state. Cloning copies a few pointers, so readers hold clones while apply continues.
@@ -43,13 +39,14 @@ pub struct Metadata {
     pub(super) migrations: CowMap<MigrationId, Arc<MigrationRow>>,
     pub(super) remembered: CowMap<Revision, Arc<Remembered>>,
     pub(super) events: Events,
-    pub(super) checkpoints: Checkpoints,
-    pub(super) splits: Splits,
+    pub(super) tables: Tables,
     // Derived from the above.
     /// An upper bound for the last revision that can affect the leader's decisions.
     pub(super) decisive_revision: Revision,
     pub(super) counts: ShardCounts,
     pub(super) active: CowMap<MigrationId, ()>,
+    /// The shards with a split in progress.
+    pub(super) splitting: CowMap<ShardId, ()>,
     pub(super) ended: CowMap<(Revision, MigrationId), ()>,
     pub(super) keys: CowMap<Arc<str>, Revision>,
     pub(super) holdings: CowMap<NodeId, Arc<Holdings>>,
@@ -101,32 +98,11 @@ pub(super) struct Head {
 }
 
 /// The policy's row.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct PolicyRow {
     #[serde(with = "logged::Policy")]
     pub(super) policy: RebalancePolicy,
     pub(super) paused: bool,
-    /// From command version 5 on. It is no part of the policy, and shares its row because `RowKey` can't grow.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) members: Option<Arc<MembersRow>>,
-    /// From command version 8 on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) integrity: Option<Arc<IntegrityRow>>,
-    /// From command version 6 on. Shares the row for the same reason.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) settings: Option<SettingsRow>,
-    /// From command version 7 on, like the next two fields.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) replication: Option<ReplicationRow>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) splits: Option<SplitPolicy>,
-    /// The highest id that a split has used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) last_shard: Option<ShardId>,
-    /// From command version 8 on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) limits: Option<LimitsRow>,
     pub(super) revision: Revision,
 }
 

@@ -58,12 +58,13 @@ impl Metadata {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::{COMMAND_VERSION, Command, Envelope, Settings, apply};
+    use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Settings, apply_log_entry};
 
     fn after(state: &Metadata, time_ms: u64, command: Command) -> Metadata {
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
         let mut next = state.clone();
-        apply(&mut next, state.revision().0 + 1, time_ms, &envelope).outcome.result.unwrap();
+        apply_log_entry(&mut next, state.revision().0 + 1, time_ms, &entry).outcome.result.unwrap();
         next
     }
 

@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Change, Command};
+use super::entry::Op;
 use super::state::Metadata;
 
 /// The first command version that distinguishes a graceful stop from an expired lease.
@@ -15,30 +16,31 @@ pub(super) const RECORDS_STOPS: u32 = 8;
 /// differ. It carries the whole batch, so that the failovers need no second commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct CoordinateStops {
-    pub(super) changes: Vec<Change>,
+pub(crate) struct CoordinateStops {
+    pub(crate) changes: Vec<Change>,
     pub(super) stopped: BTreeSet<NodeId>,
 }
 
 impl CoordinateStops {
-    /// Returns the replacement for `command`, if it needs one and the cluster's version supports that.
-    pub(crate) fn replacing<'a>(
-        command: &Command,
+    /// Returns the operation for a batch of changes. It is a plain `Coordinate`, unless the batch declares a
+    /// node in `stopped` down and the cluster's version can record that cause.
+    pub(crate) fn batch<'a>(
+        changes: Vec<Change>,
         state: &Metadata,
         stopped: impl Iterator<Item = (&'a NodeId, Incarnation)>,
-    ) -> Option<Self> {
-        let Command::Coordinate { changes } = command else { return None };
+    ) -> Op {
+        // Checked first, since `stopped` visits every node.
         let has_verdict = changes.iter().any(|change| matches!(change, Change::Down { .. }));
-        if !has_verdict || state.command_version() < RECORDS_STOPS {
-            return None;
-        }
-        let stopped: BTreeSet<NodeId> = stopped
-            .filter(|&(node, incarnation)| {
+        if has_verdict && state.command_version() >= RECORDS_STOPS {
+            let is_declared = |&(node, incarnation): &(&NodeId, Incarnation)| {
                 changes.contains(&Change::Down { node: node.clone(), incarnation })
-            })
-            .map(|(node, _)| node.clone())
-            .collect();
-        (!stopped.is_empty()).then(|| Self { changes: changes.clone(), stopped })
+            };
+            let stopped: BTreeSet<NodeId> =
+                stopped.filter(is_declared).map(|(node, _)| node.clone()).collect();
+            if !stopped.is_empty() {
+                return Op::CoordinateStops(Self { changes, stopped });
+            }
+        }
+        Command::Coordinate { changes }.into()
     }
 }

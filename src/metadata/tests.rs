@@ -2,10 +2,12 @@
 
 mod batched_reports;
 mod bounds;
-mod frozen;
+pub(super) mod frozen;
 mod golden;
 mod integrity;
+mod layouts;
 mod limits;
+mod messages;
 mod properties;
 mod recovery;
 mod replication_factor;

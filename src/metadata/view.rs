@@ -163,7 +163,10 @@ pub fn event_in(state: &Metadata, row: &EventRow) -> Event {
 }
 
 /// Like `event_in`, with the actor's address and the field changes. Appends the changes to `detail` unless it already has them.
-pub(crate) fn event_details(state: &Metadata, StoredEvent { row, changes }: &StoredEvent) -> EventDetails {
+pub(crate) fn event_details(
+    state: &Metadata,
+    StoredEvent { row, changes, .. }: &StoredEvent,
+) -> EventDetails {
     let mut details = EventDetails::from(event_in(state, row));
     details.address = row.actor.split_once(ACTOR_FROM).map(|(_, address)| address.to_owned());
     details.changes =

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::wire::Lineage;
 use ruvector_cluster_raft::Node;
 use ruvector_cluster_security::SecurityError;
 use ruvector_cluster_storage::disk::OpenMode;
@@ -24,11 +23,7 @@ use ruvector_cluster_storage::{Disk, OpenError, Storage};
 use tokio::sync::watch;
 
 use super::Security;
-use crate::metadata::{
-    Command, Entry, Extension, FirstTokens, KNOWS_SECURITY, Metadata, Operation, RecoveryCommand,
-    SecurityChange,
-};
-use crate::proposer;
+use crate::metadata::Metadata;
 
 const FILE: &str = "security-enforced";
 /// The polling interval for the state. A stream ends within this time after its token is revoked.
@@ -97,8 +92,7 @@ pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(),
     Ok(())
 }
 
-/// Returns the task that keeps the roster and marker in sync with the state, and commits what the security directory adds. The
-/// task never ends.
+/// Returns the task that keeps the roster and marker in sync with the state. The task never ends.
 pub(crate) fn begin(
     security: Arc<Security>,
     mut marker: Marker,
@@ -136,7 +130,6 @@ pub(crate) fn begin(
             {
                 tracing::error!("{fault}");
             }
-            propose_due(&security, &node, &published()).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -146,39 +139,4 @@ pub(crate) fn begin(
 /// begun after its backup.
 fn must_enforce(state: &Metadata) -> bool {
     state.security().is_enforced() || state.awaits_security()
-}
-
-/// Returns the directory's initial tokens. Omits the admin token if the directory predates a restore, since it may have been
-/// revoked.
-fn first_tokens(security: &Security, state: &Metadata) -> FirstTokens {
-    let made_ms = security.dir().authority.made_ms();
-    let restored_ms = state.founded().map_or(0, |founded| Lineage::of(&founded.cluster_id).start / 1_000);
-    let first = security.first_tokens();
-    if made_ms < restored_ms { first.without_commanding() } else { first }
-}
-
-/// Returns the change that brings the state up to date with the leader's security directory, if any.
-fn due_change(security: &Security, state: &Metadata) -> Option<SecurityChange> {
-    let (authority, committed) = (&security.dir().authority, state.security());
-    if committed.trust() != Some(authority.trust()) {
-        let is_due = !committed.is_enforced() && state.command_version() >= KNOWS_SECURITY;
-        return is_due.then(|| SecurityChange::Begin(first_tokens(security, state)));
-    }
-    let stage = authority.stage();
-    (stage.finished && stage.generation > committed.oldest_ca())
-        .then_some(SecurityChange::RetireBefore(stage.generation))
-}
-
-async fn propose_due(security: &Security, node: &Node, state: &Metadata) {
-    let Some(leadership) = node.leadership().borrow().mine else { return };
-    let operation: Operation = if state.awaits_security() {
-        Extension::Recovery(RecoveryCommand::Secure(security.first_tokens())).into()
-    } else {
-        let Some(change) = due_change(security, state) else { return };
-        Command::Secure { change }.into()
-    };
-    let entry = Entry::new(format!("control:{}", node.name()), None, operation);
-    if let Err(error) = proposer::propose_entry(node, Some(leadership), &entry).await {
-        tracing::debug!(%error, "cannot commit the changes from the security directory; retrying");
-    }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::upgrade::{Blocker, upgrade};
-use crate::metadata::{Command, Envelope, FirstTokens, Metadata, Settings};
+use crate::metadata::{Command, FirstTokens, LogEntry, Metadata, Settings};
 use crate::proposer;
 
 /// The retry interval while neither the state nor the leadership changes.
@@ -79,7 +79,8 @@ async fn attempt(
         Ok(proposed) => proposed,
         Err(Blocker::Unresponsive(_)) if Instant::now() < deadline => return,
         Err(Blocker::Unresponsive(_) | Blocker::Older(_)) => {
-            proposer::propose_fenced(node, leadership, &Envelope::new("coordinator", None, command)).await
+            proposer::propose_log_entry(node, Some(leadership), &LogEntry::new("coordinator", None, command))
+                .await
         }
     };
     match proposed.map(|outcome| outcome.result) {

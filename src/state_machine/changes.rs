@@ -20,7 +20,7 @@ use ruvector_cluster_protocol::ids::Revision;
 use smallvec::SmallVec;
 
 use crate::metadata::view::Noted;
-use crate::metadata::{Changed, Metadata, NodeRow};
+use crate::metadata::{Metadata, Modified, NodeRow};
 
 /// Lower bound for the capacity, in changes.
 const MIN_RETAINED: usize = 100_000;
@@ -78,21 +78,21 @@ impl Logged {
 }
 
 /// Estimates the memory that retaining `changed` pins, including its JSON.
-fn bytes_of(state: &Metadata, changed: &Changed) -> usize {
+fn bytes_of(state: &Metadata, changed: &Modified) -> usize {
     let texts = match changed {
-        Changed::Node(id) => state.node(id).map_or(0, |row| node_bytes(state, row)),
-        Changed::Shard(id) => state.shard(*id).map_or(0, |row| {
+        Modified::Node(id) => state.node(id).map_or(0, |row| node_bytes(state, row)),
+        Modified::Shard(id) => state.shard(*id).map_or(0, |row| {
             let names = row.copies().chain(&row.in_sync).map(|name| text_bytes(name.as_str()));
             names.sum()
         }),
-        Changed::Migration(id) => state
+        Modified::Migration(id) => state
             .migration(*id)
             .map_or(0, |row| text_bytes(&row.reason) + row.error.as_deref().map_or(0, text_bytes)),
-        Changed::NodeRemoved(_)
-        | Changed::Policy
-        | Changed::Founded
-        | Changed::Assignments(_)
-        | Changed::Event(..) => 0,
+        Modified::NodeRemoved(_)
+        | Modified::Policy
+        | Modified::Founded
+        | Modified::Assignments(_)
+        | Modified::Event(..) => 0,
     };
     ROW_BYTES + texts
 }
@@ -153,15 +153,15 @@ impl ChangeLog {
     }
 
     /// Records an entry's changes. `state` is the state after that entry.
-    pub(super) fn note(&self, state: &Metadata, changed: &[Changed]) {
+    pub(super) fn note(&self, state: &Metadata, changed: &[Modified]) {
         // No type of change carries the replication factor, or the shard statuses that follow from it. So watchers read the map again.
-        if changed.contains(&Changed::Founded) || state.replication_changed_at() == Some(state.revision()) {
+        if changed.contains(&Modified::Founded) || state.replication_changed_at() == Some(state.revision()) {
             self.forget_before(state);
             return;
         }
         let mut bytes = 0_usize;
         let captured = changed.iter().filter_map(|change| {
-            let noted = Noted::of(state, change)?;
+            let noted = Noted::capture(state, change)?;
             bytes = bytes.saturating_add(bytes_of(state, change));
             Some(noted)
         });

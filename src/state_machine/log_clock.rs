@@ -115,6 +115,10 @@ impl LogClock {
         self.course.lock().unwrap_or_else(PoisonError::into_inner).has_caught_up = true;
     }
 
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.course.lock().unwrap_or_else(PoisonError::into_inner).has_caught_up
+    }
+
     /// Returns the wall-clock offset that the leader should commit, if the stored one is wrong. Also advances log time by the
     /// duration of an outage of all control nodes.
     pub fn judge(&self) -> Option<DayOffset> {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 
 use super::*;
-use crate::metadata::{Command, DayOffset, Envelope, Outcome, Register, Settings};
+use crate::metadata::{Command, DayOffset, LogEntry, Outcome, Register, Settings};
 
 fn settings() -> Settings {
     Settings {
@@ -17,7 +17,7 @@ fn settings() -> Settings {
 
 fn encoded(command: Command) -> Bytes {
     let actor = "client".to_owned();
-    encode(&Envelope { version: COMMAND_VERSION, actor, key: None, command }).unwrap()
+    encode(&LogEntry { version: COMMAND_VERSION, actor, key: None, op: command.into() }).unwrap()
 }
 
 fn register(node: &str) -> Bytes {
@@ -113,7 +113,8 @@ fn history_before_a_restore_is_compacted() {
 fn an_entry_of_a_newer_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetPaused { paused: true };
-    let newer = Envelope { version: COMMAND_VERSION + 1, actor: "client".into(), key: None, command };
+    let newer =
+        LogEntry { version: COMMAND_VERSION + 1, actor: "client".into(), key: None, op: command.into() };
     state_machine.apply(2, 20, &encode(&newer).unwrap(), true);
 }
 
@@ -150,8 +151,8 @@ fn an_unknown_field_stops_the_process() {
 fn entry_with_too_low_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetDay(DayOffset { from_ms: 1, ahead_ms: 1, uncounted: false });
-    assert_eq!(Envelope::new("client", None, command.clone()).version, 3);
-    let entry = Envelope { version: 1, actor: "client".into(), key: None, command };
+    assert_eq!(LogEntry::new("client", None, command.clone()).version, 3);
+    let entry = LogEntry { version: 1, actor: "client".into(), key: None, op: command.into() };
     state_machine.apply(2, 20, &encode(&entry).unwrap(), true);
 }
 

@@ -4,6 +4,8 @@
 //! build must store the same bytes. The code that produces a stored text therefore can't change the wording. [`reword_stored`]
 //! improves the wording when a text is shown. The reworded text must never be stored or proposed.
 //!
+//! This concerns command versions 1 to 7. Later events and rejections are stored as codes (`metadata/messages.rs`).
+//!
 //! `stored/templates.rs` has pairs of templates. The first template of a pair matches a whole stored text, and the second gives
 //! the wording to display. The first template has three kinds of placeholder:
 //!

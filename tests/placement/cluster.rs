@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::{
-    COMMAND_VERSION, Change, Command, Envelope, MAX_BATCH, Metadata, Register, Settings, Wish, apply,
+    COMMAND_VERSION, Change, Command, MAX_BATCH, Metadata, Register, Settings, Wish,
 };
 use ruvector_cluster::placement::Planned;
+use ruvector_cluster::unstable::{LogEntry, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
@@ -100,8 +101,9 @@ struct Log {
 impl Log {
     fn apply(&mut self, command: Command) {
         self.index += 1;
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-        let applied = apply(&mut self.metadata, self.index, NOW_MS, &envelope);
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        let applied = apply_log_entry(&mut self.metadata, self.index, NOW_MS, &entry);
         applied.outcome.result.expect("what describes a cluster is sound");
     }
 

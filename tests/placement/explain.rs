@@ -2,9 +2,8 @@
 
 use ruvector_cluster::coordinator::explain;
 use ruvector_cluster::leader_view::{LeaderView, Now};
-use ruvector_cluster::metadata::{
-    COMMAND_VERSION, Change, Command, Envelope, Metadata, NewMigration, Step, apply,
-};
+use ruvector_cluster::metadata::{COMMAND_VERSION, Change, Command, Metadata, NewMigration, Step};
+use ruvector_cluster::unstable::{LogEntry, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     CopyExplained, Explanation, MigrationKind, NodeExplained, RebalancePolicy, Role, Strategy,
@@ -33,8 +32,9 @@ impl World {
 
     fn apply(&mut self, command: Command) {
         let index = self.metadata.revision().0 + 1;
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-        apply(&mut self.metadata, index, NOW_MS, &envelope).outcome.result.unwrap();
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        apply_log_entry(&mut self.metadata, index, NOW_MS, &entry).outcome.result.unwrap();
     }
 
     fn policy(&mut self, change: impl FnOnce(&mut RebalancePolicy)) {

@@ -114,7 +114,7 @@ mod tests {
 
     use super::*;
     use crate::api::limits::Limits;
-    use crate::metadata::{COMMAND_VERSION, Command, Envelope, Settings, ShardRow, apply};
+    use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Settings, ShardRow, apply_log_entry};
 
     fn chunks(count: usize) -> impl Iterator<Item = Bytes> + Send + 'static {
         std::iter::repeat_n(Bytes::from_static(b"piece"), count)
@@ -174,9 +174,10 @@ mod tests {
             heartbeat_interval_ms: 1_000,
         };
         let command = Command::Found { cluster_id: "c1".to_owned(), settings };
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, command };
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, op: command.into() };
         let mut state = Metadata::new();
-        apply(&mut state, 1, 1, &envelope).outcome.result.unwrap();
+        apply_log_entry(&mut state, 1, 1, &entry).outcome.result.unwrap();
         state
     }
 

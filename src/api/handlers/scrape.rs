@@ -125,7 +125,7 @@ fn add_damage(scrape: &mut Scrape, app: &App) {
     ] {
         scrape.add(name, help, ConstCounter::new(count));
     }
-    let rows = app.damage.reports(&state).unresolved_rows(None);
+    let rows = app.coordinator.storage_reports(&state).unresolved_rows(None);
     let by_state = [("damaged", rows.damaged), ("lost", rows.lost), ("differing", rows.differing)];
     let help = "Rows that wait for a good copy, that no copy has, or that differ between copies";
     scrape.gauges("unrepaired_rows", help, ["state"], by_state.map(|(name, count)| ([name], count as f64)));

@@ -11,7 +11,7 @@ use crate::api::error::HttpError;
 use crate::api::extract::Write;
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Extension, Metadata};
+use crate::metadata::{Answer, Metadata, Op};
 
 /// `GET /v1/settings`.
 pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
@@ -24,7 +24,7 @@ pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerR
 pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSettingsRequest>) -> HandlerResult {
     let (request, command) = (&write.body, plan_change(&write.body, write.if_match)?);
     let (revision, Answer::Policy { revision: of_settings }) =
-        app.propose_for(&write.caller, write.key, Extension::Settings(command)).await?
+        app.propose_for(&write.caller, write.key, Op::Settings(command)).await?
     else {
         return Err(HttpError::unexpected("a change of settings"));
     };

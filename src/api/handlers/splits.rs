@@ -15,7 +15,7 @@ use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::shard_id;
 use crate::api::response::{self, HandlerResult};
-use crate::metadata::{Answer, Extension, SplitCommand};
+use crate::metadata::{Answer, Op, SplitCommand};
 
 /// `POST /v1/shards/{id}/split`.
 pub(crate) async fn start(
@@ -37,7 +37,7 @@ pub(crate) async fn start(
         reason: "an operator requested it".to_owned(),
         is_automatic: false,
     };
-    let outcome = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
+    let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await?;
     accepted(&app, shard, outcome)
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn cancel(
 ) -> HandlerResult {
     let shard = shard_id(&id)?;
     let command = SplitCommand::Cancel { shard, into: None, reason: "an operator cancelled it".to_owned() };
-    let outcome = app.propose_for(&write.caller, write.key, Extension::Split(command)).await?;
+    let outcome = app.propose_for(&write.caller, write.key, Op::Split(command)).await?;
     accepted(&app, shard, outcome)
 }
 

@@ -1,7 +1,5 @@
 //! Endpoints that make the data nodes verify their copies now, and that return the result.
 
-pub(crate) mod recorder;
-
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -16,12 +14,12 @@ use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult};
 use crate::health::verifications;
-use crate::metadata::Metadata;
 use crate::metadata::integrity::IntegrityChange;
+use crate::metadata::{Metadata, Op};
 
 /// `POST /v1/verifications`.
 pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<VerificationRequest>) -> HandlerResult {
-    let command = IntegrityChange::Verify { shard: write.body.shard };
+    let command = Op::Integrity(IntegrityChange::Verify { shard: write.body.shard });
     let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
     response::json(StatusCode::ACCEPTED, revision, &describe(&app, &app.published(), revision.0)?)
 }
@@ -52,5 +50,5 @@ fn describe(app: &App, state: &Metadata, id: u64) -> Result<Verification, HttpEr
     let unknown =
         || HttpError::not_found(format!("verification {id}: `events --kind verification` lists older ones"));
     let row = state.verifications().iter().find(|row| row.id.0 == id).ok_or_else(unknown)?;
-    Ok(verifications::describe(state, row, &app.damage.reports(state)))
+    Ok(verifications::describe(state, row, &app.coordinator.storage_reports(state)))
 }

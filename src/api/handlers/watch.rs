@@ -271,7 +271,7 @@ mod tests {
     use ruvector_cluster_raft::StateMachine;
 
     use super::*;
-    use crate::metadata::{COMMAND_VERSION, Command, Envelope, Settings};
+    use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Settings};
     use crate::state_machine::{Machine, encode};
 
     /// A private copy for each watch would multiply the memory that stalled watchers use.
@@ -288,8 +288,9 @@ mod tests {
         let pauses = (0..100).map(|n| Command::SetPaused { paused: n % 2 == 0 });
         let (mut state_machine, _, changes) = Machine::new(None);
         for (index, command) in (1..).zip(std::iter::once(found).chain(pauses)) {
-            let envelope = Envelope { version: COMMAND_VERSION, actor: "client".into(), key: None, command };
-            state_machine.apply(index, index, &encode(&envelope).unwrap(), false);
+            let entry =
+                LogEntry { version: COMMAND_VERSION, actor: "client".into(), key: None, op: command.into() };
+            state_machine.apply(index, index, &encode(&entry).unwrap(), false);
         }
         let (from, published) = (Revision(1), Revision(101));
         let all = changes.after(from, published, 1_000).unwrap();

@@ -3,7 +3,7 @@ use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::metadata::{COMMAND_VERSION, Entry, RowKey, apply_entry};
+use crate::metadata::{COMMAND_VERSION, LogEntry, RowId, apply_log_entry};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -49,12 +49,16 @@ impl Leader {
     fn apply(&mut self, field: &str, operation: Value) {
         let entry = json!({"version": COMMAND_VERSION, "actor": "test", field: operation});
         self.index += 1;
-        let applied =
-            apply_entry(&mut self.state, self.index, 0, &serde_json::from_value::<Entry>(entry).unwrap());
+        let applied = apply_log_entry(
+            &mut self.state,
+            self.index,
+            0,
+            &serde_json::from_value::<LogEntry>(entry).unwrap(),
+        );
         applied.outcome.result.unwrap();
-        for key in applied.rows.iter().map(RowKey::bytes) {
+        for key in applied.rows.iter().map(RowId::bytes) {
             self.rows.remove(&key);
-            self.rows.extend(self.state.stored_row(&key).map(|row| (key, row)));
+            self.rows.extend(self.state.local_row(&key).map(|row| (key, row)));
         }
     }
 
@@ -91,13 +95,13 @@ impl Leader {
     }
 
     fn commit(&mut self) {
-        let batch = self.pending.batch().unwrap();
+        let batch = self.pending.batch(u64::MAX).unwrap();
         self.apply(
             "extension",
             json!({"raise_checkpoints": {"shards": batch.shards, "stores": batch.stores}}),
         );
-        self.pending.remove(&batch);
-        assert_eq!(self.pending.batch(), None);
+        self.pending.observe_applied(&batch, 0);
+        assert_eq!(self.pending.batch(u64::MAX), None);
     }
 
     fn required_of(&self, name: &str) -> Vec<Position> {
@@ -112,7 +116,8 @@ fn primary_position_counts_immediately_and_survives_a_restart() {
     assert_eq!(leader.required_of("b"), [at(0, 0)], "a replica may have unacknowledged writes");
     leader.heartbeat("a", at(1, 7));
     assert_eq!(leader.required_of("b"), [at(1, 7)]);
-    assert!(leader.pending.observe_stored(&leader.state, &id("b"), Incarnation(1)));
+    leader.pending.observe_stored(&leader.state, &id("b"), Incarnation(1));
+    assert_eq!(leader.pending.batch(0).unwrap().stores.len(), 1);
 
     let before = leader.state.clone();
     leader.commit();
@@ -160,7 +165,8 @@ fn another_store_does_not_inherit_the_stored_incarnation() {
     leader.commit();
     leader.down("b");
     leader.register("b", "s2");
-    assert!(!leader.pending.observe_stored(&leader.state, &id("b"), Incarnation(1)), "a late heartbeat");
+    leader.pending.observe_stored(&leader.state, &id("b"), Incarnation(1));
+    assert_eq!(leader.pending.batch(0), None, "a late heartbeat");
     assert_eq!(leader.pending.of_node(&leader.state, &id("b")), Checkpoints::default());
 }
 
@@ -168,6 +174,22 @@ fn another_store_does_not_inherit_the_stored_incarnation() {
 fn batches_rotate_through_the_shards() {
     let shards = (0..=MAX_BATCH as u32).map(|shard| (ShardId(shard), at(1, 1))).collect();
     let mut pending = PendingCheckpoints { shards, ..PendingCheckpoints::default() };
-    assert_eq!(pending.batch().unwrap().shards.len(), MAX_BATCH);
-    assert_eq!(pending.batch().unwrap().shards[0].0, ShardId(MAX_BATCH as u32));
+    let first = pending.batch(0).unwrap();
+    assert_eq!(first.shards.len(), MAX_BATCH);
+    pending.observe_applied(&first, 0);
+    pending.shards.insert(ShardId(0), at(1, 2));
+    let second = pending.batch(u64::MAX).unwrap();
+    assert_eq!([second.shards[0].0, second.shards[1].0], [ShardId(MAX_BATCH as u32), ShardId(0)]);
+}
+
+#[test]
+fn pause_after_a_large_batch_holds_back_shards_but_not_fenced_nodes() {
+    let shards = (0..=MAX_BATCH as u32).map(|shard| (ShardId(shard), at(1, 1))).collect();
+    let mut pending = PendingCheckpoints { shards, ..PendingCheckpoints::default() };
+    pending.observe_applied(&pending.batch(0).unwrap(), 0);
+    assert_eq!(pending.batch(999), None);
+    pending.fenced.insert(id("a"), Incarnation(1));
+    let early = pending.batch(999).unwrap();
+    assert_eq!((early.shards.len(), early.fenced.len()), (0, 1));
+    assert_eq!(pending.batch(1_000).unwrap().shards.len(), 1);
 }

@@ -1,14 +1,13 @@
-//! The coordinator's loop on the leader. Each iteration (*round*) makes the urgent decisions, while a slow decision runs in the
-//! background.
+//! The coordinator's task on the leader. It decides each [`Lane`] at that lane's own pace, and proposes the result.
 //!
-//! The urgent decisions are failovers, migration steps, and declaring data nodes down or alive.
-//!
-//! A *background decision* scans the whole replicated state. It finds completed drains, finds copies that a node holds without an
-//! assignment, and plans moves. It runs on another thread while the rounds continue. Its input is a clone of the state and of the
-//! leader view, both taken under one lock, as they are for the urgent decisions.
-//!
-//! Each round proposes its urgent commands first, and then one command from the last background decision. So a failover waits for
-//! at most one background proposal, and never for planning.
+//! - **Urgent** decisions are made in every *round*. They are proposed one at a time, so a data node's status
+//!   changes in the order in which it was decided.
+//! - A **background** decision scans the whole state on another thread, while the rounds continue. Its input is a
+//!   clone of the state and of the leader view, both taken under one lock. Each round proposes its urgent
+//!   operations, and then one from the last background decision. So a failover waits for at most one background
+//!   proposal, and never for planning.
+//! - **Routine** decisions are made ten times a second. They are proposed concurrently with the rounds, so no
+//!   failover waits for one.
 //!
 //! Invariants:
 //! - One background decision runs at a time. Its commands are proposed or dropped before the input of the next background
@@ -17,26 +16,24 @@
 //!   the declared status wrong.
 //! - A background decision's command holds a batch of *changes*. A change can become stale, for example because another command
 //!   modified the same shard after the decision's input was taken. The loop drops stale changes before it proposes the command
-//!   ([`drop_stale_changes`]). A change that becomes stale after that check carries an old epoch, so the state machine rejects
+//!   (`drop_stale_changes`). A change that becomes stale after that check carries an old epoch, so the state machine rejects
 //!   it.
 
-use std::collections::VecDeque;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::Revision;
-use ruvector_cluster_raft::Leadership;
-use tokio::task::JoinError;
+use ruvector_cluster_raft::{Leadership, ProposeError};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
+use super::background::{BACKGROUND_AFTER, BACKGROUND_EVERY, Background, Planning, ViewUpdate};
 use super::{Leading, Planner, Shared, aside};
-use crate::coordinator::decide::{Decision, Scope, decide, drop_stale_changes};
+use crate::coordinator::damage::DamageReports;
+use crate::coordinator::decide::{Lane, decide};
 use crate::leader_view::{LeaderView, Now};
-use crate::load::LoadWatch;
-use crate::metadata::{Answer, Change, Command, CoordinateStops, Envelope, Metadata, Outcome, Rejection};
+use crate::metadata::integrity::IntegrityChange;
+use crate::metadata::{Answer, Command, LogEntry, Metadata, Op, Outcome, RecoveryCommand, Rejection};
 
 /// The minimum interval between rounds.
 const ROUND_EVERY: Duration = Duration::from_millis(10);
@@ -44,18 +41,13 @@ const ROUND_EVERY: Duration = Duration::from_millis(10);
 /// The cap on that interval when rounds are slow. It bounds the delay of urgent decisions.
 const ROUND_AT_LEAST_EVERY: Duration = Duration::from_millis(100);
 
-/// The interval of background decisions when nothing changes.
-const BACKGROUND_EVERY: Duration = Duration::from_secs(1);
-
-/// The minimum interval of background decisions after a change. They also take at most about a tenth of the time.
-const BACKGROUND_AFTER: Duration = Duration::from_millis(50);
-
 /// How often the leadership is confirmed while a reported node is not suspected yet. That node's heartbeat counts as late only once
 /// a quorum has confirmed the leadership after the heartbeat was due.
 const CONFIRM_REPORTED_MS: u64 = 50;
 
-/// The actor that is recorded for the coordinator's proposals.
-const ACTOR: &str = "coordinator";
+/// The pause between routine decisions. No request waits for one, and it limits checkpoints to 10 log entries per
+/// second.
+const ROUTINE_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) struct Driver {
     pub(super) shared: Arc<Shared>,
@@ -71,105 +63,17 @@ struct Snapshot {
 
 /// The result of a round's urgent decision.
 struct Urgent {
-    commands: Vec<Command>,
+    ops: Vec<Op>,
     /// The time until the next lease expires.
     next_expiry: Option<Duration>,
     /// The decisive revision that the round saw. A newer one triggers the next round.
     seen: Revision,
 }
 
-/// A future for a background decision and its computation time.
-type Deciding = Pin<Box<dyn Future<Output = Result<(Decision, Duration), JoinError>> + Send>>;
-
-/// A background decision in progress.
-struct Planning {
-    began: Instant,
-    base: Revision,
-    decision: Deciding,
-}
-
-/// The updates that a background decision makes to the leader view.
-struct ViewUpdate {
-    balancing: Option<bool>,
-    load_watch: Option<LoadWatch>,
-}
-
-/// The schedule and pending commands of background decisions.
-struct Background {
-    planning: Option<Planning>,
-    /// Commands that were decided at revision `base` and are not proposed yet.
-    waiting: VecDeque<Command>,
-    base: Revision,
-    /// The revision of the last snapshot.
-    snapshot_revision: Revision,
-    /// Whether anything changed since that snapshot.
-    is_dirty: bool,
-    /// The earliest time of the next snapshot after a change.
-    not_before: Instant,
-    /// The time of the next snapshot if nothing changes.
-    by: Instant,
-    /// How long the last decision took.
-    took: Duration,
-}
-
-impl Background {
-    fn new(now: Instant) -> Self {
-        Self {
-            planning: None,
-            waiting: VecDeque::new(),
-            base: Revision(0),
-            snapshot_revision: Revision(0),
-            is_dirty: true,
-            not_before: now,
-            by: now,
-            took: Duration::ZERO,
-        }
-    }
-
-    /// Returns when the next snapshot is due, or `None` while a decision is in progress or has pending commands.
-    fn due(&self) -> Option<Instant> {
-        let is_idle = self.planning.is_none() && self.waiting.is_empty();
-        is_idle.then_some(if self.is_dirty { self.not_before } else { self.by })
-    }
-
-    /// Waits for the decision in progress, or forever if there is none. Cancel safe.
-    async fn decided(&mut self) -> ViewUpdate {
-        let Some(planning) = &mut self.planning else { return std::future::pending().await };
-        let decided = planning.decision.as_mut().await;
-        let (began, base) = (planning.began, planning.base);
-        self.planning = None;
-        match decided {
-            Ok((decision, took)) => {
-                // The faster of the last two counts, or one stall of the thread would delay planning by ten times its length.
-                let pause = took.min(std::mem::replace(&mut self.took, took)) * 10;
-                self.not_before = began + BACKGROUND_AFTER.max(pause);
-                self.by = began + BACKGROUND_EVERY.max(pause);
-                (self.base, self.waiting) = (base, decision.commands.into());
-                ViewUpdate { balancing: decision.levelling, load_watch: decision.load_watch }
-            }
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                // The runtime is shutting down.
-                Err(_) => std::future::pending().await,
-            },
-        }
-    }
-
-    /// Returns the next pending command, with its stale changes removed.
-    fn next(&mut self, metadata: &Metadata) -> Option<Command> {
-        while let Some(command) = self.waiting.pop_front() {
-            if let Some(command) = drop_stale_changes(command, self.base, metadata) {
-                return Some(command);
-            }
-        }
-        None
-    }
-}
-
 impl Driver {
     /// Runs the decision loop whenever this control node is the leader.
     pub(super) async fn run(self) {
-        let mut leadership = self.shared.control.leadership();
+        let mut leadership = self.shared.host.leadership();
         loop {
             let mine = match leadership.wait_for(|state| state.mine.is_some()).await {
                 Ok(state) => state.mine,
@@ -180,10 +84,12 @@ impl Driver {
                 info!(term = mine.term, "this control node became the leader");
                 tokio::select! {
                     () = self.lead(mine) => {}
+                    () = self.run_routine(mine) => {}
                     () = self.keep_confirming(mine) => {}
                     _ = leadership.wait_for(|state| state.mine != Some(mine)) => {}
                 }
                 *self.shared.leading() = None;
+                self.shared.observed().damage = DamageReports::default();
                 info!(term = mine.term, "this control node is no longer the leader");
             }
         }
@@ -202,7 +108,7 @@ impl Driver {
             let due_ms = self.shared.leading().as_ref().map(due_ms);
             let wait_ms = due_ms.map(|due_ms| due_ms.saturating_sub(self.shared.clock.boot_ms()));
             if wait_ms == Some(0)
-                && self.shared.control.confirm(leadership).await.is_ok()
+                && self.shared.host.confirm(leadership).await.is_ok()
                 && let Some(leading) = self.shared.leading().as_mut()
             {
                 let now_ms = self.shared.clock.boot_ms();
@@ -229,16 +135,17 @@ impl Driver {
         let mut background = Background::new(Instant::now());
         loop {
             let round_began = Instant::now();
-            let Some(Urgent { commands, next_expiry, seen }) = self.decide_urgent() else { return };
+            let Some(Urgent { ops, next_expiry, seen }) = self.decide_urgent() else { return };
             let took = round_began.elapsed();
             background.is_dirty |= published.borrow().decisive_revision() > background.snapshot_revision;
-            if !self.propose_round(leadership, commands, &mut background).await {
+            if !self.propose_round(leadership, ops, &mut background).await {
                 // Whatever the failure was, decide everything again.
                 background.waiting.clear();
                 background.is_dirty = true;
                 tokio::time::sleep(BACKGROUND_AFTER).await;
             }
             if !background.waiting.is_empty() {
+                // No pause: the next round proposes the next batch, after whatever has become urgent.
                 continue;
             }
             if background.due().is_some_and(|due| Instant::now() >= due)
@@ -275,6 +182,8 @@ impl Driver {
             );
         }
         let mut leading = self.shared.leading();
+        // A heartbeat of the previous term may have stored its report after that term ended.
+        self.shared.observed().damage = DamageReports::default();
         leader_view.heard_of = self.shared.heard_of().clone();
         *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
     }
@@ -284,7 +193,7 @@ impl Driver {
     fn with_leading<T>(&self, step: impl FnOnce(Arc<Metadata>, &mut Leading, Now) -> T) -> Option<T> {
         let now = self.shared.now();
         let mut leading = self.shared.leading();
-        let metadata = self.shared.published.borrow().clone();
+        let metadata = self.shared.state();
         let leading = leading.as_mut()?;
         leading.leader_view.observe_state(&metadata, now.boot_ms);
         Some(step(metadata, leading, now))
@@ -295,11 +204,11 @@ impl Driver {
         self.with_leading(|metadata, leading, now| {
             leading.stop_granting_overdue_leases(&metadata, now.boot_ms);
             let leader_view = &leading.leader_view;
-            let decision = decide(&metadata, leader_view, now, Scope::Urgent);
+            let decision = decide(&metadata, leader_view, now, &[Lane::Urgent]);
             let next_expiry = leader_view.liveness.next_expiry_ms(now.boot_ms);
             let after = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(now.boot_ms));
             let seen = metadata.decisive_revision();
-            Urgent { commands: decision.commands, next_expiry: next_expiry.map(after), seen }
+            Urgent { ops: decision.ops, next_expiry: next_expiry.map(after), seen }
         })
     }
 
@@ -329,96 +238,98 @@ impl Driver {
         }
     }
 
-    /// Proposes the urgent commands, then one background command. Returns `false` if a proposal failed or a change was rejected.
+    /// Proposes the urgent operations, then one background operation. Returns `false` if a proposal failed or a
+    /// change was rejected.
     async fn propose_round(
         &self,
         leadership: Leadership,
-        urgent: Vec<Command>,
+        urgent: Vec<Op>,
         background: &mut Background,
     ) -> bool {
-        for command in urgent {
-            if !self.propose(leadership, command).await {
-                return false;
-            }
-        }
-        let metadata = self.shared.published.borrow().clone();
-        match background.next(&metadata) {
-            Some(command) => self.propose(leadership, command).await,
-            None => true,
-        }
-    }
-
-    async fn propose(&self, leadership: Leadership, command: Command) -> bool {
-        let stops = self.shared.leading().as_ref().and_then(|leading| {
-            let stopped = leading.leader_view.liveness.stopped();
-            CoordinateStops::replacing(&command, &self.shared.published.borrow(), stopped)
-        });
-        let envelope = Envelope::new(ACTOR, None, command);
-        let proposed = match stops {
-            Some(stops) => self.shared.control.propose_stops(leadership, &envelope, stops).await,
-            None => self.shared.control.propose_fenced(leadership, &envelope).await,
-        };
-        match proposed {
-            Ok(outcome) => log_rejections(&envelope.command, &outcome) == 0,
+        let succeeds = async |op| match self.propose(leadership, op).await {
+            Ok(rejections) => rejections == 0,
             Err(error) => {
                 warn!(%error, "a coordinator proposal failed or timed out; the next round decides again");
                 false
             }
+        };
+        for op in urgent {
+            if !succeeds(op).await {
+                return false;
+            }
         }
+        match background.next(&self.shared.state()) {
+            Some(op) => succeeds(op).await,
+            None => true,
+        }
+    }
+
+    /// Makes and proposes the routine decisions. Never returns.
+    async fn run_routine(&self, leadership: Leadership) {
+        loop {
+            for op in self.decide_routine() {
+                // A rejection concerns only its own operation. After a failure the rest must wait, since a
+                // verification may end only after its damage is recorded.
+                if let Err(error) = self.propose(leadership, op).await {
+                    debug!(%error, "a routine proposal failed or timed out; the next round decides again");
+                    break;
+                }
+            }
+            tokio::time::sleep(ROUTINE_EVERY).await;
+        }
+    }
+
+    fn decide_routine(&self) -> Vec<Op> {
+        // Reading the facts may advance log time, so they are read before the time.
+        let (local, now) = (self.shared.host.local_facts(), self.shared.now());
+        let leading = self.shared.leading();
+        // Until the cluster is bootstrapped, this leader has no view.
+        let Some(leading) = leading.as_ref() else { return Vec::new() };
+        let mut observed = self.shared.observed();
+        observed.local = local;
+        decide(&self.shared.state(), &leading.leader_view, now, &[Lane::Routine(&observed)]).ops
+    }
+
+    /// Proposes an operation in the term in which it was decided. Returns the number of rejections.
+    async fn propose(&self, leadership: Leadership, op: Op) -> Result<usize, ProposeError> {
+        let host = &self.shared.host;
+        if !host.supports(&op) {
+            return Ok(0);
+        }
+        let entry = LogEntry::new(actor(&op, host.name()), None, op);
+        let outcome = host.propose(leadership, &entry).await?;
+        let now = self.shared.now();
+        self.shared.observed().observe_applied(&entry.op, now);
+        Ok(log_rejections(&entry.op, &outcome))
     }
 }
 
-/// Logs and counts the rejected changes. Either the state changed between deciding and applying, or the two disagree.
-fn log_rejections(command: &Command, outcome: &Outcome) -> usize {
+/// Returns whom the events of an operation name as their cause.
+fn actor(op: &Op, own_name: &str) -> String {
+    match op {
+        Op::Integrity(IntegrityChange::Record { node, .. }) => format!("node:{node}"),
+        Op::Command(Command::Secure { .. }) | Op::Recovery(RecoveryCommand::Secure(_)) => {
+            format!("control:{own_name}")
+        }
+        _ => "coordinator".to_owned(),
+    }
+}
+
+/// Logs and counts the rejections. Either the state changed between deciding and applying, or the two disagree.
+fn log_rejections(op: &Op, outcome: &Outcome) -> usize {
     let log = |what: &dyn std::fmt::Debug, rejection: &Rejection| {
         debug!(?what, code = rejection.code.as_str(), detail = %rejection.detail, "a coordinator change was rejected");
     };
-    match (&outcome.result, command) {
-        (Ok(Answer::Coordinated { changes: results }), Command::Coordinate { changes }) => {
-            let refused: Vec<(&Change, &Rejection)> = changes
-                .iter()
-                .zip(results)
-                .filter_map(|(change, result)| Some((change, result.as_ref().err()?)))
-                .collect();
-            refused.iter().for_each(|(change, rejection)| log(change, rejection));
-            refused.len()
+    match &outcome.result {
+        Ok(Answer::Coordinated { changes: results }) => {
+            let changes = op.changes().unwrap_or_default().iter().zip(results);
+            let rejected = changes.filter_map(|(change, result)| Some((change, result.as_ref().err()?)));
+            rejected.inspect(|(change, rejection)| log(change, rejection)).count()
         }
-        (Ok(_), _) => 0,
-        (Err(rejection), _) => {
-            log(command, rejection);
+        Ok(_) => 0,
+        Err(rejection) => {
+            log(op, rejection);
             1
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A slow proposal that overlaps a plan must not count as planning time, which delays the next plan tenfold.
-    #[tokio::test]
-    async fn next_plan_is_delayed_only_by_planning_time() {
-        let began = Instant::now().checked_sub(Duration::from_secs(8)).unwrap();
-        let mut background = Background { took: Duration::from_secs(8), ..Background::new(began) };
-        let decided = Ok((Decision::default(), Duration::from_millis(20)));
-        let decision = Box::pin(std::future::ready(decided));
-        background.planning = Some(Planning { began, base: Revision(0), decision });
-        background.decided().await;
-        assert_eq!(background.due(), Some(began + Duration::from_millis(200)));
-    }
-
-    #[tokio::test]
-    async fn only_consecutive_slow_decisions_delay_the_next_one() {
-        let began = Instant::now();
-        let mut background = Background::new(began);
-        for (took_ms, pause_ms) in
-            [(1, 50), (400, 50), (1, 50), (400, 50), (300, 3_000), (400, 3_000), (1, 50)]
-        {
-            let decided = Ok((Decision::default(), Duration::from_millis(took_ms)));
-            let decision = Box::pin(std::future::ready(decided));
-            background.planning = Some(Planning { began, base: Revision(0), decision });
-            background.decided().await;
-            assert_eq!(background.due(), Some(began + Duration::from_millis(pause_ms)), "{took_ms}");
         }
     }
 }

@@ -8,9 +8,7 @@ use ruvector_cluster_protocol::clock::SystemClock;
 use ruvector_cluster_protocol::ids::Revision;
 
 use super::*;
-use crate::metadata::{
-    Answer, COMMAND_VERSION, Change, Command, NodeRow, Register, Rejection, Settings, apply,
-};
+use crate::metadata::{Answer, Change, Command, NodeRow, Register, Rejection, Settings, apply_log_entry};
 
 /// A timeout that is long enough for a loaded machine. Waits end as soon as their condition holds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,13 +19,14 @@ struct Alone {
     /// Index of the last entry.
     index: Mutex<u64>,
     confirms: watch::Sender<bool>,
-    proposed: Mutex<Vec<Command>>,
+    commits_checkpoints: watch::Sender<bool>,
+    proposed: Mutex<Vec<Op>>,
 }
 
 impl Alone {
     fn start(lease_ms: u64) -> (Arc<Self>, Coordinator, CancellationToken) {
         let planner: Planner =
-            Arc::new(|metadata, leader_view, now| decide(metadata, leader_view, now, Scope::Patient));
+            Arc::new(|metadata, leader_view, now| decide(metadata, leader_view, now, &[Lane::Background]));
         Self::start_with(lease_ms, planner)
     }
 
@@ -37,6 +36,7 @@ impl Alone {
             published: watch::Sender::new(Arc::new(Metadata::new())),
             index: Mutex::new(0),
             confirms: watch::Sender::new(true),
+            commits_checkpoints: watch::Sender::new(true),
             proposed: Mutex::default(),
         });
         let shutdown = CancellationToken::new();
@@ -56,12 +56,12 @@ impl Alone {
         (alone, coordinator, shutdown)
     }
 
-    fn apply(&self, command: Command) -> Result<Answer, Rejection> {
+    fn apply(&self, op: impl Into<Op>) -> Result<Answer, Rejection> {
         let mut index = self.index.lock().unwrap();
         *index += 1;
         let mut metadata = Metadata::clone(&self.published.borrow());
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-        let outcome = apply(&mut metadata, *index, SystemClock.wall_ms(), &envelope).outcome;
+        let entry = LogEntry::upgrading("test", op);
+        let outcome = apply_log_entry(&mut metadata, *index, SystemClock.wall_ms(), &entry).outcome;
         self.published.send_replace(Arc::new(metadata));
         outcome.result
     }
@@ -98,21 +98,28 @@ impl Alone {
 }
 
 #[async_trait]
-impl Control for Alone {
+impl Host for Alone {
+    fn name(&self) -> &str {
+        "c1"
+    }
+
+    fn local_facts(&self) -> LocalFacts {
+        LocalFacts::default()
+    }
+
     fn leadership(&self) -> watch::Receiver<LeadershipState> {
         self.leadership.subscribe()
     }
 
-    async fn propose_fenced(
-        &self,
-        leadership: Leadership,
-        envelope: &Envelope,
-    ) -> Result<Outcome, ProposeError> {
+    async fn propose(&self, leadership: Leadership, entry: &LogEntry) -> Result<Outcome, ProposeError> {
         if self.leadership.borrow().mine != Some(leadership) {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        self.proposed.lock().unwrap().push(envelope.command.clone());
-        let result = self.apply(envelope.command.clone());
+        self.proposed.lock().unwrap().push(entry.op.clone());
+        if matches!(entry.op, Op::RaiseCheckpoints(_)) {
+            self.commits_checkpoints.subscribe().wait_for(|commits| *commits).await.unwrap();
+        }
+        let result = self.apply(entry.op.clone());
         Ok(Outcome { revision: self.published.borrow().revision(), result })
     }
 
@@ -312,7 +319,7 @@ fn beating(coordinator: &Coordinator, node: &NodeId) -> tokio::task::JoinHandle<
 async fn failover_does_not_wait_for_a_plan() {
     let gate = Arc::new(Gate::default());
     let planner =
-        gate.before(|metadata, leader_view, now| decide(metadata, leader_view, now, Scope::Patient));
+        gate.before(|metadata, leader_view, now| decide(metadata, leader_view, now, &[Lane::Background]));
     let (alone, coordinator, shutdown) = Alone::start_with(1_000, planner);
     alone.lead(Some(1));
     let (a, b) = (alone.register("a"), alone.register("b"));
@@ -329,17 +336,52 @@ async fn failover_does_not_wait_for_a_plan() {
     shutdown.cancel();
 }
 
+#[tokio::test]
+async fn failover_does_not_wait_for_a_routine_proposal() {
+    let (alone, coordinator, shutdown) = Alone::start(1_000);
+    alone.lead(Some(1));
+    let (a, b) = (alone.register("a"), alone.register("b"));
+    until_leading(&coordinator).await;
+    let (beating_a, beating_b) = (beating(&coordinator, &a), beating(&coordinator, &b));
+    alone.until("assigned", |state| state.copies_of(&a) == 8 && state.copies_of(&b) == 8).await;
+    alone.commits_checkpoints.send_replace(false);
+    coordinator.observe_fenced(&a, Incarnation(1));
+    beating_b.abort();
+    alone.until("a leads all", |state| !state.is_alive(&b) && state.primaries_of(&a) == 8).await;
+    let is_raise = |op: &&Op| matches!(op, Op::RaiseCheckpoints(_));
+    assert_eq!(alone.proposed.lock().unwrap().iter().filter(is_raise).count(), 1);
+    assert!(!alone.published.borrow().is_fenced_by_copies(&a), "that proposal is still in flight");
+    alone.commits_checkpoints.send_replace(true);
+    alone.until("a is recorded as fenced", |state| state.is_fenced_by_copies(&a)).await;
+    beating_a.abort();
+    shutdown.cancel();
+}
+
+/// Proposals are fenced, so what a leadership could not commit must survive until the next one.
+#[tokio::test]
+async fn pending_checkpoints_are_committed_in_the_next_term() {
+    let (alone, coordinator, shutdown) = Alone::start(60_000);
+    let node = alone.register("a");
+    coordinator.observe_stored_incarnation(&node, Incarnation(1));
+    assert_eq!(coordinator.checkpoints_of(&node).stored_incarnation, Incarnation(1));
+    assert_eq!(alone.published.borrow().stored_incarnation(&node), Incarnation(0));
+    alone.lead(Some(2));
+    alone.until("committed", |state| state.stored_incarnation(&node) == Incarnation(1)).await;
+    shutdown.cancel();
+}
+
 /// A decision is never proposed under a later leadership, however long it took.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_that_outlasts_its_leadership_is_dropped() {
     let gate = Arc::new(Gate::default());
     // Only the first plan contains this command.
     let is_first = Mutex::new(true);
-    let wanted =
-        || Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] };
+    let wanted = || {
+        Op::from(Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] })
+    };
     let planner = gate.before(move |_, _, _| {
         let is_first = std::mem::replace(&mut *is_first.lock().unwrap(), false);
-        Decision { commands: is_first.then(wanted).into_iter().collect(), ..Decision::default() }
+        Decision { ops: is_first.then(wanted).into_iter().collect(), ..Decision::default() }
     });
     gate.hold(true);
     let (alone, coordinator, shutdown) = Alone::start_with(60_000, planner);
@@ -359,11 +401,12 @@ async fn a_plan_that_outlasts_its_leadership_is_dropped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plan_is_proposed_when_it_completes() {
     let gate = Arc::new(Gate::default());
-    let wanted =
-        || Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] };
+    let wanted = || {
+        Op::from(Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] })
+    };
     let planner = gate.before(move |_, _, _| Decision {
-        commands: vec![wanted()],
-        levelling: Some(true),
+        ops: vec![wanted()],
+        balancing: Some(true),
         ..Decision::default()
     });
     gate.hold(true);

@@ -4,10 +4,10 @@ use ruvector_cluster_protocol::wire::MemoryReport;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::metadata::{Extension, NewMigration};
+use crate::metadata::{NewMigration, Op};
 
 fn set(world: &mut World, settings: &Value) {
-    world.extend(Extension::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
+    world.apply(Op::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
 }
 
 /// Builds a cluster with two copies of each shard, of 100 bytes each, on d1 and d2.

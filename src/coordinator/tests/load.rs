@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{Explanation, MigrationKind};
 
-use super::super::{Scope, decide, explain};
+use super::super::decide::{Lane, decide};
+use super::super::explain;
 use super::world::TICK_MS;
 use super::{World, id, settled};
 use crate::load::{LONG_MS, SUSTAINED_MS};
@@ -167,7 +168,7 @@ fn balancing_continues_while_all_slots_are_taken() {
     let mut watch = world.leader_view.load_watch;
     for _ in 0..5 {
         world.now_ms += 30_000;
-        let decision = decide(&world.metadata, &world.leader_view, world.now(), Scope::Patient);
+        let decision = decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]);
         watch = decision.load_watch.unwrap();
         world.leader_view.load_watch = watch;
     }

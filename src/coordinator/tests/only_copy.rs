@@ -5,10 +5,10 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, MigrationKind, Phase};
 
 use super::super::LeaderView;
-use super::super::decide::{Scope, decide};
+use super::super::decide::{Lane, decide};
 use super::super::driver::record_heartbeat;
 use super::world::World;
-use crate::metadata::{Change, Command, NewMigration, ShardRow};
+use crate::metadata::{Change, Command, NewMigration, Op, ShardRow};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -153,11 +153,9 @@ fn goes(world: &World, node: &NodeId, installed_revision: Revision, epoch: Epoch
         vec![HeldShard { id: SHARD, epoch, ..HeldShard::default() }],
     );
     leader_view.record_heartbeat(node, &request, 1, 0);
-    let decision = decide(&world.metadata, &leader_view, world.now(), Scope::Patient);
+    let decision = decide(&world.metadata, &leader_view, world.now(), &[Lane::Background]);
     let goes = |change: &Change| matches!(change, Change::Retire { node: of, .. } if *of == *node);
-    let decided =
-        |command: &Command| matches!(command, Command::Coordinate { changes } if changes.iter().any(goes));
-    decision.commands.iter().any(decided)
+    decision.ops.iter().filter_map(Op::changes).flatten().any(goes)
 }
 
 /// A heartbeat that was in flight during a deletion must not trigger a second one, which would abort a new move to that node.

@@ -11,8 +11,8 @@ use super::settled;
 use super::world::{World, id};
 use crate::leader_view::{LastHeartbeat, LeaderView};
 use crate::metadata::{
-    COMMAND_VERSION, Choice, Command, Entry, Envelope, Extension, HeardNode, Metadata, RESTORE_STEP,
-    RaiseCheckpoints, RejectionCode, RequestKey, Resume, Wish, apply_entry,
+    COMMAND_VERSION, Choice, Command, HeardNode, LogEntry, Metadata, Op, RESTORE_STEP, RaiseCheckpoints,
+    RejectionCode, RequestKey, Resume, Wish, apply_log_entry,
 };
 
 fn resume(world: &mut World, without: &[&str]) {
@@ -124,8 +124,9 @@ fn resume_command_is_at_most_256_kib() {
         let command =
             Command::Resume(Resume { heard, without, accept_data_loss: false, choices, last: false });
         let key = Some(RequestKey { key: "k".repeat(256), fingerprint: "f".repeat(16) });
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "client".to_owned(), key, command };
-        serde_json::to_vec(&envelope).unwrap().len()
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key, op: command.into() };
+        serde_json::to_vec(&entry).unwrap().len()
     };
     let batches = plan.batches();
     assert_eq!(batches.concat(), plan.choices);
@@ -251,9 +252,8 @@ fn copies_behind_the_backups_checkpoint_do_not_count() {
     let mut backup = world.metadata.clone();
     let (shard, index) = (ShardId(0), backup.revision().0 + 1);
     let shards = vec![(shard, backup.shard(shard).unwrap().epoch, u64::MAX)];
-    let raise =
-        Extension::RaiseCheckpoints(RaiseCheckpoints { shards, stores: Vec::new(), fenced: Vec::new() });
-    apply_entry(&mut backup, index, 0, &Entry::new("test", None, raise)).outcome.result.unwrap();
+    let raise = Op::RaiseCheckpoints(RaiseCheckpoints { shards, stores: Vec::new(), fenced: Vec::new() });
+    apply_log_entry(&mut backup, index, 0, &LogEntry::new("test", None, raise)).outcome.result.unwrap();
     world.restore(&backup);
     world.run_ms(2_000);
     let ResumePlan { heard, without, choices, unheld, .. } =

@@ -7,11 +7,14 @@ use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase};
 
 use super::{World, id};
+use crate::coordinator::batches::drop_stale_changes;
+use crate::coordinator::cuts_to_restore;
+use crate::coordinator::decide::{Lane, decide};
+use crate::coordinator::routine::Observed;
 use crate::coordinator::splits::{plan_automatic_splits, wanted_splits};
-use crate::coordinator::{cuts_to_restore, plan_split_steps};
 use crate::load::LONG_MS;
 use crate::metadata::check::check;
-use crate::metadata::{Command, Extension, Metadata, SettingsCommand, SplitCommand, SplitPolicyChange};
+use crate::metadata::{Command, Metadata, Op, SettingsCommand, SplitCommand, SplitPolicyChange};
 
 const NODES: [&str; 3] = ["d1", "d2", "d3"];
 
@@ -24,7 +27,7 @@ fn world() -> World {
 }
 
 fn queue(world: &mut World, shard: u32) {
-    world.extend(Extension::Split(SplitCommand::Queue {
+    world.apply(Op::Split(SplitCommand::Queue {
         shard: ShardId(shard),
         if_epoch: None,
         reason: "test".to_owned(),
@@ -35,8 +38,10 @@ fn queue(world: &mut World, shard: u32) {
 /// Lets the nodes report, and applies the leader's steps. Returns the phases of the splits that remain.
 fn step(world: &mut World) -> Vec<SplitPhase> {
     world.run_ms(1_000);
-    for command in plan_split_steps(&world.metadata, &world.leader_view, world.now()) {
-        world.extend(Extension::Split(command));
+    for op in
+        decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Routine(&Observed::default())]).ops
+    {
+        world.apply(op);
     }
     let loaded = Metadata::from_rows(world.metadata.to_rows()).unwrap();
     assert!(check(&loaded).is_empty() && loaded.to_rows().eq(world.metadata.to_rows()));
@@ -58,7 +63,7 @@ fn split_first(world: &mut World) {
 }
 
 fn set(world: &mut World, splits: SplitPolicyChange) {
-    world.extend(Extension::Settings(SettingsCommand::Set {
+    world.apply(Op::Settings(SettingsCommand::Set {
         without_quorum: None,
         min_in_sync: None,
         memory_watermark: None,
@@ -122,6 +127,23 @@ fn the_largest_shard_splits_unless_it_just_did_or_migrations_are_paused() {
 }
 
 #[test]
+fn automatic_split_is_a_background_decision_that_goes_stale_with_its_settings() {
+    let mut world = world();
+    let due =
+        |world: &World| decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Background]).ops;
+    let limit = |bytes| SplitPolicyChange { bytes: Some(bytes), hot: None, interval_ms: None };
+    world.sizes = [(ShardId(0), 300), (ShardId(2), 200)].into();
+    world.run_ms(1_000);
+    set(&mut world, limit(100));
+    let (base, [queue]) = (world.metadata.revision(), <[Op; 1]>::try_from(due(&world)).unwrap());
+    assert_eq!(drop_stale_changes(queue.clone(), base, &world.metadata).as_ref(), Some(&queue));
+    set(&mut world, limit(150));
+    assert_eq!(drop_stale_changes(queue.clone(), base, &world.metadata), None);
+    world.apply(queue);
+    assert_eq!(due(&world), [], "shard 2 has the same nodes as the split that is about to start");
+}
+
+#[test]
 fn a_hot_shard_splits_unless_its_last_cut_did_not_divide_the_load() {
     let mut world = world();
     set(&mut world, SplitPolicyChange { hot: Some(true), ..SplitPolicyChange::default() });
@@ -156,7 +178,7 @@ fn a_reported_cut_cannot_use_up_the_ids_of_a_restored_cluster() {
     let cuts = (0..)
         .zip([next.0 - 1, next.0, u32::MAX])
         .map(|(from, into)| Cut::new(ShardId(from), ShardId(into), Epoch(5)));
-    world.extend(Extension::Split(SplitCommand::Restore(cuts.collect())));
+    world.apply(Op::Split(SplitCommand::Restore(cuts.collect())));
     assert_eq!((world.metadata.shard_counts().total, world.metadata.next_shard_id()), (4, Some(next)));
 }
 
@@ -167,9 +189,7 @@ fn a_higher_limit_cancels_only_automatic_splits() {
     world.sizes = [(ShardId(0), 300)].into();
     world.run_ms(1_000);
     set(&mut world, limit(100));
-    world.extend(Extension::Split(
-        plan_automatic_splits(&world.metadata, &world.leader_view, world.now()).remove(0),
-    ));
+    world.apply(Op::Split(plan_automatic_splits(&world.metadata, &world.leader_view, world.now()).remove(0)));
     queue(&mut world, 1);
     for (bytes, remaining) in [(50, 2), (1_000, 1)] {
         set(&mut world, limit(bytes));

@@ -5,23 +5,23 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::MigrationKind;
 
-use super::super::decide::drop_stale_changes;
-use super::super::{Scope, decide};
+use super::super::batches::drop_stale_changes;
+use super::super::decide::{Lane, decide};
 use super::settled;
 use super::world::{World, id};
-use crate::metadata::{Answer, Change, Command, NewMigration};
+use crate::metadata::{Answer, Change, Command, NewMigration, Op};
 
 /// Makes a background decision now.
-fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Command) {
+fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Op) {
     world.leader_view.observe_state(&world.metadata, world.now_ms);
     let now = world.now();
-    let mut decision = decide(&world.metadata, &world.leader_view, now, Scope::Patient);
-    assert_eq!(decision.commands.len(), 1);
-    (world.metadata.revision(), decision.commands.remove(0))
+    let mut decision = decide(&world.metadata, &world.leader_view, now, &[Lane::Background]);
+    assert_eq!(decision.ops.len(), 1);
+    (world.metadata.revision(), decision.ops.remove(0))
 }
 
-fn shards(command: &Command) -> BTreeSet<ShardId> {
-    let Command::Coordinate { changes } = command else { panic!("the leader coordinates") };
+fn shards(command: &Op) -> BTreeSet<ShardId> {
+    let changes = command.changes().unwrap();
     let shard = |change: &Change| match change {
         Change::Migrate(request) => request.shard,
         other => panic!("nothing else is due: {other:?}"),
@@ -64,7 +64,7 @@ fn only_stale_moves_of_a_slow_plan_are_dropped() {
     let Answer::Coordinated { changes: results } = world.apply(command.clone()) else {
         panic!("answered so")
     };
-    let Command::Coordinate { changes } = &command else { panic!("the leader coordinates") };
+    let changes = command.changes().unwrap();
     for (change, result) in changes.iter().zip(&results) {
         let Change::Migrate(request) = change else { panic!("nothing else is due") };
         if !touched.contains(&request.shard) {
@@ -90,7 +90,7 @@ fn entirely_stale_plan_is_not_proposed() {
 
 /// Runs a round with only urgent decisions.
 fn urgent_round(world: &mut World) {
-    world.tick_in(Scope::Urgent);
+    world.tick_in(&[Lane::Urgent]);
 }
 
 /// A plan that is in progress must not start moves after a pause has been acknowledged.

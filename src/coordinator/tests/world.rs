@@ -9,13 +9,13 @@ use ruvector_cluster_protocol::wire::{
     Phase, RebalancePolicy, Report, Role, Trouble,
 };
 
+use super::super::decide::{Lane, decide};
 use super::super::driver::record_heartbeat;
-use super::super::{LeaderView, Now, Scope, decide};
+use super::super::{LeaderView, Now};
 use crate::liveness::Grant;
 use crate::metadata::{
-    Answer, COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, MigrationRow,
-    RaiseCheckpoints, Register, Rejection, Settings, SettingsCommand, ShardRow, Wish, apply, apply_entry,
-    view,
+    Answer, Change, Command, LogEntry, Metadata, MigrationRow, Op, RaiseCheckpoints, Register, Rejection,
+    Settings, SettingsCommand, ShardRow, Wish, apply_log_entry, view,
 };
 
 pub(crate) const TICK_MS: u64 = 250;
@@ -99,26 +99,26 @@ impl World {
         self.leader_view.liveness.begin_leading(self.now_ms, 4_000, 1_000, nodes);
     }
 
-    pub(crate) fn apply(&mut self, command: Command) -> Answer {
-        self.outcome(command).expect("the command as a whole is sound")
+    pub(crate) fn apply(&mut self, op: impl Into<Op>) -> Answer {
+        self.outcome(op).expect("the command as a whole is sound")
     }
 
     pub(crate) fn refuses(&mut self, command: Command) -> Rejection {
         self.outcome(command).expect_err("the command as a whole is refused")
     }
 
-    fn outcome(&mut self, command: Command) -> Result<Answer, Rejection> {
+    fn outcome(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
         self.index += 1;
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-        apply(&mut self.metadata, self.index, self.now_ms, &envelope).outcome.result
+        let entry = LogEntry::upgrading("test", op);
+        apply_log_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result
     }
 
     /// Commits that the node's current incarnation is fenced by copies.
     pub(crate) fn fence(&mut self, name: &str) {
         let fenced = vec![(id(name), self.nodes[&id(name)].incarnation)];
-        let raise = Extension::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
+        let raise = Op::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
         self.index += 1;
-        apply_entry(&mut self.metadata, self.index, self.now_ms, &Entry::new("test", None, raise));
+        apply_log_entry(&mut self.metadata, self.index, self.now_ms, &LogEntry::new("test", None, raise));
     }
 
     pub(crate) fn set_replication_factor(&mut self, factor: u32) {
@@ -130,13 +130,7 @@ impl World {
             splits: Default::default(),
             if_match: None,
         };
-        self.extend(Extension::Settings(set));
-    }
-
-    pub(crate) fn extend(&mut self, extension: Extension) {
-        let entry = Entry::new("test", None, extension);
-        self.index += 1;
-        apply_entry(&mut self.metadata, self.index, self.now_ms, &entry).outcome.result.unwrap();
+        self.apply(Op::Settings(set));
     }
 
     pub(crate) fn join(&mut self, name: &str, rack: &str) {
@@ -238,14 +232,14 @@ impl World {
 
     /// Runs one round, and returns the number of changes decided.
     pub(crate) fn tick(&mut self) -> usize {
-        self.tick_in(Scope::Whole)
+        self.tick_in(&[Lane::Urgent, Lane::Background])
     }
 
     pub(crate) fn now(&self) -> Now {
         Now { boot_ms: self.now_ms, wall_ms: self.now_ms }
     }
 
-    pub(crate) fn tick_in(&mut self, scope: Scope) -> usize {
+    pub(crate) fn tick_in(&mut self, lanes: &[Lane<'_>]) -> usize {
         self.now_ms += TICK_MS;
         let names: Vec<NodeId> = self.nodes.keys().cloned().collect();
         for node in &names {
@@ -257,15 +251,14 @@ impl World {
         self.leader_view.observe_state(&self.metadata, self.now_ms);
         self.leader_view.stop_granting(&self.metadata, self.now_ms);
         let now = self.now();
-        let decision = decide(&self.metadata, &self.leader_view, now, scope);
-        self.leader_view.observe_decision(decision.levelling, decision.load_watch);
+        let decision = decide(&self.metadata, &self.leader_view, now, lanes);
+        self.leader_view.observe_decision(decision.balancing, decision.load_watch);
         let mut decided = 0;
-        for command in decision.commands {
-            let Command::Coordinate { changes } = command.clone() else { panic!("the leader coordinates") };
+        for op in decision.ops {
+            // The tests of splits queue and step them by hand.
+            let Some(changes) = op.changes().map(<[Change]>::to_vec) else { continue };
             decided += changes.len();
-            let Answer::Coordinated { changes: results } = self.apply(command) else {
-                panic!("it answers so")
-            };
+            let Answer::Coordinated { changes: results } = self.apply(op) else { panic!("it answers so") };
             for (change, result) in changes.iter().zip(results) {
                 if let Err(rejection) = result {
                     self.refused.push(format!("{change:?}: {rejection}"));

@@ -8,7 +8,9 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::*;
-use crate::metadata::{Answer, COMMAND_VERSION, Change, Command, Envelope, Register, Settings, Wish, apply};
+use crate::metadata::{
+    Answer, COMMAND_VERSION, Change, Command, LogEntry, Register, Settings, Wish, apply_log_entry,
+};
 
 const NOW_MS: u64 = 1_000_000;
 
@@ -79,8 +81,9 @@ impl Cluster {
 
     fn apply(&mut self, command: Command) -> Answer {
         self.index += 1;
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
-        apply(&mut self.state, self.index, NOW_MS, &envelope).outcome.result.unwrap()
+        let entry =
+            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        apply_log_entry(&mut self.state, self.index, NOW_MS, &entry).outcome.result.unwrap()
     }
 
     fn drain(&self, name: &str) -> Result<Plan, Rejection> {

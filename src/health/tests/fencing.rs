@@ -7,20 +7,20 @@ use super::*;
 use crate::coordinator::explain;
 use crate::health::{control_nodes, must_stop};
 use crate::leader_view::Now;
-use crate::metadata::{Entry, Extension, apply_entry};
+use crate::metadata::{LogEntry, Op, apply_log_entry};
 
 const SHARD: ShardId = ShardId(0);
 
-fn run(state: &mut Metadata, now_ms: u64, entry: Entry) {
-    apply_entry(state, state.revision().0 + 1, now_ms, &entry).outcome.result.unwrap();
+fn run(state: &mut Metadata, now_ms: u64, entry: LogEntry) {
+    apply_log_entry(state, state.revision().0 + 1, now_ms, &entry).outcome.result.unwrap();
 }
 
 fn extend(state: &mut Metadata, extension: Value) {
-    run(state, 0, Entry::new("test", None, serde_json::from_value::<Extension>(extension).unwrap()));
+    run(state, 0, LogEntry::new("test", None, serde_json::from_value::<Op>(extension).unwrap()));
 }
 
 fn change(state: &mut Metadata, now_ms: u64, change: Change) {
-    run(state, now_ms, Entry::new("test", None, Command::Coordinate { changes: vec![change] }));
+    run(state, now_ms, LogEntry::new("test", None, Command::Coordinate { changes: vec![change] }));
 }
 
 fn fence(state: &mut Metadata, name: &str) {
@@ -48,7 +48,7 @@ fn with_shard(replicas: &[&str]) -> (Metadata, LeaderView) {
         Change::Assign { shard: SHARD, if_epoch: Default::default(), primary: id("d1"), replicas },
     );
     let reports = Command::Reports { node: id("d1"), incarnation: Incarnation(1), reports: vec![report] };
-    run(&mut state, 0, Entry::new("test", None, reports));
+    run(&mut state, 0, LogEntry::new("test", None, reports));
     fence(&mut state, "d1");
     beat(&state, &mut leader_view, &[], 10);
     (state, leader_view)

@@ -5,20 +5,20 @@ use serde_json::json;
 
 use super::*;
 use crate::health::vectors;
-use crate::metadata::{Entry, Extension, apply_entry};
+use crate::metadata::{LogEntry, Op, apply_log_entry};
 
-fn run(state: &mut Metadata, entry: Entry) {
-    apply_entry(state, state.revision().0 + 1, 0, &entry).outcome.result.unwrap();
+fn run(state: &mut Metadata, entry: LogEntry) {
+    apply_log_entry(state, state.revision().0 + 1, 0, &entry).outcome.result.unwrap();
 }
 
 fn change(state: &mut Metadata, change: Change) {
-    run(state, Entry::new("test", None, Command::Coordinate { changes: vec![change] }));
+    run(state, LogEntry::new("test", None, Command::Coordinate { changes: vec![change] }));
 }
 
 fn send_report(state: &mut Metadata, name: &str, report: serde_json::Value) {
     let reports = vec![serde_json::from_value(report).unwrap()];
     let command = Command::Reports { node: id(name), incarnation: Incarnation(1), reports };
-    run(state, Entry::new("test", None, command));
+    run(state, LogEntry::new("test", None, command));
 }
 
 /// Initializes a shard whose primary is the first of `names`.
@@ -113,6 +113,6 @@ fn zero_is_a_count_only_for_an_empty_copy_on_a_node_that_counts() {
     assert_eq!(seen(&state, &[without_count, copy(1, 7)]), ((0, 0), None));
 
     let fence = json!({"raise_checkpoints": {"shards": [], "stores": [], "fenced": [["d1", 1]]}});
-    run(&mut state, Entry::new("test", None, serde_json::from_value::<Extension>(fence).unwrap()));
+    run(&mut state, LogEntry::new("test", None, serde_json::from_value::<Op>(fence).unwrap()));
     assert_eq!(seen(&state, &empty), ((0, 1), Some(0)));
 }

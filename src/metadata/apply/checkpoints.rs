@@ -13,7 +13,6 @@ use super::{MAX_BATCH, bounded, reject};
 use crate::metadata::checkpoints::{KEEPS_CHECKPOINTS, RaiseCheckpoints};
 use crate::metadata::events::Edit;
 use crate::metadata::outcome::{Rejection, RejectionCode};
-use crate::metadata::rows::RowKey;
 use crate::metadata::shard::ShardRow;
 
 impl Tx<'_> {
@@ -40,22 +39,20 @@ impl Tx<'_> {
             let is_possible =
                 row.is_some_and(|row| row.store_id == *store_id && *incarnation <= row.incarnation);
             if is_possible && *incarnation > self.state.stored_incarnation(node) {
-                self.state.checkpoints.stores.insert(node.clone(), (store_id.clone(), *incarnation));
-                self.checkpointed.insert(RowKey::Node(node.clone()));
+                let stored = (store_id.clone(), *incarnation);
+                self.unversioned.insert(self.state.tables.stores.put(node.clone(), stored));
             }
         }
         for (node, incarnation) in &raise.fenced {
             if self.node_at_incarnation(node, *incarnation).is_ok() && !self.state.is_fenced_by_copies(node) {
-                self.state.checkpoints.fenced.insert(node.clone(), *incarnation);
-                self.checkpointed.insert(RowKey::Node(node.clone()));
+                self.unversioned.insert(self.state.tables.fenced.put(node.clone(), *incarnation));
             }
         }
         Ok(())
     }
 
-    fn set_checkpoint(&mut self, shard: ShardId, position: Position) {
-        self.state.checkpoints.shards.insert(shard, position);
-        self.checkpointed.insert(RowKey::Shard(shard));
+    pub(super) fn set_checkpoint(&mut self, shard: ShardId, position: Position) {
+        self.unversioned.insert(self.state.tables.checkpoints.put(shard, position));
     }
 
     /// Resets the checkpoint, because an operator has accepted the loss of writes from before the shard's current epoch.

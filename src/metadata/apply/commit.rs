@@ -18,12 +18,12 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
-use super::Changed;
 use super::tx::{Before, Tx};
 use crate::metadata::bounds::MAX_HISTORY;
+use crate::metadata::effects::Modified;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
-use crate::metadata::rows::RowKey;
+use crate::metadata::rows::RowId;
 use crate::metadata::shard::ShardRow;
 use crate::metadata::state::{Held, Holdings, Metadata, counts_of};
 
@@ -89,7 +89,7 @@ fn equal_except_labels(a: &NodeRow, b: &NodeRow) -> bool {
 
 impl Tx<'_> {
     /// Finishes the command, and returns the rows to store and the changes. Checkpoints are stored but don't count as changes.
-    pub(super) fn commit(mut self) -> (Vec<RowKey>, Vec<Changed>) {
+    pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
         self.drop_unchanged();
         let touched = self.touched();
         let changed = self.founded
@@ -97,26 +97,27 @@ impl Tx<'_> {
             || self.day_set
             || self.upgraded
             || self.resumed
-            || !self.secured.is_empty()
+            || !self.rows.is_empty()
             || !(self.before.nodes.is_empty() && self.before.shards.is_empty())
             || !(self.before.retiring.is_empty() && self.before.migrations.is_empty());
+        // No revision is used up, so watchers and the planner are not woken.
         if !changed {
-            return (self.checkpointed.into_iter().collect(), Vec::new());
+            return (self.unversioned.into_iter().collect(), Vec::new());
         }
         self.state.head.revision = self.revision;
-        if !self.only_labels() || self.changes_replication() || self.changes_limits() {
+        if self.is_decisive || !self.only_labels() {
             self.state.decisive_revision = self.revision;
         }
         let mut changes = Vec::new();
         if self.founded {
-            changes.push(Changed::Founded);
+            changes.push(Modified::Founded);
         }
         self.stamp(&mut changes);
         self.count_statuses();
         for (node, shards) in touched {
             self.reindex(&node, &shards);
             if self.state.node(&node).is_some() {
-                changes.push(Changed::Assignments(node));
+                changes.push(Modified::Assignments(node));
             }
         }
         if self.resumed {
@@ -124,7 +125,7 @@ impl Tx<'_> {
         }
         if self.founded || self.policy_changed {
             Arc::make_mut(&mut self.state.policy).revision = self.revision;
-            changes.push(Changed::Policy);
+            changes.push(Modified::Policy);
         }
         let mut stored = self.stored_rows();
         self.keep_events(&mut stored, &mut changes);
@@ -144,7 +145,7 @@ impl Tx<'_> {
         self.before.migrations.retain(|id, before| state.migrations.get(id) != before.as_ref());
     }
 
-    /// Returns whether only labels and security changed. No decision depends on either.
+    /// Returns whether nothing changed but labels and `rows`. No decision depends on labels.
     fn only_labels(&self) -> bool {
         let Before { nodes, shards, retiring, migrations } = &self.before;
         let only_nodes = shards.is_empty() && retiring.is_empty() && migrations.is_empty();
@@ -187,6 +188,7 @@ impl Tx<'_> {
             }
             for (shard, role) in self.state.roles_of(node) {
                 touch(&mut touched, node, shard);
+                // A retiring copy appears in no other node's assignment.
                 if role == Role::Retiring {
                     continue;
                 }
@@ -227,24 +229,25 @@ impl Tx<'_> {
     }
 
     /// Stamps the changed rows with the command's revision.
-    fn stamp(&mut self, changes: &mut Vec<Changed>) {
+    fn stamp(&mut self, changes: &mut Vec<Modified>) {
         let revision = self.revision;
         for (id, before) in &self.before.nodes {
             let Some(now) = self.state.nodes.get_mut(id) else {
-                changes.push(Changed::NodeRemoved(id.clone()));
+                changes.push(Modified::NodeRemoved(id.clone()));
                 continue;
             };
             let is_same =
                 |before: &Arc<NodeRow>| equal_except_labels(before, now) && before.labels == now.labels;
+            // A change of only the assignment revisions keeps the node's ETag, and is no change for watchers.
             if !before.as_ref().is_some_and(is_same) {
                 Arc::make_mut(now).revision = revision;
-                changes.push(Changed::Node(id.clone()));
+                changes.push(Modified::Node(id.clone()));
             }
         }
         for id in self.before.shards.keys() {
             if let Some(entry) = self.state.shards.get_mut(id) {
                 Arc::make_mut(&mut entry.row).revision = revision;
-                changes.push(Changed::Shard(*id));
+                changes.push(Modified::Shard(*id));
             }
         }
         for key in self.before.retiring.keys() {
@@ -261,7 +264,7 @@ impl Tx<'_> {
             } else {
                 self.state.active.insert(*id, ());
             }
-            changes.push(Changed::Migration(*id));
+            changes.push(Modified::Migration(*id));
         }
     }
 
@@ -313,48 +316,48 @@ impl Tx<'_> {
     }
 
     /// Returns the keys of the changed rows.
-    fn stored_rows(&self) -> Vec<RowKey> {
+    fn stored_rows(&self) -> Vec<RowId> {
         // Enough for a typical command, including its events and the head.
         let mut stored = Vec::with_capacity(8);
         if self.founded {
-            stored.push(RowKey::Founded);
+            stored.push(RowId::Founded);
         }
         if self.resumed {
-            stored.push(RowKey::Restored);
+            stored.push(RowId::Restored);
         }
         if self.upgraded {
-            stored.push(RowKey::CommandVersion);
+            stored.push(RowId::CommandVersion);
         }
         if self.day_set {
-            stored.push(RowKey::Day);
+            stored.push(RowId::Day);
         }
         if self.founded || self.policy_changed {
-            stored.push(RowKey::Policy);
+            stored.push(RowId::Policy);
         }
-        stored.extend(self.secured.iter().chain(&self.checkpointed).cloned());
-        stored.extend(self.before.nodes.keys().cloned().map(RowKey::Node));
-        stored.extend(self.before.shards.keys().copied().map(RowKey::Shard));
+        stored.extend(self.rows.iter().chain(&self.unversioned).cloned());
+        stored.extend(self.before.nodes.keys().cloned().map(RowId::Node));
+        stored.extend(self.before.shards.keys().copied().map(RowId::Shard));
         let retiring = self.before.retiring.keys().cloned();
-        stored.extend(retiring.map(|(shard, node)| RowKey::Retiring(shard, node)));
-        stored.extend(self.before.migrations.keys().copied().map(RowKey::Migration));
+        stored.extend(retiring.map(|(shard, node)| RowId::Retiring(shard, node)));
+        stored.extend(self.before.migrations.keys().copied().map(RowId::Migration));
         stored
     }
 
-    fn keep_events(&mut self, stored: &mut Vec<RowKey>, changes: &mut Vec<Changed>) {
+    fn keep_events(&mut self, stored: &mut Vec<RowId>, changes: &mut Vec<Modified>) {
         for event in std::mem::take(&mut self.events) {
-            stored.push(RowKey::events_of(event.row.revision));
-            changes.push(Changed::Event(event.row.revision, event.row.seq));
+            stored.push(RowId::events_of(event.row.revision));
+            changes.push(Modified::Event(event.row.revision, event.row.seq));
             self.state.events.add(event);
         }
-        stored.extend(self.state.trim_events().into_iter().map(RowKey::events_of));
+        stored.extend(self.state.trim_events().into_iter().map(RowId::events_of));
     }
 
-    fn forget_ended(&mut self, stored: &mut Vec<RowKey>) {
+    fn forget_ended(&mut self, stored: &mut Vec<RowId>) {
         while self.state.ended.len() > MAX_HISTORY {
             let Some((&(revision, id), ())) = self.state.ended.first() else { break };
             self.state.ended.remove(&(revision, id));
             self.state.migrations.remove(&id);
-            stored.push(RowKey::Migration(id));
+            stored.push(RowId::Migration(id));
         }
     }
 }

@@ -15,7 +15,7 @@ use super::reject;
 use crate::metadata::bounds::MAX_CACHED_OUTCOMES;
 use crate::metadata::command::RequestKey;
 use crate::metadata::outcome::{Outcome, RejectionCode};
-use crate::metadata::rows::RowKey;
+use crate::metadata::rows::RowId;
 use crate::metadata::state::{Metadata, Remembered};
 use crate::metadata::wall_clock::SPARES_LATER_TIMEOUTS;
 
@@ -45,7 +45,7 @@ impl Metadata {
         if is_old(self, earlier) {
             None
         } else if earlier.fingerprint == key.fingerprint {
-            Some(earlier.outcome.clone())
+            Some(earlier.outcome.clone().rendered())
         } else {
             let detail = "this Idempotency-Key was used for another request: choose a new one".to_owned();
             refuse(RejectionCode::KeyReused, detail)
@@ -59,9 +59,10 @@ pub(super) fn remember(
     index: Revision,
     key: &RequestKey,
     outcome: &Outcome,
-    stored: &mut Vec<RowKey>,
+    stored: &mut Vec<RowId>,
 ) {
     let name: Arc<str> = Arc::from(key.key.as_str());
+    // The key has expired, or this command would not have run, but it may not be evicted yet.
     if let Some(expired) = state.keys.get(&name).copied() {
         forget(state, expired, stored);
     }
@@ -71,7 +72,7 @@ pub(super) fn remember(
         at_ms: state.head.log_time_ms,
         outcome: outcome.clone(),
     };
-    stored.push(RowKey::Request(index));
+    stored.push(RowId::Request(index));
     state.remembered.insert(index, Arc::new(row));
     state.keys.insert(name, index);
     for _ in 0..FORGOTTEN_AT_ONCE {
@@ -89,9 +90,9 @@ fn is_old(state: &Metadata, row: &Remembered) -> bool {
     state.head.log_time_ms.saturating_sub(start_ms) > KEPT_MS
 }
 
-fn forget(state: &mut Metadata, index: Revision, stored: &mut Vec<RowKey>) {
+fn forget(state: &mut Metadata, index: Revision, stored: &mut Vec<RowId>) {
     if let Some(row) = state.remembered.remove(&index) {
         state.keys.remove(&row.key);
-        stored.push(RowKey::Request(index));
+        stored.push(RowId::Request(index));
     }
 }

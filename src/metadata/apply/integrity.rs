@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 
-use super::tx::{About, Tx};
-use super::{MAX_BATCH, bounded, reject};
+use super::tx::{About, Tx, cut};
+use super::{MAX_BATCH, bounded};
 use crate::metadata::integrity::{
-    DamageCounts, DamageRecord, DamageRow, IntegrityChange, IntegrityRow, UnresolvedRows, VerificationResult,
-    VerificationRow,
+    DamageCounts, DamageRecord, DamageRow, IntegrityChange, IntegrityRow, VerificationResult, VerificationRow,
 };
-use crate::metadata::{Rejection, RejectionCode, RowKey};
+use crate::metadata::messages::{Message, Reason};
+use crate::metadata::outcome::Rejection;
 
 /// The number of requests to verify that a data node accepts at once.
 const MAX_RUNNING: usize = 16;
@@ -33,43 +33,46 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Returns the row, and marks it as changed.
-    fn integrity_mut(&mut self) -> &mut IntegrityRow {
-        self.secured.insert(RowKey::Policy);
-        Arc::make_mut(Arc::make_mut(&mut self.state.policy).integrity.get_or_insert_default())
+    fn integrity(&self) -> IntegrityRow {
+        self.state.tables.integrity.row().map(|row| IntegrityRow::clone(row)).unwrap_or_default()
+    }
+
+    fn put_integrity(&mut self, row: IntegrityRow) {
+        let id = self.state.tables.integrity.put((), Arc::new(row));
+        self.changed(id);
     }
 
     fn start_verification(&mut self, shard: Option<ShardId>) -> Result<(), Rejection> {
         self.require_serving()?;
         shard.map(|id| self.shard(id)).transpose()?;
         if self.state.running_verifications().count() >= MAX_RUNNING {
-            let detail = format!("{MAX_RUNNING} verifications are running, which is the limit");
-            return Err(reject(RejectionCode::Conflict, detail));
+            return Err(Reason::TooManyVerifications { limit: MAX_RUNNING }.into());
         }
         let (id, created_ms) = (self.revision, self.now_ms());
-        let all = &mut self.integrity_mut().verifications;
+        let mut integrity = self.integrity();
+        let all = &mut integrity.verifications;
         if all.len() >= MAX_VERIFICATIONS
             && let Some(oldest) = all.iter().position(|row| row.result.is_some())
         {
             all.remove(oldest);
         }
         all.push(VerificationRow { id, shard, created_ms, counts: DamageCounts::default(), result: None });
-        self.event("verification_started", About { shard, ..About::default() }, format!("verification {id}"));
+        self.put_integrity(integrity);
+        self.emit(About { shard, ..About::default() }, Message::VerificationStarted { id });
         Ok(())
     }
 
     fn finish_verification(&mut self, id: Revision, result: &VerificationResult) {
         let is_running = |row: &VerificationRow| row.id == id && row.result.is_none();
         let Some(at) = self.state.verifications().iter().position(is_running) else { return };
-        let row = &mut self.integrity_mut().verifications[at];
+        let mut integrity = self.integrity();
+        let row = &mut integrity.verifications[at];
         row.result = Some(result.clone());
-        let (shard, UnresolvedRows { damaged, lost, differing }) = (row.shard, result.unresolved);
-        let detail = format!(
-            "verification {id}; copies verified: {} of {}; rows: {} repaired, {damaged} still damaged, \
-             {lost} lost, {differing} differing",
-            result.verified_copies, result.copies, row.counts.repaired_rows
-        );
-        self.event("verification_done", About { shard, ..About::default() }, detail);
+        let (shard, repaired) = (row.shard, row.counts.repaired_rows);
+        self.put_integrity(integrity);
+        let VerificationResult { copies, verified_copies: verified, unresolved: left, .. } = *result;
+        let done = Message::VerificationDone { id, copies, verified, repaired, left };
+        self.emit(About { shard, ..About::default() }, done);
     }
 
     /// Does nothing if the numbers are known, since each new leader proposes them again.
@@ -87,33 +90,32 @@ impl Tx<'_> {
         }
         let about = || About { node: Some(node), shard, migration: None };
         if new.found_rows > 0 || new.found_files > 0 {
-            let detail = format!("rows: {}, files: {}; {}", new.found_rows, new.found_files, record.detail);
-            self.event("damage_found", about(), detail);
+            let finding = cut(record.detail.clone());
+            self.emit(
+                about(),
+                Message::DamageFound { rows: new.found_rows, files: new.found_files, finding },
+            );
         }
         if new.repaired_rows > 0 || new.repaired_files > 0 {
-            self.event(
-                "damage_repaired",
+            self.emit(
                 about(),
-                format!("rows: {}, files: {}", new.repaired_rows, new.repaired_files),
+                Message::DamageRepaired { rows: new.repaired_rows, files: new.repaired_files },
             );
         }
         if lost_rows > were_lost {
-            self.event("rows_lost", about(), format!("rows: {lost_rows}; ids: {}", record.lost_ids));
+            self.emit(about(), Message::RowsLost { rows: lost_rows, ids: cut(record.lost_ids.clone()) });
         }
         if differing_rows > differed {
-            self.event(
-                "rows_differ",
-                about(),
-                format!("rows: {differing_rows}; ids: {}", record.differing_ids),
-            );
+            let ids = cut(record.differing_ids.clone());
+            self.emit(about(), Message::RowsDiffer { rows: differing_rows, ids });
         }
         // Every change of the row needs an event, or the revision would rise without a visible change.
         if lost_rows < were_lost || differing_rows < differed {
-            let detail = format!("rows left: {lost_rows} lost, {differing_rows} differing");
-            self.event("rows_resolved", about(), detail);
+            self.emit(about(), Message::RowsResolved { lost: lost_rows, differing: differing_rows });
         }
         let (counts, at_ms) = (record.counts.combine(counted, u64::max), self.now_ms());
-        let IntegrityRow { verifications, damage, total } = self.integrity_mut();
+        let mut integrity = self.integrity();
+        let IntegrityRow { verifications, damage, total } = &mut integrity;
         let covers = |row: &VerificationRow| shard.is_none_or(|shard| row.covers(shard));
         let running = verifications.iter_mut().filter(|row| row.result.is_none() && covers(row));
         for sum in running.map(|row| &mut row.counts).chain([total]) {
@@ -130,5 +132,6 @@ impl Tx<'_> {
             at_ms,
         });
         damage.drain(..damage.len().saturating_sub(MAX_DAMAGED_COPIES));
+        self.put_integrity(integrity);
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::tx::{About, Tx, cut};
 use crate::metadata::members::{MemberChange, MemberEvent, MembersRow, RecordMembers};
-use crate::metadata::rows::RowKey;
 
 impl Tx<'_> {
     pub(super) fn record_members(&mut self, command: &RecordMembers) {
@@ -13,9 +12,8 @@ impl Tx<'_> {
         if events.is_empty() && command.requested.is_empty() {
             return;
         }
-        Arc::make_mut(&mut self.state.policy).members = Some(Arc::new(row));
-        // The row is stored again. The policy in it keeps its revision, which is its ETag.
-        self.secured.insert(RowKey::Policy);
+        let id = self.state.tables.members.put((), Arc::new(row));
+        self.changed(id);
         for MemberEvent { kind, node, detail, actor, changes } in events {
             self.event(kind, About { node: Some(&node), ..About::default() }, detail);
             self.with_changes(changes);

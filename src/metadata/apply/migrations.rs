@@ -33,10 +33,12 @@ impl Tx<'_> {
             Some(epoch) => self.shard_at(request.shard, epoch)?,
             None => self.shard(request.shard)?,
         };
+        // One migration per shard, so that its epoch and phase describe the whole shard.
         if let Some(id) = shard.migration {
             let detail = format!("shard {} has migration {id} already", shard.id);
             return Err(reject(RejectionCode::AlreadyMigrating, detail));
         }
+        // Every migration needs a serving primary: it sends the data, and proposes the new in-sync set.
         let Some(primary) = shard.primary.clone().filter(|_| !shard.founding && !shard.lost) else {
             return invalid(format!("shard {} has no opened primary", shard.id));
         };
@@ -86,6 +88,7 @@ impl Tx<'_> {
                 }
                 self.check_takes_copy(shard, to)
             }
+            // The node lost its copy and became a learner. Refilling it adds no copy to the node.
             (MigrationKind::Add, None, Some(to)) if shard.learners.contains(to) => self.check_readmits(to),
             (MigrationKind::Add, None, Some(to)) => {
                 if shard.role_of(to).is_some() {
@@ -141,9 +144,11 @@ impl Tx<'_> {
             Step::Start if migration.phase == Phase::Queued => self.start(&mut shard, migration)?,
             Step::CutOver if in_hand_over => self.cut_over(&mut shard, &migration)?,
             Step::TakeBack { error } if in_hand_over => {
+                // The target may have acknowledged writes as primary, so there is no way back.
                 if migration.has_arrived(&shard) {
                     return Err(reject(RejectionCode::Conflict, "the target leads already"));
                 }
+                // The target has recovered since the leader decided. The next decision cuts over.
                 if let Ok(to) = self.fit_target(&shard, &migration) {
                     let detail = format!("{to} is in sync and alive: it can take the primaryship");
                     return Err(reject(RejectionCode::Conflict, detail));
@@ -151,6 +156,8 @@ impl Tx<'_> {
                 self.roll_back_hand_over(&mut shard, migration, error);
             }
             Step::Abort { error } if !in_hand_over => self.abort(&mut shard, migration, error),
+            // The primary may have stopped serving. Only a new epoch, from a cut-over or a take-back,
+            // restarts it.
             Step::Abort { .. } => return Err(reject(RejectionCode::TooLate, "it hands over already")),
             Step::Start | Step::CutOver | Step::TakeBack { .. } => {
                 let detail = format!("migration {id} is in another phase");
@@ -172,6 +179,7 @@ impl Tx<'_> {
         let missing = || reject(RejectionCode::NotFound, format!("there is no migration {id}"));
         let migration = migration.ok_or_else(missing)?;
         let is_repeated = migration.phase != phase && !is_on(Mutant::PhaseRepeated);
+        // A duplicate or delayed step must not advance the migration a second time.
         if migration.phase.is_ended() || is_repeated {
             let detail = format!("migration {id} is in another phase");
             return Err(reject(RejectionCode::StalePhase, detail));
@@ -190,6 +198,7 @@ impl Tx<'_> {
         };
         let route = Route { kind: migration.kind, from: migration.from.clone(), to: migration.to.clone() };
         self.check_route(shard, &primary, &route)?;
+        // These two abort instead of rejecting, or the leader would propose the start forever.
         if self.is_outdated_removal(shard, &migration) {
             self.abort(shard, migration, "the replication factor needs this copy");
             return Ok(());
@@ -200,11 +209,14 @@ impl Tx<'_> {
             return Ok(());
         }
         match (migration.kind, route.to) {
+            // The target is in sync already, so there is nothing to copy.
             (MigrationKind::Promote, _) => self.begin_hand_over(shard, migration),
+            // Only a removal gets here, since `check_route` requires a target for the other kinds.
             (MigrationKind::Remove, _) | (MigrationKind::Move | MigrationKind::Add, None) => {
                 self.finish(shard, migration);
             }
             (MigrationKind::Move | MigrationKind::Add, Some(to)) => {
+                // Remembered, because a restart of the target voids what it has reported.
                 migration.target_incarnation = self.state.node(&to).map(|node| node.incarnation);
                 migration.phase = Phase::Preparing;
                 migration.started_ms = Some(self.now_ms());

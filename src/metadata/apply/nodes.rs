@@ -14,6 +14,7 @@ use super::{check_match, reject};
 use crate::metadata::command::Wish;
 use crate::metadata::events::Edit;
 use crate::metadata::location::{PLACE_CHANGED, RECORDS_LOCATIONS, describe_change};
+use crate::metadata::messages::Message;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
@@ -47,6 +48,7 @@ impl Tx<'_> {
     /// Bootstraps the cluster and creates all shards, unassigned. This is the first command.
     pub(super) fn found(&mut self, cluster_id: &str, settings: &Settings) -> Result<(), Rejection> {
         if let Some(founded) = self.state.founded() {
+            // A leader whose proposal timed out proposes it again.
             if founded.cluster_id == cluster_id && founded.settings == *settings {
                 return Ok(());
             }
@@ -120,6 +122,7 @@ impl Tx<'_> {
         check_match(if_match, row.revision)?;
         let (intent, maintenance_until_ms, detail) = match (wish, row.intent) {
             (Wish::Drain, intent) => {
+                // Draining a drained node again must not reopen its drain.
                 let is_empty = intent == Intent::Drained;
                 let intent = if is_empty { Intent::Drained } else { Intent::Draining };
                 (intent, None, format!("{id} is to be emptied"))
@@ -180,6 +183,7 @@ impl Tx<'_> {
         if row.intent != Intent::Maintenance {
             return Ok(());
         }
+        // An operator has extended the window since the leader decided.
         if row.maintenance_until_ms.is_some_and(|until_ms| until_ms > self.now_ms()) {
             return Err(reject(RejectionCode::Conflict, format!("the maintenance of {id} lasts on")));
         }
@@ -191,15 +195,26 @@ impl Tx<'_> {
     }
 
     /// Marks a node as down, after its lease has expired or was released. Rolls back hand-overs to the node,
-    /// except those that wait for the primary's report (`awaits_primary_report`).
-    pub(super) fn down(&mut self, id: &NodeId, run: Incarnation, why: String) -> Result<(), Rejection> {
+    /// except those that wait for the primary's report (`awaits_primary_report`). Without a `cause`, the
+    /// event says that the lease expired.
+    pub(super) fn down(
+        &mut self,
+        id: &NodeId,
+        run: Incarnation,
+        cause: Option<Message>,
+    ) -> Result<(), Rejection> {
         let row = self.node_at_incarnation(id, run)?;
         if row.is_down() {
             return Ok(());
         }
         self.put_node(NodeRow { verdict: Verdict::Down { since_ms: self.now_ms() }, ..row });
         let about = About { node: Some(id), ..About::default() };
-        self.event("node_down", about, why);
+        match cause {
+            Some(cause) => self.emit(about, cause),
+            None => self.event("node_down", about, format!("the lease of {id} ran out")),
+        }
+        // The node stays in its in-sync sets. Only a primary may shrink one, since it knows what it has
+        // acknowledged.
         let held: Vec<ShardId> = self.state.shards_of(id).collect();
         for shard in held {
             let mut shard = self.shard(shard)?;
@@ -233,6 +248,7 @@ impl Tx<'_> {
         let held: Vec<(ShardId, Role)> = self.state.roles_of(id).collect();
         for (shard, _) in &held {
             let shard = self.shard(*shard)?;
+            // An in-sync copy may be the last one with some writes, and a live node can be drained.
             if !row.is_down() || shard.is_in_sync(id) {
                 let detail = format!("{id} still holds a copy of shard {}: drain it", shard.id);
                 return Err(reject(RejectionCode::HoldsShards, detail));
@@ -242,6 +258,7 @@ impl Tx<'_> {
         let orphaned: Vec<MigrationRow> = self.state.active_migrations().filter(parts).cloned().collect();
         for migration in &orphaned {
             let shard = self.shard(migration.shard)?;
+            // It is not known yet whether the source or the target will have the last copy.
             if self.awaits_primary_report(migration) && !migration.has_arrived(&shard) {
                 let detail =
                     format!("{id} has part in migration {}, which waits for the primary", migration.id);
@@ -250,6 +267,7 @@ impl Tx<'_> {
         }
         for migration in orphaned {
             let mut shard = self.shard(migration.shard)?;
+            // The check above leaves only moves whose target is the primary.
             if self.awaits_primary_report(&migration) {
                 self.finish(&mut shard, migration);
             } else {
@@ -263,6 +281,7 @@ impl Tx<'_> {
             self.put_shard(row);
             self.forget_retiring(*shard, id);
         }
+        // A node that registers under this name later continues above this incarnation.
         let floor = &mut self.state.head.incarnation_floor;
         *floor = (*floor).max(row.incarnation);
         self.remove_node(id);

@@ -15,7 +15,7 @@ use crate::metadata::outcome::Rejection;
 use crate::metadata::outcome::RejectionCode::{Conflict, Invalid};
 use crate::metadata::recovery::{Recovery, RecoveryCommand, short};
 use crate::metadata::restore::RESTORE_STEP;
-use crate::metadata::rows::RowKey;
+use crate::metadata::rows::RowId;
 use crate::metadata::security::{FirstTokens, SecurityChange};
 
 /// No cluster is restored this often.
@@ -39,6 +39,7 @@ impl Tx<'_> {
             RecoveryCommand::CompareRoster { node, revision, lacked } => {
                 self.compare_roster(node, *revision, lacked)
             }
+            // The commands below only inform the resume, so late ones have no effect.
             _ if !self.state.is_suspended() => Ok(()),
             RecoveryCommand::EpochSeen(epoch) => self.epoch_seen(*epoch),
             RecoveryCommand::Await(nodes) => self.await_nodes(nodes),
@@ -65,7 +66,7 @@ impl Tx<'_> {
     /// Adds an event, and returns the recovery state for modification.
     fn record(&mut self, kind: &str, node: Option<&NodeId>, detail: String) -> &mut Recovery {
         self.event(kind, About { node, ..About::default() }, detail);
-        self.secured.insert(RowKey::Restored);
+        self.rows.insert(RowId::Restored);
         Arc::make_mut(&mut self.state.recovery)
     }
 
@@ -75,7 +76,7 @@ impl Tx<'_> {
         }
         if let Some(founded) = self.state.founded.as_mut().filter(|founded| founded.generation < generation) {
             Arc::make_mut(founded).generation = generation;
-            self.secured.insert(RowKey::Founded);
+            self.rows.insert(RowId::Founded);
             let detail = format!("a data node knows another restore: the generation is now {generation}");
             self.event("restore_generation_raised", About::default(), detail);
         }
@@ -88,6 +89,7 @@ impl Tx<'_> {
         }
         if let Some(restored) = self.state.restored.as_mut().filter(|restored| restored.epoch_floor <= epoch)
         {
+            // That cluster may have used higher epochs on nodes that have not reported.
             let floor = Epoch(epoch.0 + RESTORE_STEP);
             Arc::make_mut(restored).epoch_floor = floor;
             let detail = format!("another restore has used epoch {epoch}: epochs begin above {floor}");
@@ -192,7 +194,8 @@ impl Tx<'_> {
     /// Records that a key was signed on behalf of a token from the backup, because that token may turn out to have been revoked.
     pub(super) fn note_issued(&mut self, change: &SecurityChange) {
         let SecurityChange::RecordKey(_, key) = change else { return };
-        if !self.state.is_recovering() || self.secured.is_empty() {
+        // No changed row means that the key was recorded already.
+        if !self.state.is_recovering() || self.rows.is_empty() {
             return;
         }
         let name = self.actor.split(ACTOR_FROM).next().and_then(|actor| actor.strip_prefix("token:"));
@@ -203,7 +206,7 @@ impl Tx<'_> {
             let signed_by = &mut Arc::make_mut(&mut self.state.recovery).signed_by;
             signed_by.retain(|key, _| recorded.contains(key));
             signed_by.insert(short(*key), token);
-            self.secured.insert(RowKey::Restored);
+            self.rows.insert(RowId::Restored);
         }
     }
 
@@ -211,7 +214,7 @@ impl Tx<'_> {
     pub(super) fn note_new_node(&mut self, node: &NodeId) {
         if self.state.is_recovering() {
             Arc::make_mut(&mut self.state.recovery).joined.insert(node.clone());
-            self.secured.insert(RowKey::Restored);
+            self.rows.insert(RowId::Restored);
         }
     }
 
@@ -219,10 +222,11 @@ impl Tx<'_> {
     pub(super) fn note_store_change(&mut self, node: &NodeId, old: &str, new: &str) {
         if self.state.is_recovering() {
             let displaced = &mut Arc::make_mut(&mut self.state.recovery).displaced;
+            // The first store is the one to remember. If it returns, nothing is displaced any more.
             if displaced.entry(node.clone()).or_insert_with(|| old.to_owned()) == new {
                 displaced.remove(node);
             }
-            self.secured.insert(RowKey::Restored);
+            self.rows.insert(RowId::Restored);
         }
     }
 

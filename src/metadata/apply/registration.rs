@@ -44,6 +44,7 @@ impl Tx<'_> {
             (None, None) => {}
         }
         let Some(known) = known else {
+            // A deleted node of this name may still be running, and its incarnation must stay stale.
             let run = Incarnation(self.state.head.incarnation_floor.0 + 1);
             let row = self.new_node(request, run);
             self.put_node(row.clone());
@@ -66,6 +67,7 @@ impl Tx<'_> {
         for (id, role) in held {
             match (role, keeps_roles) {
                 (Role::Retiring, true) => {}
+                // The copy to delete went with the old store.
                 (Role::Retiring, false) => self.forget_retiring(id, &request.node),
                 (_, true) => self.restarted(id, &request.node)?,
                 (_, false) => self.store_replaced(id, &request.node)?,
@@ -88,6 +90,8 @@ impl Tx<'_> {
     /// Checks that a new store may take over the node id. The old lease must have expired. The old store must not have held a
     /// last in-sync copy, unless the request accepts data loss.
     fn check_replaceable(&self, known: &NodeRow, request: &Register) -> Result<(), Rejection> {
+        // The old process may still serve as primary, unless the leader has waited out this incarnation's
+        // lease.
         if !known.is_down() && request.lease_over_of != Some(known.incarnation) {
             let detail = format!("{} may still be alive with store {}", known.id, known.store_id);
             return Err(reject(RejectionCode::NodeAlive, detail));
@@ -114,6 +118,7 @@ impl Tx<'_> {
         let mut shard = self.shard(id)?;
         let migration = self.migration_of(&shard);
         if shard.primary.as_ref() == Some(node) {
+            // The copy may be readable again. If not, the node reports it as lost once more.
             shard.lost = false;
             self.revoke_primary_role(node);
             match migration {
@@ -136,6 +141,8 @@ impl Tx<'_> {
     /// Cuts over immediately if the target is eligible. Otherwise the primary continues, once it reports that it still has its
     /// copy.
     fn restarted_in_hand_over(&mut self, shard: &mut ShardRow, migration: MigrationRow) {
+        // The restart has ended the old process's lease for the shard, which is all that the hand-over waited
+        // for.
         if !migration.has_arrived(shard) && self.cut_over(shard, &migration).is_ok() {
             return;
         }

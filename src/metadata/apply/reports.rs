@@ -40,6 +40,7 @@ impl Tx<'_> {
         reports: &[Report],
     ) -> Result<Answer, Rejection> {
         self.node(node)?;
+        // A stale incarnation rejects each report, not the request, since the node expects a result for each.
         let current = self.node_at_incarnation(node, run).map(|_| ());
         let mut results = Vec::with_capacity(reports.len());
         for report in reports {
@@ -70,17 +71,20 @@ impl Tx<'_> {
         if report.migration.is_some() {
             return self.progress(node, report);
         }
+        // A report without a claim changes nothing.
         self.shard(report.shard).map(|_| ())
     }
 
     /// Removes the row of a retiring copy that the node has deleted. Without such a row, the report is a duplicate and succeeds.
     fn retired(&mut self, node: &NodeId, report: &Report) -> Result<(), Rejection> {
         let shard = self.shard(report.shard)?;
+        // A delayed duplicate: the node has been given a new copy since.
         if shard.role_of(node).is_some() {
             let detail = format!("{node} has a copy of shard {} that is not retiring", shard.id);
             return Err(reject(RejectionCode::StalePhase, detail));
         }
         let Some(row) = self.state.retiring_row(report.shard, node) else { return Ok(()) };
+        // The report is about an earlier deletion. The copy that retires now may still be on disk.
         if report.epoch < row.epoch {
             let detail = format!("the copy retires at epoch {}", row.epoch);
             return Err(reject(RejectionCode::StaleEpoch, detail));
@@ -96,6 +100,7 @@ impl Tx<'_> {
             let detail = format!("{node} has no copy of shard {}", shard.id);
             return Err(reject(RejectionCode::Conflict, detail));
         }
+        // An initializing shard has nothing to lose, and a lost primary is only repeating itself.
         if shard.founding || (shard.lost && shard.primary.as_ref() == Some(node)) {
             return Ok(());
         }
@@ -117,6 +122,7 @@ impl Tx<'_> {
         proposal: &InSyncProposal,
     ) -> Result<(), Rejection> {
         let mut shard = self.shard_at(report.shard, report.epoch)?;
+        // A proposal that admits a target is void once that attempt of the migration has ended.
         if let (Some(id), Some(phase)) = (report.migration, report.phase) {
             self.reported_migration(id, report, phase)?;
         }
@@ -125,6 +131,7 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::Conflict, detail));
         }
         let version = shard.in_sync_version;
+        // A delayed proposal could readmit a copy that has missed writes since it was dropped.
         if proposal.if_version != version && !is_on(Mutant::InSyncWithoutVersion) {
             let detail = format!("the in-sync set is at version {version}, not {}", proposal.if_version);
             return Err(reject(RejectionCode::StaleVersion, detail));
@@ -143,6 +150,7 @@ impl Tx<'_> {
                 Phase::Admitting if has_target => self.admitted(&mut shard, migration),
                 // The target is primary, and has now reported.
                 Phase::HandingOver if migration.has_arrived(&shard) => self.finish(&mut shard, migration),
+                // The primary goes on without the target, which may then miss writes.
                 Phase::HandingOver if !has_target => {
                     self.roll_back_hand_over(&mut shard, migration, "the primary dropped the target");
                 }
@@ -171,6 +179,7 @@ impl Tx<'_> {
         let admitting = migration.filter(|m| m.phase == Phase::Admitting).and_then(|m| m.to.as_ref());
         for member in &proposal.members {
             let row = self.node(&member.node)?;
+            // The primary vouches for the process that it spoke to. A later one may have lost its disk.
             if row.incarnation != member.incarnation && !is_on(Mutant::InSyncWithoutIncarnation) {
                 let detail = format!(
                     "member {} has incarnation {}, not {}",
@@ -221,6 +230,8 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::Conflict, detail));
         }
         self.check_reporter_alive(&migration, node)?;
+        // A rollback would retire the target's copy, which is the last one if the primary turns out to have
+        // lost its own.
         if report.error.is_some() && takes && self.awaits_primary_report(&migration) {
             return Err(reject(RejectionCode::Conflict, format!("{node} has everything, and may be needed")));
         }
@@ -271,17 +282,21 @@ impl Tx<'_> {
                 } else {
                     migration.target_ready = true;
                 }
+                // Copying starts only when new writes reach the target too, or some would fall between the
+                // two.
                 if migration.primary_ready && migration.target_ready {
                     migration.phase = Phase::Copying;
                 }
                 self.put_migration(migration);
                 Ok(())
             }
+            // The target has the old data. Only the primary knows whether it has every write, and admits it.
             Phase::Copying if !leads => {
                 migration.phase = Phase::Admitting;
                 self.put_migration(migration);
                 Ok(())
             }
+            // The primary has stopped serving, so the cut-over needn't wait for its lease.
             Phase::HandingOver if leads => self.cut_over(shard, &migration),
             Phase::Queued
             | Phase::Copying

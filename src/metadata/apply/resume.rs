@@ -64,6 +64,7 @@ impl Tx<'_> {
 
     /// Applies one batch of a resume. The last batch ends the suspension. Does nothing if the cluster is not suspended.
     pub(super) fn resume(&mut self, request: &Resume) -> Result<(), Rejection> {
+        // A retry of the last batch.
         if !self.state.is_suspended() {
             return Ok(());
         }
@@ -78,6 +79,7 @@ impl Tx<'_> {
         if chosen.len() < request.choices.len() {
             return Err(reject(RejectionCode::Invalid, "a shard is named twice"));
         }
+        // The restore marked every initialized shard as lost, and each choice clears that mark.
         let left = self.state.shards().find(|row| row.lost && !chosen.contains(&row.id));
         if let Some(left) = left.filter(|_| request.last) {
             let detail = format!("nothing was chosen for shard {}", left.id);
@@ -188,6 +190,7 @@ impl Tx<'_> {
             self.revoke_primary_role(old);
         }
         row.epoch = Epoch(row.epoch.max(self.state.epoch_floor()).0 + 1);
+        // The chosen copy may be behind that checkpoint, and must not count as rolled back.
         if self.state.backup_checkpoint(row.id).is_some() {
             self.reset_checkpoint(&row);
         }
@@ -198,10 +201,12 @@ impl Tx<'_> {
                 row.primary = Some(primary.clone());
                 row.replicas.clone_from(replicas);
                 row.learners.clear();
+                // The replicas may lack writes. The primary catches them up, and then admits them.
                 row.set_in_sync(vec![primary.clone()]);
                 row.founding = false;
             }
             Choice::Found { .. } => {
+                // All copies are empty, so any node that is known to run can be the primary.
                 let leader = row.full_copies().find(|copy| heard.contains(*copy)).cloned();
                 if let Some(leader) = leader.or_else(|| row.primary.clone()) {
                     row.name_primary(&leader);

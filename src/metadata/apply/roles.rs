@@ -95,10 +95,13 @@ impl Tx<'_> {
         shard.name_primary(to);
         shard.raise_epoch();
         match migration {
+            // The new primary has not shown yet that it has its copy, so the source must stay.
             Some(migration) if self.awaits_primary_report(&migration) => {
                 self.continue_hand_over(shard, migration)
             }
+            // The promotion has done what the migration was for.
             Some(migration) if migration.to.as_ref() == Some(to) => self.finish(shard, migration),
+            // It was planned around the old primary. The planner decides again.
             Some(migration) => self.abort(shard, migration, why),
             None => {}
         }
@@ -129,10 +132,12 @@ impl Tx<'_> {
     /// If source and target share a rack, the extra copy may put that rack over its limit of copies. This excess is harmless,
     /// because the other racks keep their copies.
     pub(super) fn continue_hand_over(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) {
+        // The target was primary, and has just been replaced. It stays a learner until the move ends.
         if let Some(target) = migration.to.as_ref().filter(|to| shard.replicas.contains(to)) {
             shard.replicas.retain(|copy| copy != target);
             shard.learners.push(target.clone());
         }
+        // This primary must hand over in turn, so its lease for the shard is not extended either.
         if let Some(primary) = shard.primary.as_ref().filter(|_| !migration.has_arrived(shard)) {
             self.revoke_primary_role(primary);
         }
@@ -171,6 +176,8 @@ impl Tx<'_> {
 
     /// Aborts the migration, and retires the learner copy that it was filling.
     pub(super) fn abort(&mut self, shard: &mut ShardRow, mut migration: MigrationRow, why: &str) {
+        // A queued migration has created no learner copy. One that exists is a lost copy that awaits its
+        // refill.
         if let Some(to) = &migration.to
             && migration.has_begun()
             && shard.learners.contains(to)
@@ -235,14 +242,17 @@ impl Tx<'_> {
                 self.keep_retiring_copies(shard.id);
                 return true;
             };
+            // The old primary is a replica now, and the rest of this function treats it as one.
             self.promote(shard, &successor, why);
         }
         if let Some(migration) = self.migration_of(shard).filter(|m| m.to.as_ref() == Some(node)) {
             match migration.phase {
+                // The target is no longer in sync, so it can't take over.
                 Phase::HandingOver => self.roll_back_hand_over(shard, migration, why),
                 Phase::Preparing | Phase::Copying | Phase::Admitting => {
                     self.restart_migration(shard, migration, why)
                 }
+                // A promotion copies nothing, so it can't wait for a refill.
                 Phase::Queued if migration.kind == MigrationKind::Promote => {
                     self.abort(shard, migration, why)
                 }

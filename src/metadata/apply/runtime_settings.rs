@@ -1,19 +1,17 @@
 //! Applies an operator's change of the run-time settings, and gives a new cluster its defaults.
 
-use std::sync::Arc;
-
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, WithoutQuorum};
 
 use super::tx::{About, Tx};
 use super::{check_match, reject};
 use crate::metadata::events::Edit;
+use crate::metadata::messages::{Message, Reason};
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
-use crate::metadata::rows::RowKey;
 use crate::metadata::runtime_settings::{
-    KNOWS_SETTINGS, LimitsRow, ReplicationRow, SettingsCommand, SettingsRow,
+    KNOWS_SETTINGS, LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow, SettingsCommand,
 };
 use crate::metadata::settings::Settings;
 use crate::metadata::shard::ShardRow;
@@ -55,22 +53,29 @@ impl Tx<'_> {
         Ok(Answer::Policy { revision: self.state.settings_revision() })
     }
 
+    pub(super) fn edit_settings(&mut self, edit: impl FnOnce(&mut RuntimeSettingsRow)) {
+        let mut settings = self.state.runtime_settings();
+        edit(&mut settings);
+        let id = self.state.tables.settings.put((), settings);
+        self.changed(id);
+    }
+
     fn set_limits(&mut self, new: LimitsRow) {
         let edits = [
             Edit::of("min_in_sync", Some(self.state.min_in_sync()), Some(new.min_in_sync)),
             Edit::of("memory_watermark", Some(self.state.memory_watermark()), Some(new.memory_watermark)),
         ];
         if edits.iter().any(Option::is_some) {
-            Arc::make_mut(&mut self.state.policy).limits = Some(new);
-            self.secured.insert(RowKey::Policy);
-            self.event("settings_changed", About::default(), "the cluster settings were changed");
+            self.edit_settings(|settings| settings.limits = Some(new));
+            self.is_decisive = true;
+            self.emit(About::default(), Message::SettingsChanged);
             self.with_changes(edits.into_iter().flatten());
         }
     }
 
     /// Returns whether this command changed `min_in_sync` or `memory_watermark`.
     pub(super) fn changes_limits(&self) -> bool {
-        self.state.policy.limits.is_some_and(|row| row.revision == self.revision)
+        self.state.runtime_settings().limits.is_some_and(|row| row.revision == self.revision)
     }
 
     /// Returns whether `shard` needs its copy on `node` to reach `min_in_sync`. The default of 1 keeps the
@@ -110,9 +115,9 @@ impl Tx<'_> {
 
     fn set_replication_factor(&mut self, factor: u32) {
         let old = self.state.replication_setting();
-        Arc::make_mut(&mut self.state.policy).replication =
-            Some(ReplicationRow { factor, revision: self.revision });
-        self.secured.insert(RowKey::Policy);
+        let new = ReplicationRow { factor, revision: self.revision };
+        self.edit_settings(|settings| settings.replication = Some(new));
+        self.is_decisive = true;
         self.event("settings_changed", About::default(), "the replication factor was changed");
         self.with_changes(Edit::of("replication_factor", Some(old), Some(factor)));
     }
@@ -160,27 +165,22 @@ impl Tx<'_> {
 
     fn store_without_quorum(&mut self, without_quorum: WithoutQuorum) {
         let serve_ended_ms = (self.state.without_quorum() == WithoutQuorum::Serve).then(|| self.now_ms());
-        let row = SettingsRow { without_quorum, serve_ended_ms, revision: self.revision };
-        Arc::make_mut(&mut self.state.policy).settings = Some(row);
-        // The policy in the same row keeps its revision, and the planner does not run again.
-        self.secured.insert(RowKey::Policy);
+        let row = QuorumRow { without_quorum, serve_ended_ms, revision: self.revision };
+        self.edit_settings(|settings| settings.quorum = Some(row));
     }
 }
 
 /// `factor` is the replication factor after the command.
 fn check_limits(limits: LimitsRow, factor: u32) -> Result<(), Rejection> {
     let LimitsRow { min_in_sync, memory_watermark, .. } = limits;
-    let detail = if min_in_sync == 0 {
-        format!("min_in_sync must be from 1 to the replication_factor of {factor}, not 0")
+    let reason = if min_in_sync == 0 {
+        Reason::MinInSyncZero { factor }
     } else if min_in_sync > factor {
-        format!(
-            "min_in_sync {min_in_sync} would exceed replication_factor {factor}, so no shard could accept \
-             writes; one request can change both"
-        )
+        Reason::MinInSyncAboveFactor { min_in_sync, factor }
     } else if memory_watermark.0 == 0 || memory_watermark > Thousandths::ONE {
-        format!("memory_watermark must be above 0 and at most 1, not {memory_watermark}")
+        Reason::MemoryWatermarkOutOfRange { value: memory_watermark }
     } else {
         return Ok(());
     };
-    Err(reject(RejectionCode::Invalid, detail))
+    Err(reason.into())
 }

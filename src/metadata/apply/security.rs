@@ -13,7 +13,7 @@ use super::reject;
 use super::tx::{About, Tx};
 use crate::metadata::outcome::Rejection;
 use crate::metadata::outcome::RejectionCode::{Conflict, Invalid, NotFound};
-use crate::metadata::rows::RowKey;
+use crate::metadata::rows::RowId;
 use crate::metadata::security::{FirstTokens, SecurityChange, SecurityRow, TokenRow};
 
 /// Bounded because each request is compared with all tokens.
@@ -56,15 +56,15 @@ impl Tx<'_> {
             return Err(reject(Conflict, "the cluster enforces the security of another directory"));
         }
         let old = std::mem::take(&mut self.state.security);
-        self.secured.extend(old.tokens().map(|token| RowKey::Token(token.name.clone())));
-        self.secured.extend(old.keys().map(|(node, _)| RowKey::NodeKey(node.clone())));
+        self.rows.extend(old.tokens().map(|token| RowId::Token(token.name.clone())));
+        self.rows.extend(old.keys().map(|(node, _)| RowId::NodeKey(node.clone())));
         let former = old.row.iter().flat_map(|row| [&row.trust].into_iter().chain(&row.former));
         let former: Vec<_> = former.take(MAX_FORMER).cloned().collect();
         let count = if former.contains(&trust) { 0 } else { MAX_TOKENS };
         let row = SecurityRow { trust, former, oldest_ca: 1, enforced: false, revision: self.revision };
         self.state.security.row = Some(Arc::new(row));
-        self.changed(
-            RowKey::Security,
+        self.security_changed(
+            RowId::Security,
             "security_begun",
             format!("the cluster has the trust id {}", first.trust),
         );
@@ -92,7 +92,7 @@ impl Tx<'_> {
     fn put_token(&mut self, token: &TokenRow) {
         self.state.security.tokens.insert(token.name.clone(), Arc::new(token.clone()));
         let detail = format!("token {} has the role {}", token.name, token.role);
-        self.changed(RowKey::Token(token.name.clone()), "token_created", detail);
+        self.security_changed(RowId::Token(token.name.clone()), "token_created", detail);
     }
 
     fn revoke_token(&mut self, name: &String) -> Result<(), Rejection> {
@@ -101,7 +101,11 @@ impl Tx<'_> {
             .tokens
             .remove(name)
             .ok_or_else(|| reject(NotFound, format!("there is no token {name}")))?;
-        self.changed(RowKey::Token(name.clone()), "token_revoked", format!("token {name} was revoked"));
+        self.security_changed(
+            RowId::Token(name.clone()),
+            "token_revoked",
+            format!("token {name} was revoked"),
+        );
         Ok(())
     }
 
@@ -121,8 +125,8 @@ impl Tx<'_> {
             )),
             None => {
                 keys.insert(node.clone(), key);
-                self.changed(
-                    RowKey::NodeKey(node.clone()),
+                self.security_changed(
+                    RowId::NodeKey(node.clone()),
                     "key_recorded",
                     format!("the key of {node} was signed"),
                 );
@@ -135,7 +139,11 @@ impl Tx<'_> {
     pub(super) fn clear_key(&mut self, node: &NodeId) -> bool {
         let was_recorded = self.state.security.keys.remove(node).is_some();
         if was_recorded {
-            self.changed(RowKey::NodeKey(node.clone()), "key_cleared", format!("the key of {node} is void"));
+            self.security_changed(
+                RowId::NodeKey(node.clone()),
+                "key_cleared",
+                format!("the key of {node} is void"),
+            );
         }
         was_recorded
     }
@@ -149,7 +157,7 @@ impl Tx<'_> {
             true => ("security_enforced", "TLS and roles are enforced"),
             false => ("security_relaxed", "TLS and roles are no longer enforced"),
         };
-        self.changed(RowKey::Security, kind, detail.to_owned());
+        self.security_changed(RowId::Security, kind, detail.to_owned());
     }
 
     fn retire_before(&mut self, generation: u32) {
@@ -157,13 +165,17 @@ impl Tx<'_> {
             return;
         };
         Arc::make_mut(row).oldest_ca = generation;
-        self.changed(RowKey::Security, "ca_retired", format!("the CAs before CA {generation} are void"));
+        self.security_changed(
+            RowId::Security,
+            "ca_retired",
+            format!("the CAs before CA {generation} are void"),
+        );
     }
 
-    fn changed(&mut self, key: RowKey, kind: &str, detail: String) {
+    fn security_changed(&mut self, key: RowId, kind: &str, detail: String) {
         self.state.security.row.iter_mut().for_each(|row| Arc::make_mut(row).revision = self.revision);
-        let node = if let RowKey::NodeKey(node) = &key { Some(node) } else { None };
+        let node = if let RowId::NodeKey(node) = &key { Some(node) } else { None };
         self.event(kind, About { node, ..About::default() }, detail);
-        self.secured.extend([key, RowKey::Security]);
+        self.rows.extend([key, RowId::Security]);
     }
 }

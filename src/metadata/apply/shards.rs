@@ -29,6 +29,7 @@ impl Tx<'_> {
             let detail = format!("shard {id} has been opened: its copies move by migrations");
             return Err(reject(RejectionCode::Conflict, detail));
         }
+        // That node may be initializing the shard right now, or can take over by a failover.
         if shard.copies().any(|node| self.state.is_alive(node)) {
             let detail = format!("a node of the founding shard {id} is alive");
             return Err(reject(RejectionCode::Conflict, detail));
@@ -47,6 +48,7 @@ impl Tx<'_> {
             self.check_takes_copy(&shard, node)?;
         }
         in_sync.sort();
+        // After a restore, the floor lies above every epoch that a data node may remember.
         let epoch = Epoch(shard.epoch.max(self.state.epoch_floor()).0 + 1);
         if let Some(old) = &shard.primary {
             self.revoke_primary_role(old);
@@ -74,6 +76,8 @@ impl Tx<'_> {
         let Some(primary) = shard.primary.clone() else {
             return conflict(format!("shard {id} has no primary"));
         };
+        // A live primary may hold a lease. Replacing it is safe only if it needs its copies for every
+        // request.
         let is_replaced_alive = self.state.is_alive(&primary) && self.state.is_fenced_by_copies(&primary);
         if self.state.is_alive(&primary) && !is_replaced_alive && !is_on(Mutant::FailoverOfLivePrimary) {
             return conflict(format!("the primary of shard {id}, {primary}, is not down"));
@@ -108,9 +112,11 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::Invalid, format!("{node} is down")));
         }
         let leads = shard.primary.as_ref() == Some(node);
+        // A retry of a request that has succeeded.
         if leads && !shard.lost && shard.in_sync == [node.clone()] {
             return Ok(());
         }
+        // A failover would lose nothing, so the operator's consent to a loss is not used.
         if let Some(alive) = shard.in_sync.iter().find(|member| !shard.lost && self.state.is_alive(member)) {
             let detail = format!("{alive} is in sync and alive: nothing needs to be given up");
             return Err(reject(RejectionCode::Conflict, detail));
@@ -120,6 +126,7 @@ impl Tx<'_> {
         }
         let has_copy = shard.full_copies().any(|copy| copy == node) && !(leads && shard.lost);
         let gone = shard.primary.clone().filter(|old| shard.lost && old != node);
+        // The operator may choose a copy that was about to be deleted.
         self.forget_retiring(id, node);
         if let Some(old) = &shard.primary {
             self.revoke_primary_role(old);
@@ -128,6 +135,7 @@ impl Tx<'_> {
         shard.name_primary(node);
         shard.raise_epoch();
         shard.set_in_sync(vec![node.clone()]);
+        // The old primary has lost its copy, so it is refilled instead of being caught up.
         if let Some(old) = gone {
             shard.demote_to_learner(&old);
         }
@@ -153,6 +161,8 @@ impl Tx<'_> {
             let detail = format!("{node} is assigned a copy of shard {id}");
             return Err(reject(RejectionCode::Conflict, detail));
         }
+        // While the shard lacks a copy, a stray one may be worth keeping. A small cluster can't have more
+        // copies than nodes.
         let wanted = self.state.replication_factor().min(self.state.num_nodes());
         let whole = shard.full_copies().all(|copy| shard.is_in_sync(copy)) && shard.in_sync.len() >= wanted;
         if shard.founding || shard.lost || !whole {
@@ -179,6 +189,7 @@ impl Tx<'_> {
         if node.capacity.0 == 0 {
             return invalid("has capacity 0");
         }
+        // The pending deletion could remove the new copy.
         if self.state.retiring_row(shard.id, id).is_some() {
             return invalid("is still deleting an earlier copy of the shard");
         }

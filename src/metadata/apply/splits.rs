@@ -14,7 +14,7 @@ use crate::metadata::splits::{
     ActiveSplit, SplitCommand, SplitPolicy, SplitPolicyChange, SplitRow, SplitStep,
 };
 use crate::metadata::state::ShardEntry;
-use crate::metadata::{Answer, Rejection, RowKey, ShardRow};
+use crate::metadata::{Answer, Rejection, ShardRow};
 
 impl Tx<'_> {
     /// The answer to `Queue` names the new shard, so that a retry learns which split it requested.
@@ -50,6 +50,7 @@ impl Tx<'_> {
     ) -> Result<ShardId, Rejection> {
         self.require_serving()?;
         let shard = if_epoch.map_or_else(|| self.shard(id), |epoch| self.shard_at(id, epoch))?;
+        // A repeated request gets the split that is in progress.
         if let Some(split) = self.state.split_of(id) {
             return Ok(split.into);
         }
@@ -70,6 +71,7 @@ impl Tx<'_> {
             .state
             .next_shard_id()
             .ok_or_else(|| reject(Invalid, "the cluster has used all its shard ids"))?;
+        // The id is used up even if the split is cancelled, since data nodes may have halves under it.
         self.use_shard_id(into);
         self.split_event("split_queued", id, reason);
         let reason = truncated(reason.to_owned());
@@ -110,12 +112,14 @@ impl Tx<'_> {
 
     fn cut_shard(&mut self, shard: ShardRow, split: &ActiveSplit) -> Result<(), Rejection> {
         let id = shard.id;
+        // Both halves inherit the shard's row. Neither a migration nor a half-filled copy can be divided.
         if shard.migration.is_some() || !shard.learners.is_empty() {
             return Err(reject(AlreadyMigrating, format!("shard {id} is migrating")));
         }
         if !shard.was_opened() || shard.lost {
             return Err(reject(Conflict, format!("shard {id} is not initialized, or has lost its data")));
         }
+        // The cut gets an epoch of its own, so every write is clearly before or after it.
         let cut = Cut::new(id, split.into, Epoch(shard.epoch.0 + 1));
         self.add_cut(ShardRow { epoch: Epoch(cut.epoch.0 + 1), ..shard }, cut, &split.reason);
         Ok(())
@@ -149,8 +153,8 @@ impl Tx<'_> {
         self.state.shards.insert(into, new);
         self.state.counts.total += 1;
         self.state.counts.unassigned += 1;
-        if let Some(checkpoint) = self.state.checkpoints.shards.get(&from).copied() {
-            self.state.checkpoints.shards.insert(into, checkpoint);
+        if let Some(checkpoint) = self.state.tables.checkpoints.get(&from).copied() {
+            self.set_checkpoint(into, checkpoint);
         }
         let row = SplitRow {
             cuts: self.state.cuts_of(from).with(cut),
@@ -164,20 +168,25 @@ impl Tx<'_> {
     }
 
     fn use_shard_id(&mut self, id: ShardId) {
-        let policy = Arc::make_mut(&mut self.state.policy);
-        policy.last_shard = policy.last_shard.max(Some(id));
-        self.secured.insert(RowKey::Policy);
+        let last = self.state.tables.last_shard.row().map_or(id, |last| id.max(*last));
+        let id = self.state.tables.last_shard.put((), last);
+        self.changed(id);
     }
 
     fn put_active(&mut self, shard: ShardRow, split: ActiveSplit) {
-        let row = self.state.splits.rows.get(&shard.id).map(|row| SplitRow::clone(row)).unwrap_or_default();
+        let row = self.state.tables.splits.get(&shard.id).map(|row| SplitRow::clone(row)).unwrap_or_default();
         self.put_split(shard, SplitRow { active: Some(split), ..row });
     }
 
-    /// The new revision makes the shard's row count as changed, so that both rows are stored.
+    /// The new revision makes the shard's row count as changed, so that watchers and data nodes learn of it.
     fn put_split(&mut self, shard: ShardRow, row: SplitRow) {
         self.split.insert(shard.id);
-        self.state.splits.put(shard.id, row);
+        match row.active {
+            Some(_) => self.state.splitting.insert(shard.id, ()),
+            None => self.state.splitting.remove(&shard.id),
+        };
+        let id = self.state.tables.splits.put(shard.id, Arc::new(row));
+        self.changed(id);
         self.put_shard(ShardRow { revision: self.revision, ..shard });
     }
 
@@ -194,9 +203,8 @@ impl Tx<'_> {
             ..old
         };
         if new != old {
-            Arc::make_mut(&mut self.state.policy).splits =
-                Some(SplitPolicy { revision: self.revision, ..new });
-            self.secured.insert(RowKey::Policy);
+            let new = SplitPolicy { revision: self.revision, ..new };
+            self.edit_settings(|settings| settings.splits = Some(new));
             self.event("settings_changed", About::default(), "the settings for splits were changed");
             self.with_changes(Edit::of("split_bytes", old.bytes, new.bytes));
             self.with_changes(Edit::of("split_hot", Some(old.hot), Some(new.hot)));

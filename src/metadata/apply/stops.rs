@@ -3,6 +3,7 @@
 use super::tx::Tx;
 use super::{MAX_BATCH, bounded};
 use crate::metadata::command::Change;
+use crate::metadata::messages::Message;
 use crate::metadata::outcome::{Answer, Rejection};
 use crate::metadata::stops::CoordinateStops;
 
@@ -14,7 +15,7 @@ impl Tx<'_> {
             if let Change::Down { node, incarnation } = change
                 && command.stopped.contains(node)
             {
-                return self.down(node, *incarnation, format!("{node} stopped gracefully"));
+                return self.down(node, *incarnation, Some(Message::NodeStopped { node: node.clone() }));
             }
             self.change(change)
         });

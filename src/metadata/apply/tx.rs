@@ -10,10 +10,11 @@ use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Re
 
 use super::reject;
 use crate::metadata::events::{Edit, EventRow, KEEPS_HISTORY, StoredEvent};
+use crate::metadata::messages::Message;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::outcome::{Rejection, RejectionCode};
-use crate::metadata::rows::RowKey;
+use crate::metadata::rows::RowId;
 use crate::metadata::shard::{RetiringRow, ShardRow};
 use crate::metadata::state::Metadata;
 
@@ -45,10 +46,12 @@ pub(super) struct Tx<'a> {
     pub(super) upgraded: bool,
     /// The suspension ended, which changes all assignments.
     pub(super) resumed: bool,
-    /// Other changed rows, such as those of security, restore state and run-time settings. They alone don't wake the planner.
-    pub(super) secured: BTreeSet<RowKey>,
-    /// Rows whose checkpoint has changed. They are stored, but that alone changes no revision.
-    pub(super) checkpointed: BTreeSet<RowKey>,
+    /// The other changed rows: those of tables, security and restores.
+    pub(super) rows: BTreeSet<RowId>,
+    /// One of those changes can affect the leader's decisions, so it wakes the coordinator.
+    pub(super) is_decisive: bool,
+    /// Rows that are stored without raising the revision, since no client reads them.
+    pub(super) unversioned: BTreeSet<RowId>,
     /// The shards whose cuts or split have changed.
     pub(super) split: BTreeSet<ShardId>,
 }
@@ -77,8 +80,9 @@ impl<'a> Tx<'a> {
             day_set,
             upgraded,
             resumed,
-            secured: BTreeSet::new(),
-            checkpointed: BTreeSet::new(),
+            rows: BTreeSet::new(),
+            is_decisive: false,
+            unversioned: BTreeSet::new(),
             split: BTreeSet::new(),
         }
     }
@@ -86,6 +90,11 @@ impl<'a> Tx<'a> {
     /// Returns the current log time.
     pub(super) fn now_ms(&self) -> u64 {
         self.state.head.log_time_ms
+    }
+
+    /// Marks a table's row as changed, which raises the revision. The command must also emit an event.
+    pub(super) fn changed(&mut self, id: RowId) {
+        self.rows.insert(id);
     }
 
     pub(super) fn node(&self, id: &NodeId) -> Result<NodeRow, Rejection> {
@@ -116,8 +125,8 @@ impl<'a> Tx<'a> {
 
     pub(super) fn remove_node(&mut self, id: &NodeId) {
         let before = self.state.nodes.remove(id);
-        self.state.checkpoints.stores.remove(id);
-        self.state.checkpoints.fenced.remove(id);
+        self.unversioned.extend(self.state.tables.stores.delete(id));
+        self.unversioned.extend(self.state.tables.fenced.delete(id));
         self.before.nodes.entry(id.clone()).or_insert(before);
     }
 
@@ -187,7 +196,18 @@ impl<'a> Tx<'a> {
         self.before.migrations.entry(id).or_insert(before);
     }
 
+    /// Adds an event to the event log.
+    pub(super) fn emit(&mut self, about: About<'_>, message: Message) {
+        let (kind, detail) = message.render();
+        self.push_event(kind, about, detail, Some(message));
+    }
+
+    /// Adds an event of versions 1 to 7, whose text is frozen. A new event is a [`Message`].
     pub(super) fn event(&mut self, kind: &str, about: About<'_>, detail: impl Into<String>) {
+        self.push_event(kind, about, cut(detail.into()), None);
+    }
+
+    fn push_event(&mut self, kind: &str, about: About<'_>, detail: String, message: Option<Message>) {
         let seq = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
         let row = EventRow {
             revision: self.revision,
@@ -197,10 +217,10 @@ impl<'a> Tx<'a> {
             node: about.node.cloned(),
             shard: about.shard,
             migration: about.migration,
-            detail: cut(detail.into()),
+            detail,
             actor: cut(self.actor.to_owned()),
         };
-        self.events.push(StoredEvent { row, changes: Vec::new() });
+        self.events.push(StoredEvent { row, changes: Vec::new(), message });
     }
 
     /// Attaches old and new field values to the last event.

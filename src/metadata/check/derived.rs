@@ -28,7 +28,7 @@ pub(super) fn check_derived(state: &Metadata, findings: &mut Findings) {
 }
 
 fn check_counts(state: &Metadata, findings: &mut Findings) {
-    let split_off = state.splits.rows.iter().filter(|(id, row)| row.cuts.parent_of(**id).is_some()).count();
+    let split_off = state.tables.splits.iter().filter(|(id, row)| row.cuts.parent_of(**id).is_some()).count();
     let mut counts =
         ShardCounts { total: u64::from(state.num_shards()) + split_off as u64, ..ShardCounts::default() };
     for (id, entry) in state.shards.iter() {
@@ -87,7 +87,7 @@ fn check_bounds(state: &Metadata, findings: &mut Findings) {
     });
     let is_known = (!state.is_without_quorum_set() || state.command_version() >= KNOWS_SETTINGS)
         && (state.replication_changed_at().is_none() || state.command_version() >= CHANGES_REPLICATION)
-        && (state.policy.limits.is_none() || state.command_version() >= KNOWS_LIMITS);
+        && (state.runtime_settings().limits.is_none() || state.command_version() >= KNOWS_LIMITS);
     findings.require(is_known, 10, || "the state has settings that its command version lacks".to_owned());
     let is_reachable = state.min_in_sync() <= state.replication_setting().max(1);
     findings.require(is_reachable, 10, || "min_in_sync exceeds the replication factor".to_owned());

@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::command::{Change, Command};
-use super::super::entry::Operation;
+use super::super::entry::Op;
 use super::super::migration::AWAITS_PRIMARY_REPORT;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
@@ -37,10 +37,10 @@ pub(super) fn check_heads(before: &Metadata, after: &Metadata, unchanged: bool, 
         && now.last_migration >= was.last_migration
         && now.incarnation_floor >= was.incarnation_floor;
     findings.require(rises, 15, || format!("{was:?} became {now:?}"));
-    let (old, new) = (before.policy.settings, after.policy.settings);
+    let (old, new) = (before.runtime_settings().quorum, after.runtime_settings().quorum);
     let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
     findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
-    let (old, new) = (before.policy.replication, after.policy.replication);
+    let (old, new) = (before.runtime_settings().replication, after.runtime_settings().replication);
     let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
     findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
     let stays = !unchanged || was.revision == now.revision;
@@ -58,7 +58,7 @@ pub(super) fn check_node_step(was: &NodeRow, now: &NodeRow, findings: &mut Findi
 pub(super) fn check_shard_step(
     (before, was): (&Metadata, &ShardRow),
     (after, now): (&Metadata, &ShardRow),
-    operation: &Operation,
+    operation: &Op,
     findings: &mut Findings,
 ) {
     let (id, command) = (now.id, operation.as_command());
@@ -87,7 +87,7 @@ pub(super) fn check_shard_step(
     let stays = forced || was.in_sync.is_empty() || now.in_sync.iter().any(was_member);
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
     let spares = before.command_version() < AWAITS_PRIMARY_REPORT
-        || !command.is_some_and(is_verdict)
+        || !is_verdict(operation)
         || now.in_sync == was.in_sync;
     findings.require(spares, 14, || {
         format!("a liveness verdict changed the in-sync set of shard {id}: {was:?} became {now:?}")
@@ -112,8 +112,8 @@ fn yields(command: &Command, shard: ShardId) -> bool {
     reports.iter().any(|report| report.shard == shard && report.error.as_deref() == Some(PEER_AHEAD))
 }
 
-/// Returns whether the command consists only of `Down` and `Failover` changes.
-fn is_verdict(command: &Command) -> bool {
+/// Returns whether the operation consists only of `Down` and `Failover` changes.
+fn is_verdict(operation: &Op) -> bool {
     let is_one = |change: &Change| matches!(change, Change::Down { .. } | Change::Failover { .. });
-    matches!(command, Command::Coordinate { changes } if changes.iter().all(is_one))
+    operation.changes().is_some_and(|changes| changes.iter().all(is_one))
 }

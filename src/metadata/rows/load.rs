@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::Position;
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 use serde::de::DeserializeOwned;
@@ -16,10 +15,10 @@ use super::super::node::NodeRow;
 use super::super::recovery::RestoredRow;
 use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
-use super::super::state::{Founded, Head, Holdings, Metadata, PolicyRow, Remembered, ShardEntry, counts_of};
+use super::super::state::{Founded, Head, Holdings, Metadata, Remembered, ShardEntry, counts_of};
 use super::super::wall_clock::DayOffset;
-use super::{FORMAT, GUARDED};
-use crate::metadata::splits::SplitRow;
+use super::combined::{CombinedNode, CombinedPolicy, CombinedShard};
+use super::{FORMAT, GUARDED, RowId};
 
 /// Why this build can't load a set of rows.
 #[derive(Debug, thiserror::Error)]
@@ -75,17 +74,18 @@ impl Metadata {
         let mut state = Self::new();
         let mut pending = Pending::default();
         for (key, value) in rows {
-            let (key, value) = (key.as_ref(), value.as_ref());
-            match value.split_first() {
-                Some((&FORMAT, json)) => state.load(key, json, &mut pending)?,
-                Some((&GUARDED, json)) if key == b"command_version" => state.load(key, json, &mut pending)?,
-                Some(_) | None => {
-                    return Err(RowsError::Format { key: readable(key), format: value.first().copied() });
-                }
-            }
+            state.load_tagged(key.as_ref(), value.as_ref(), &mut pending)?;
         }
         state.complete(pending)?;
         Ok(state)
+    }
+
+    fn load_tagged(&mut self, key: &[u8], value: &[u8], pending: &mut Pending) -> Result<(), RowsError> {
+        match value.split_first() {
+            Some((&FORMAT, json)) => self.load(key, json, pending),
+            Some((&GUARDED, json)) if key == b"command_version" => self.load(key, json, pending),
+            Some(_) | None => Err(RowsError::Format { key: readable(key), format: value.first().copied() }),
+        }
     }
 
     fn load(&mut self, key: &[u8], json: &[u8], pending: &mut Pending) -> Result<(), RowsError> {
@@ -95,7 +95,11 @@ impl Metadata {
             b"restored" => parse::<RestoredRow>(key, json)?.load_into(self),
             b"command_version" => self.command_version = known_version(key, parse(key, json)?)?,
             b"day" => self.day = Arc::new(parse::<Vec<DayOffset>>(key, json)?),
-            b"policy" => self.policy = Arc::new(parse::<PolicyRow>(key, json)?),
+            b"policy" => {
+                for (key, value) in parse::<CombinedPolicy>(key, json)?.load_into(self) {
+                    self.load_tagged(&key, &value, pending)?;
+                }
+            }
             b"security" => self.security.row = Some(parse(key, json)?),
             [b't', b'/', ..] => {
                 let row: TokenRow = parse(key, json)?;
@@ -105,20 +109,17 @@ impl Metadata {
                 let (node, hash) = parse(key, json)?;
                 self.security.keys.insert(node, hash);
             }
-            [b'n', b'/', ..] if json.starts_with(b"[") => self.add_node(parse(key, json)?),
-            [b'n', b'/', ..] => self.add_node(StoredNode(parse(key, json)?, None, None)),
-            [b's', b'/', ..] => {
-                let StoredShard(row, checkpoint, splits) = if json.starts_with(b"[") {
-                    parse(key, json)?
-                } else {
-                    StoredShard(parse(key, json)?, None, None)
+            [b'n', b'/', ..] => {
+                let row: NodeRow = match json {
+                    [b'[', ..] => parse::<CombinedNode>(key, json)?.separate(&mut self.tables),
+                    _ => parse(key, json)?,
                 };
-                splits.into_iter().for_each(|splits| self.splits.put(row.id, splits));
-                if let Some(checkpoint) = checkpoint {
-                    self.checkpoints.shards.insert(row.id, checkpoint);
-                }
-                pending.shards.push(row);
+                self.nodes.insert(row.id.clone(), Arc::new(row));
             }
+            [b's', b'/', ..] => pending.shards.push(match json {
+                [b'[', ..] => parse::<CombinedShard>(key, json)?.separate(&mut self.tables),
+                _ => parse(key, json)?,
+            }),
             [b'r', b'/', ..] => {
                 let row: RetiringRow = parse(key, json)?;
                 self.retiring.insert((row.shard, row.node.clone()), Arc::new(row));
@@ -148,9 +149,16 @@ impl Metadata {
                 let part = part_of(index).ok_or_else(|| RowsError::Key { key: readable(key) })?;
                 pending.remembered.insert(part, json.to_vec());
             }
-            _ => return Err(RowsError::Key { key: readable(key) }),
+            _ => self.load_table_row(key, json)?,
         }
         Ok(())
+    }
+
+    fn load_table_row(&mut self, key: &[u8], json: &[u8]) -> Result<(), RowsError> {
+        let unknown = || RowsError::Key { key: readable(key) };
+        let Some(RowId::Table(name, within)) = RowId::parse(key) else { return Err(unknown()) };
+        let loaded = self.tables.named_mut(name).and_then(|table| table.load(&within, json));
+        loaded.ok_or_else(unknown)?.map_err(|source| RowsError::Malformed { key: readable(key), source })
     }
 
     fn complete(&mut self, pending: Pending) -> Result<(), RowsError> {
@@ -175,6 +183,12 @@ impl Metadata {
         }
         for (index, json) in requests {
             self.remember(index, parse(format!("k/{index}").as_bytes(), &json)?);
+        }
+        for (shard, _) in self.tables.splits.iter().filter(|(_, row)| row.active.is_some()) {
+            if !self.shards.contains(shard) {
+                return Err(RowsError::Orphan { key: format!("split/{shard}") });
+            }
+            self.splitting.insert(*shard, ());
         }
         self.decisive_revision = self.head.revision;
         self.derive();
@@ -222,26 +236,6 @@ impl Metadata {
 fn parse<T: DeserializeOwned>(key: &[u8], json: &[u8]) -> Result<T, RowsError> {
     serde_json::from_slice(json).map_err(|source| RowsError::Malformed { key: readable(key), source })
 }
-
-/// A node's row, its store's persisted incarnation, and its incarnation that is fenced by copies.
-#[derive(serde::Deserialize)]
-struct StoredNode(NodeRow, Option<(String, Incarnation)>, #[serde(default)] Option<Incarnation>);
-
-impl Metadata {
-    fn add_node(&mut self, StoredNode(row, stored, fenced): StoredNode) {
-        if let Some(stored) = stored {
-            self.checkpoints.stores.insert(row.id.clone(), stored);
-        }
-        if let Some(fenced) = fenced {
-            self.checkpoints.fenced.insert(row.id.clone(), fenced);
-        }
-        self.nodes.insert(row.id.clone(), Arc::new(row));
-    }
-}
-
-/// A shard's row, its checkpoint and its splits.
-#[derive(serde::Deserialize)]
-struct StoredShard(ShardRow, Option<Position>, #[serde(default)] Option<SplitRow>);
 
 /// Rejects a state whose command version this build does not support.
 fn known_version(key: &[u8], version: u32) -> Result<u32, RowsError> {

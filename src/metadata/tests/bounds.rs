@@ -6,9 +6,9 @@ use ruvector_cluster_storage::rows::MAX_VALUE_BYTES;
 
 use super::super::*;
 
-fn enveloped(command: Command, key: Option<&str>) -> Envelope {
+fn entry_of(command: Command, key: Option<&str>) -> LogEntry {
     let key = key.map(|key| RequestKey { key: key.to_owned(), fingerprint: "f".to_owned() });
-    Envelope { version: COMMAND_VERSION, actor: "client".to_owned(), key, command }
+    LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key, op: command.into() }
 }
 
 fn founded(num_shards: u32) -> Metadata {
@@ -21,7 +21,7 @@ fn founded(num_shards: u32) -> Metadata {
     };
     let mut state = Metadata::new();
     let found = Command::Found { cluster_id: "c1".to_owned(), settings };
-    apply(&mut state, 1, 1, &enveloped(found, None));
+    apply_log_entry(&mut state, 1, 1, &entry_of(found, None));
     state
 }
 
@@ -42,7 +42,7 @@ fn registration(node: &str) -> Register {
 }
 
 fn register(state: &mut Metadata, index: u64, node: &str) {
-    apply(state, index, index, &enveloped(Command::Register(registration(node)), None));
+    apply_log_entry(state, index, index, &entry_of(Command::Register(registration(node)), None));
 }
 
 fn assign(shard: u32, epoch: u64, node: &str) -> Change {
@@ -55,10 +55,10 @@ fn stale_registration_is_rejected_and_retry_gets_cached_outcome() {
     let mut state = founded(1);
     register(&mut state, 2, "a");
     let seen = Command::Register(Register { if_match: Some(Revision(2)), ..registration("a") });
-    let first = apply(&mut state, 3, 3, &enveloped(seen.clone(), Some("k")));
+    let first = apply_log_entry(&mut state, 3, 3, &entry_of(seen.clone(), Some("k")));
     assert!(first.outcome.result.is_ok());
-    assert_eq!(apply(&mut state, 4, 4, &enveloped(seen.clone(), Some("k"))).outcome, first.outcome);
-    let late = apply(&mut state, 5, 5, &enveloped(seen, Some("other")));
+    assert_eq!(apply_log_entry(&mut state, 4, 4, &entry_of(seen.clone(), Some("k"))).outcome, first.outcome);
+    let late = apply_log_entry(&mut state, 5, 5, &entry_of(seen, Some("other")));
     assert_eq!(late.outcome.result.unwrap_err().code, RejectionCode::PreconditionFailed);
 }
 
@@ -67,13 +67,13 @@ fn stale_registration_is_rejected_and_retry_gets_cached_outcome() {
 #[test]
 fn rejection_before_bootstrap_is_not_cached() {
     let mut state = Metadata::new();
-    let early = enveloped(Command::Register(registration("a")), Some("k"));
-    let refused = apply(&mut state, 1, 1, &early).outcome.result.unwrap_err();
+    let early = entry_of(Command::Register(registration("a")), Some("k"));
+    let refused = apply_log_entry(&mut state, 1, 1, &early).outcome.result.unwrap_err();
     assert_eq!(refused.code, RejectionCode::Founding);
     let settings = founded(1).founded().unwrap().settings.clone();
     let found = Command::Found { cluster_id: "c1".to_owned(), settings };
-    apply(&mut state, 2, 2, &enveloped(found, None));
-    assert!(apply(&mut state, 3, 3, &early).outcome.result.is_ok());
+    apply_log_entry(&mut state, 2, 2, &entry_of(found, None));
+    assert!(apply_log_entry(&mut state, 3, 3, &early).outcome.result.is_ok());
 }
 
 #[test]
@@ -82,10 +82,10 @@ fn a_command_has_at_most_a_thousand_changes() {
     register(&mut state, 2, "a");
     let all =
         |count| Command::Coordinate { changes: (0..count).map(|shard| assign(shard, 0, "a")).collect() };
-    let refused = apply(&mut state, 3, 3, &enveloped(all(1_001), None));
+    let refused = apply_log_entry(&mut state, 3, 3, &entry_of(all(1_001), None));
     assert_eq!(refused.outcome.result.unwrap_err().code, RejectionCode::Invalid);
     assert_eq!((refused.outcome.revision, refused.changes), (Revision(2), Vec::new()));
-    apply(&mut state, 4, 4, &enveloped(all(1_000), None));
+    apply_log_entry(&mut state, 4, 4, &entry_of(all(1_000), None));
     assert_eq!(state.primaries_of(&NodeId::new("a").unwrap()), 1_000);
 }
 
@@ -101,12 +101,12 @@ fn snapshot_rows_stay_below_64_kib_with_1000_cached_rejections() {
         reason: "r".repeat(9_000),
     };
     let migrate = Command::Migrate { migrations: (0..1_000).map(ask).collect(), plan: None };
-    let envelope = enveloped(migrate, Some("k1"));
-    let applied = apply(&mut state, 2, 2, &envelope);
+    let entry = entry_of(migrate, Some("k1"));
+    let applied = apply_log_entry(&mut state, 2, 2, &entry);
     assert!(state.to_rows().filter(|(key, _)| key.starts_with(b"k/")).count() > 1);
     assert!(state.to_rows().all(|(_, value)| value.len() < 64 * 1024));
     let mut again = Metadata::from_rows(state.to_rows()).unwrap();
-    assert_eq!(apply(&mut again, 3, 3, &envelope).outcome, applied.outcome);
+    assert_eq!(apply_log_entry(&mut again, 3, 3, &entry).outcome, applied.outcome);
 }
 
 /// Events contain data nodes' errors, and JSON encodes each control character in six bytes. A row that is too long to store would
@@ -126,9 +126,13 @@ fn the_longest_row_of_events_can_be_stored() {
         actor: "a".repeat(512),
     };
     for seq in 0..10_000_u32 {
-        state.events.add(crate::metadata::StoredEvent { row: event(seq), changes: Vec::new() });
+        state.events.add(crate::metadata::StoredEvent {
+            row: event(seq),
+            changes: Vec::new(),
+            message: None,
+        });
     }
-    let row = state.stored_row(&RowKey::events_of(Revision(64)).bytes()).unwrap();
+    let row = state.local_row(&RowId::events_of(Revision(64)).bytes()).unwrap();
     assert!(row.len() > 30 << 20 && row.len() <= MAX_VALUE_BYTES, "{}", row.len());
 }
 
@@ -137,7 +141,7 @@ fn events_beyond_the_limit_are_compacted() {
     let mut state = founded(1);
     for index in 2..12_002 {
         let paused = index % 2 == 0;
-        apply(&mut state, index, index, &enveloped(Command::SetPaused { paused }, None));
+        apply_log_entry(&mut state, index, index, &entry_of(Command::SetPaused { paused }, None));
     }
     assert_eq!(state.events(Revision(0), usize::MAX).count(), 10_000 + 2 * 500 + 2);
     assert_eq!(state.events_compacted_below(), Revision(1_001));
@@ -150,8 +154,13 @@ fn delta_from_before_restart_requires_full_assignments() {
     let mut state = founded(3);
     register(&mut state, 2, "a");
     let both = Command::Coordinate { changes: vec![assign(0, 0, "a"), assign(1, 0, "a")] };
-    apply(&mut state, 3, 3, &enveloped(both, None));
-    apply(&mut state, 4, 4, &enveloped(Command::Coordinate { changes: vec![assign(2, 0, "a")] }, None));
+    apply_log_entry(&mut state, 3, 3, &entry_of(both, None));
+    apply_log_entry(
+        &mut state,
+        4,
+        4,
+        &entry_of(Command::Coordinate { changes: vec![assign(2, 0, "a")] }, None),
+    );
     let a = NodeId::new("a").unwrap();
     let delta = view::changed_assignments(&state, &a, Revision(3)).unwrap().unwrap().assigned;
     assert_eq!(delta.assignments.iter().map(|a| a.shard).collect::<Vec<_>>(), [ShardId(2)]);
@@ -204,7 +213,7 @@ fn after_a_wave(version: u32) -> Metadata {
     for (command, index) in
         [found, Command::SetPolicy { policy, if_match: None }].into_iter().chain(wave).zip(1..)
     {
-        apply(&mut state, index, index, &Envelope { version, ..enveloped(command, None) });
+        apply_log_entry(&mut state, index, index, &LogEntry { version, ..entry_of(command, None) });
     }
     state
 }
@@ -213,8 +222,8 @@ fn after_a_wave(version: u32) -> Metadata {
 fn other_events_do_not_evict_a_policy_change() {
     let mut state = after_a_wave(COMMAND_VERSION);
     let restored = state.restored_as("c2").unwrap().unwrap();
-    let mut loaded = [Metadata::from_rows(state.to_rows()), Metadata::from_rows(state.to_stored_rows())]
-        .map(Result::unwrap);
+    let mut loaded =
+        [Metadata::from_rows(state.to_rows()), Metadata::from_rows(state.local_rows())].map(Result::unwrap);
     for state in loaded.iter().chain([&state, &restored]) {
         let kept = state.stored_events(Revision(0)).find(|event| event.row.kind == "policy_changed");
         assert_eq!(kept.unwrap().change("max_migrations"), Some(("16", "8")));

@@ -19,7 +19,7 @@ const LOGS: [&str; 3] = [
     include_str!("../../../tests/golden/log/version-7.log"),
 ];
 
-fn digest(state: &Metadata) -> String {
+pub(in crate::metadata) fn digest(state: &Metadata) -> String {
     let mut hash = XxHash64::with_seed(0);
     for part in state.to_rows().flat_map(|(key, value)| [key, value]) {
         hash.write(&(part.len() as u64).to_le_bytes());
@@ -36,47 +36,73 @@ fn entries(log: &str) -> impl Iterator<Item = &str> {
         .filter_map(|(time, entry)| time.parse::<u64>().ok().map(|_| entry))
 }
 
+/// A step in the replay of a log.
+pub(in crate::metadata) enum Line<'a> {
+    /// The state was replaced, by a new log or by a restore.
+    Reset,
+    /// An entry to apply.
+    Entry {
+        index: u64,
+        time_ms: u64,
+        json: &'a str,
+    },
+    Outcome(&'a str),
+    Digest(&'a str),
+}
+
+/// Passes each line of all logs to `visit`, with the state and a description of the position.
+pub(in crate::metadata) fn replay(mut visit: impl FnMut(&mut Metadata, Line<'_>, &str)) {
+    let (mut state, mut index, mut about) = (Metadata::new(), 0, "");
+    for line in LOGS.into_iter().flat_map(str::lines).filter(|line| !line.is_empty()) {
+        let line = match line.split_once(' ').unwrap() {
+            ("begin", rest) => {
+                (state, index, about) = (Metadata::new(), 0, rest);
+                Line::Reset
+            }
+            ("restored", rest) => {
+                state = state.restored_as(rest.strip_prefix("as ").unwrap()).unwrap().unwrap();
+                index = state.revision().0;
+                Line::Reset
+            }
+            ("index", rest) => {
+                index = rest.parse::<u64>().unwrap() - 1;
+                continue;
+            }
+            ("->", rest) => Line::Outcome(rest),
+            ("==", rest) => Line::Digest(rest),
+            (time_ms, json) => {
+                index += 1;
+                Line::Entry { index, time_ms: time_ms.parse().unwrap(), json }
+            }
+        };
+        visit(&mut state, line, &format!("{about}, entry {index}"));
+    }
+}
+
 #[test]
 fn released_log_replays_to_same_outcomes_and_states() {
-    for log in LOGS {
-        let (mut state, mut index, mut outcome, mut about) = (Metadata::new(), 0, String::new(), "");
-        for line in log.lines().filter(|line| !line.is_empty()) {
-            let (word, rest) = line.split_once(' ').unwrap();
-            match word {
-                "begin" => (state, index, about) = (Metadata::new(), 0, rest),
-                "restored" => {
-                    state = state.restored_as(rest.strip_prefix("as ").unwrap()).unwrap().unwrap();
-                    index = state.revision().0;
-                }
-                "index" => index = rest.parse::<u64>().unwrap() - 1,
-                "->" => assert_eq!(outcome, rest, "{about}, entry {index}"),
-                "==" => assert_eq!(digest(&state), rest, "{about}, entry {index}"),
-                time_ms => {
-                    index += 1;
-                    let entry: Entry = serde_json::from_str(rest).unwrap();
-                    assert_eq!(serde_json::to_string(&entry).unwrap(), rest, "{about}, entry {index}");
-                    assert!(entry.operation.since() <= entry.version, "{about}, entry {index}");
-                    if entry.operation.as_command().is_some() {
-                        let envelope: Envelope = serde_json::from_str(rest).unwrap();
-                        assert_eq!(serde_json::to_string(&envelope).unwrap(), rest, "{about}, entry {index}");
-                        assert!(envelope.is_of_its_version());
-                    }
-                    let applied = apply_entry(&mut state, index, time_ms.parse().unwrap(), &entry);
-                    outcome = serde_json::to_string(&applied.outcome).unwrap();
-                }
-            }
+    let mut outcome = String::new();
+    replay(|state, line, at| match line {
+        Line::Reset => {}
+        Line::Outcome(expected) => assert_eq!(outcome, expected, "{at}"),
+        Line::Digest(expected) => assert_eq!(digest(state), expected, "{at}"),
+        Line::Entry { index, time_ms, json } => {
+            let entry: LogEntry = serde_json::from_str(json).unwrap();
+            assert_eq!(serde_json::to_string(&entry).unwrap(), json, "{at}");
+            assert!(entry.op.since() <= entry.version, "{at}");
+            outcome = serde_json::to_string(&apply_log_entry(state, index, time_ms, &entry).outcome).unwrap();
         }
-    }
+    });
 }
 
 #[test]
 fn states_of_released_log_round_trip_through_rows() {
     let mut state = Metadata::new();
     for (index, entry) in (1..).zip(entries(LOGS[1].rsplit_once("begin ").unwrap().1)) {
-        apply(&mut state, index, index, &serde_json::from_str(entry).unwrap());
+        apply_log_entry(&mut state, index, index, &serde_json::from_str(entry).unwrap());
         let again = Metadata::from_rows(state.to_rows()).unwrap();
         assert_eq!(digest(&again), digest(&state));
-        let stored = Metadata::from_rows(state.to_stored_rows()).unwrap();
+        let stored = Metadata::from_rows(state.local_rows()).unwrap();
         assert_eq!(digest(&stored), digest(&state));
     }
 }
@@ -99,6 +125,10 @@ fn objects(value: &Value, path: &str, found: &mut Vec<String>) {
 /// A build that ignored the field would diverge from the others.
 #[test]
 fn unknown_field_at_any_depth_is_rejected() {
+    rejects_unknown_fields::<LogEntry>();
+}
+
+pub(in crate::metadata) fn rejects_unknown_fields<T: serde::de::DeserializeOwned>() {
     let (mut seen, mut tried) = (BTreeSet::new(), 0);
     for entry in LOGS.into_iter().flat_map(entries) {
         let whole: Value = serde_json::from_str(entry).unwrap();
@@ -112,8 +142,7 @@ fn unknown_field_at_any_depth_is_rejected() {
             let place: String = path.chars().filter(|letter| !letter.is_ascii_digit()).collect();
             if seen.insert((place, names, format!("{kind:?}"))) {
                 object.insert("unheard_of".to_owned(), Value::from(1));
-                assert!(serde_json::from_value::<Envelope>(changed.clone()).is_err(), "{path:?} of {entry}");
-                let refused = serde_json::from_value::<Entry>(changed);
+                let refused = serde_json::from_value::<T>(changed);
                 assert!(refused.is_err(), "an unknown field at {path:?} of {entry} was ignored");
                 tried += 1;
             }

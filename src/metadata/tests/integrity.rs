@@ -15,9 +15,11 @@ fn cluster() -> Metadata {
 fn run(state: &mut Metadata, command: &Value) -> Result<Vec<String>, RejectionCode> {
     let entry = json!({"version": 8, "actor": "client", "extension": {"integrity": command}});
     let before = state.revision();
-    let applied = apply_entry(state, before.0 + 1, 0, &serde_json::from_value(entry).unwrap());
+    let applied = apply_log_entry(state, before.0 + 1, 0, &serde_json::from_value(entry).unwrap());
     applied.outcome.result.map_err(|rejection| rejection.code)?;
-    assert_eq!(Metadata::from_rows(state.to_rows()).unwrap().policy, state.policy);
+    let loaded = Metadata::from_rows(state.to_rows()).unwrap();
+    assert_eq!(loaded.tables.integrity.row(), state.tables.integrity.row());
+    assert!(loaded.stored_events(before).eq(state.stored_events(before)));
     Ok(state.events(before, 9).map(|event| format!("{}: {}", event.kind, event.detail)).collect())
 }
 

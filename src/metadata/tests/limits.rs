@@ -14,13 +14,13 @@ fn cluster() -> Metadata {
     runner.state
 }
 
-fn entry(settings: &Value) -> Entry {
+fn entry(settings: &Value) -> LogEntry {
     let extension = json!({"settings": {"set": settings}});
     serde_json::from_value(json!({"version": 8, "actor": "client", "extension": extension})).unwrap()
 }
 
 fn set(state: &mut Metadata, settings: &Value) -> Result<Answer, Rejection> {
-    let applied = apply_entry(state, state.revision().0 + 1, 0, &entry(settings));
+    let applied = apply_log_entry(state, state.revision().0 + 1, 0, &entry(settings));
     assert_eq!(check(state), []);
     applied.outcome.result
 }
@@ -28,7 +28,7 @@ fn set(state: &mut Metadata, settings: &Value) -> Result<Answer, Rejection> {
 #[test]
 fn only_the_new_settings_need_version_8() {
     for (setting, version) in [("min_in_sync", 8), ("memory_watermark", 8), ("replication_factor", 7)] {
-        assert_eq!(entry(&json!({setting: 1})).operation.since(), version);
+        assert_eq!(entry(&json!({setting: 1})).op.since(), version);
     }
 }
 
@@ -65,7 +65,7 @@ fn change_reaches_assignments_rows_and_restores() {
     }
     let restored = state.restored_as("c2").unwrap().unwrap();
     assert!(restored.settings_revision() > state.revision());
-    for other in [Metadata::from_rows(state.to_stored_rows()).unwrap(), restored] {
+    for other in [Metadata::from_rows(state.local_rows()).unwrap(), restored] {
         assert_eq!((other.min_in_sync(), other.memory_watermark().0), (2, 800));
     }
 }

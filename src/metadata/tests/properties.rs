@@ -209,7 +209,7 @@ fn assignments_of(state: &Metadata, node: &NodeId) -> Option<(Incarnation, Vec<A
 }
 
 /// Checks that each node's assignment revision and delta match the actual change.
-fn check_assignments(before: &Metadata, after: &Metadata, envelope: &Envelope) {
+fn check_assignments(before: &Metadata, after: &Metadata, entry: &LogEntry) {
     for id in NODES.map(|node| NodeId::new(node).unwrap()) {
         let (Some(was), Some(now)) = (assignments_of(before, &id), assignments_of(after, &id)) else {
             continue;
@@ -218,7 +218,7 @@ fn check_assignments(before: &Metadata, after: &Metadata, envelope: &Envelope) {
             continue;
         }
         let changed = after.assignments_changed(&id, before.revision());
-        assert_eq!(changed, was != now, "{id} after {envelope:?}: {was:?} became {now:?}");
+        assert_eq!(changed, was != now, "{id} after {entry:?}: {was:?} became {now:?}");
         let delta = view::changed_assignments(after, &id, before.revision()).unwrap().unwrap().assigned;
         let mut patched: BTreeMap<ShardId, Assignment> = was.1.into_iter().map(|a| (a.shard, a)).collect();
         for gone in &delta.removed {
@@ -230,14 +230,14 @@ fn check_assignments(before: &Metadata, after: &Metadata, envelope: &Envelope) {
 }
 
 fn check_reload(state: &Metadata, stored: &Rows) {
-    let all: Rows = state.to_stored_rows().collect();
+    let all: Rows = state.local_rows().collect();
     assert_eq!(&all, stored, "rows stored by and by");
     let again = Metadata::from_rows(all.clone()).unwrap();
-    assert_eq!(again.to_stored_rows().collect::<Rows>(), all);
+    assert_eq!(again.local_rows().collect::<Rows>(), all);
     let snapshot: Rows = state.to_rows().collect();
     assert_eq!(again.to_rows().collect::<Rows>(), snapshot);
     let installed = Metadata::from_rows(snapshot).unwrap();
-    assert_eq!(installed.to_stored_rows().collect::<Rows>(), all);
+    assert_eq!(installed.local_rows().collect::<Rows>(), all);
     assert_eq!(check(&again), []);
     assert_eq!(again.shard_counts(), state.shard_counts());
     for id in NODES.map(|node| NodeId::new(node).unwrap()) {
@@ -257,46 +257,46 @@ fn found() -> Command {
 }
 
 /// Wraps a command, usually with its lowest version and sometimes with the newest, so that the cluster upgrades mid-sequence.
-fn enveloped(command: Command, key: Option<RequestKey>, dice: &mut Dice) -> Envelope {
+fn entry_of(command: Command, key: Option<RequestKey>, dice: &mut Dice) -> LogEntry {
     let version = if dice.one_in(20) { COMMAND_VERSION } else { command.since() };
-    Envelope { version, actor: "client".to_owned(), key, command }
+    LogEntry { version, actor: "client".to_owned(), key, op: command.into() }
 }
 
 /// Applies a command twice, and checks all properties.
-fn apply_checked(state: &mut Metadata, index: &mut u64, envelope: &Envelope, stored: &mut Rows) {
+fn apply_checked(state: &mut Metadata, index: &mut u64, entry: &LogEntry, stored: &mut Rows) {
     let before = state.clone();
     *index += 1;
-    let applied = apply(state, *index, *index * 10, envelope);
-    assert_eq!(check(state), [], "after {envelope:?}");
-    assert_eq!(check_step(&before, state, &envelope.command), [], "after {envelope:?}");
-    check_assignments(&before, state, envelope);
+    let applied = apply_log_entry(state, *index, *index * 10, entry);
+    assert_eq!(check(state), [], "after {entry:?}");
+    assert_eq!(check_step(&before, state, entry.op.as_command().unwrap()), [], "after {entry:?}");
+    check_assignments(&before, state, entry);
     let changed = state.revision() != before.revision();
     assert_eq!(applied.outcome.revision, state.revision());
     assert_eq!(changed, !applied.changes.is_empty());
-    if envelope.key.is_none() {
-        assert_eq!(changed, rows_of(&before) != rows_of(state), "after {envelope:?}");
+    if entry.key.is_none() {
+        assert_eq!(changed, rows_of(&before) != rows_of(state), "after {entry:?}");
     }
-    for key in applied.rows.iter().map(RowKey::bytes) {
-        match state.stored_row(&key) {
+    for key in applied.rows.iter().map(RowId::bytes) {
+        match state.local_row(&key) {
             Some(value) => drop(stored.insert(key, value)),
             None => drop(stored.remove(&key)),
         }
     }
     check_reload(state, stored);
     // A second registration is a new incarnation. In a batch, a later change may make an earlier, rejected one succeed on repeat.
-    let repeatable = match &envelope.command {
+    let repeatable = match entry.op.as_command().unwrap() {
         Command::Register(_) => false,
         Command::Coordinate { changes } => changes.len() == 1,
         _ => true,
     };
-    if !repeatable && envelope.key.is_none() {
+    if !repeatable && entry.key.is_none() {
         return;
     }
     let mut again = state.clone();
-    let repeated = apply(&mut again, *index + 1, *index * 10, envelope);
-    assert_eq!(again.revision(), state.revision(), "twice: {envelope:?} {:?}", repeated.outcome);
-    assert_eq!(rows_of(&again), rows_of(state), "twice: {envelope:?}");
-    if envelope.key.is_some() {
+    let repeated = apply_log_entry(&mut again, *index + 1, *index * 10, entry);
+    assert_eq!(again.revision(), state.revision(), "twice: {entry:?} {:?}", repeated.outcome);
+    assert_eq!(rows_of(&again), rows_of(state), "twice: {entry:?}");
+    if entry.key.is_some() {
         assert_eq!(repeated.outcome, applied.outcome);
     }
 }
@@ -313,14 +313,14 @@ proptest! {
     fn any_sequence_of_commands_keeps_the_invariants(choices in prop::collection::vec(any::<u16>(), 100..1_500)) {
         let mut dice = Dice(choices.into_iter());
         let (mut state, mut index, mut stored) = (Metadata::new(), 0, Rows::new());
-        apply_checked(&mut state, &mut index, &enveloped(found(), None, &mut dice), &mut stored);
+        apply_checked(&mut state, &mut index, &entry_of(found(), None, &mut dice), &mut stored);
         while dice.0.len() > 0 {
             let key = dice.one_in(6).then(|| RequestKey {
                 key: format!("k{index}"),
                 fingerprint: "f".to_owned(),
             });
-            let envelope = enveloped(command(&state, &mut dice), key, &mut dice);
-            apply_checked(&mut state, &mut index, &envelope, &mut stored);
+            let entry = entry_of(command(&state, &mut dice), key, &mut dice);
+            apply_checked(&mut state, &mut index, &entry, &mut stored);
         }
     }
 }
@@ -334,13 +334,13 @@ pub(crate) fn states_of(mut seed: u64, commands: usize, every: u64) -> Vec<Metad
     }
     let mut dice = Dice(choices.into_iter());
     let (mut state, mut index, mut states) = (Metadata::new(), 1, Vec::new());
-    apply(&mut state, index, 10, &enveloped(found(), None, &mut dice));
+    apply_log_entry(&mut state, index, 10, &entry_of(found(), None, &mut dice));
     while dice.0.len() > 0 {
         index += 1;
         let key =
             dice.one_in(6).then(|| RequestKey { key: format!("k{index}"), fingerprint: "f".to_owned() });
-        let envelope = enveloped(command(&state, &mut dice), key, &mut dice);
-        apply(&mut state, index, index * 10, &envelope);
+        let entry = entry_of(command(&state, &mut dice), key, &mut dice);
+        apply_log_entry(&mut state, index, index * 10, &entry);
         if index % every == 0 {
             states.push(state.clone());
         }
@@ -358,12 +358,12 @@ fn reached_from(mut seed: u64) -> std::collections::BTreeSet<String> {
     }
     let mut dice = Dice(choices.into_iter());
     let (mut state, mut index) = (Metadata::new(), 1);
-    apply(&mut state, index, 10, &enveloped(found(), None, &mut dice));
+    apply_log_entry(&mut state, index, 10, &entry_of(found(), None, &mut dice));
     while dice.0.len() > 0 {
         index += 1;
-        let envelope = enveloped(command(&state, &mut dice), None, &mut dice);
+        let entry = entry_of(command(&state, &mut dice), None, &mut dice);
         let under_way: Vec<MigrationId> = state.active_migrations().map(|row| row.id).collect();
-        apply(&mut state, index, index * 10, &envelope);
+        apply_log_entry(&mut state, index, index * 10, &entry);
         let became = under_way.into_iter().filter_map(|id| state.migration(id));
         seen.extend(
             became.chain(state.active_migrations()).map(|row| format!("{:?} {:?}", row.kind, row.phase)),

@@ -28,18 +28,18 @@ fn restore(backup: &Metadata, now_us: u64) -> Metadata {
 
 /// Builds an entry from JSON, and applies it with `run_entry`.
 fn run(state: &mut Metadata, field: &str, operation: Value) -> Result<Answer, Rejection> {
-    let entry: Entry =
+    let entry: LogEntry =
         serde_json::from_value(json!({"version": 5, "actor": "test", field: operation})).unwrap();
     run_entry(state, &entry)
 }
 
 /// Applies an entry, and checks that it reports every row that it changed.
-fn run_entry(state: &mut Metadata, entry: &Entry) -> Result<Answer, Rejection> {
-    let mut stored: std::collections::BTreeMap<_, _> = state.to_stored_rows().collect();
-    let applied = apply_entry(state, state.revision().0 + 1, 0, entry);
-    for key in applied.rows.iter().map(RowKey::bytes) {
+fn run_entry(state: &mut Metadata, entry: &LogEntry) -> Result<Answer, Rejection> {
+    let mut stored: std::collections::BTreeMap<_, _> = state.local_rows().collect();
+    let applied = apply_log_entry(state, state.revision().0 + 1, 0, entry);
+    for key in applied.rows.iter().map(RowId::bytes) {
         stored.remove(&key);
-        stored.extend(state.stored_row(&key).map(|row| (key, row)));
+        stored.extend(state.local_row(&key).map(|row| (key, row)));
     }
     assert!(Metadata::from_rows(stored).unwrap().to_rows().eq(state.to_rows()));
     applied.outcome.result
@@ -251,7 +251,7 @@ fn key_signed_by_a_revived_join_token_is_void_with_the_token() {
     for (node, token) in [("thief", "join"), ("honest", "fresh")] {
         let change = SecurityChange::RecordKey(node.parse().unwrap(), Digest::of(node.as_bytes()));
         let actor = format!("token:{token}{ACTOR_FROM}127.0.0.1");
-        run_entry(&mut state, &Entry::new(actor, None, Command::Secure { change })).unwrap();
+        run_entry(&mut state, &LogEntry::new(actor, None, Command::Secure { change })).unwrap();
     }
     compare(&mut state, "honest", "join");
     let keys: Vec<&str> = state.security().keys().map(|(node, _)| node.as_str()).collect();

@@ -16,11 +16,11 @@ fn three_nodes(found: &str) -> Metadata {
     runner.state
 }
 
-fn set(state: &mut Metadata, settings: &Value) -> Applied {
+fn set(state: &mut Metadata, settings: &Value) -> Effects {
     let entry = json!({"version": 7, "actor": "client", "extension": {"settings": {"set": settings}}});
-    let entry: Entry = serde_json::from_value(entry).unwrap();
-    assert_eq!(entry.operation.since(), 7);
-    let applied = apply_entry(state, state.revision().0 + 1, 0, &entry);
+    let entry: LogEntry = serde_json::from_value(entry).unwrap();
+    assert_eq!(entry.op.since(), 7);
+    let applied = apply_log_entry(state, state.revision().0 + 1, 0, &entry);
     assert_eq!(check(state), []);
     applied
 }
@@ -62,8 +62,12 @@ fn lowering_needs_no_nodes() {
 #[test]
 fn rows_and_restores_keep_the_factor() {
     let mut state = three_nodes("found shards=2 rf=2");
-    assert!(set(&mut state, &json!({"replication_factor": 3})).rows.contains(&RowKey::Policy));
-    for rows in [state.to_rows().collect::<Vec<_>>(), state.to_stored_rows().collect()] {
+    assert!(
+        set(&mut state, &json!({"replication_factor": 3}))
+            .rows
+            .contains(&RowId::Table("settings", Vec::new()))
+    );
+    for rows in [state.to_rows().collect::<Vec<_>>(), state.local_rows().collect()] {
         assert_eq!(Metadata::from_rows(rows).unwrap().replication_factor(), 3);
     }
     let mut restored = state.restored_as("c2").unwrap().unwrap();

@@ -13,16 +13,16 @@ fn rows_of(state: &Metadata) -> Vec<(Vec<u8>, Vec<u8>)> {
     state.to_rows().collect()
 }
 
-fn enveloped(command: Command) -> Envelope {
-    Envelope { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, command }
+fn entry_of(command: Command) -> LogEntry {
+    LogEntry { version: COMMAND_VERSION, actor: "client".to_owned(), key: None, op: command.into() }
 }
 
 fn run(state: &mut Metadata, command: Command) -> Result<Answer, Rejection> {
     let (before, index) = (state.clone(), state.revision().0 + 1);
-    let envelope = enveloped(command);
-    let result = apply(state, index, index, &envelope).outcome.result;
-    assert_eq!(check(state), [], "after {envelope:?}");
-    assert_eq!(check_step(&before, state, &envelope.command), [], "after {envelope:?}");
+    let entry = entry_of(command);
+    let result = apply_log_entry(state, index, index, &entry).outcome.result;
+    assert_eq!(check(state), [], "after {entry:?}");
+    assert_eq!(check_step(&before, state, entry.op.as_command().unwrap()), [], "after {entry:?}");
     assert_eq!(rows_of(&Metadata::from_rows(rows_of(state)).unwrap()), rows_of(state));
     result
 }
@@ -233,8 +233,8 @@ fn rejected_resume_is_not_cached() {
     let key = Some(RequestKey { key: "k".to_owned(), fingerprint: "f".to_owned() });
     let ask = |state: &mut Metadata, ask: Resume| {
         let index = state.revision().0 + 1;
-        let envelope = Envelope { key: key.clone(), ..enveloped(Command::Resume(ask)) };
-        apply(state, index, index, &envelope).outcome
+        let entry = LogEntry { key: key.clone(), ..entry_of(Command::Resume(ask)) };
+        apply_log_entry(state, index, index, &entry).outcome
     };
     let whole = resume(&state);
     let early = Resume { heard: whole.heard[1..].to_vec(), ..whole.clone() };
@@ -309,6 +309,6 @@ fn the_row_and_the_command_keep_their_bytes() {
     assert_eq!(row[0], 1);
     assert_eq!(String::from_utf8_lossy(&row[1..]), golden.replace("REVISION", &backup_revision));
     let golden = r#"{"version":1,"actor":"client","command":{"type":"resume","heard":[{"node":"a","incarnation":7}],"without":["b"],"accept_data_loss":false,"choices":[{"choice":"lead","shard":1,"if_epoch":4,"primary":"a","replicas":["c"]},{"choice":"found","shard":2,"if_epoch":0}],"last":true}}"#;
-    let envelope: Envelope = serde_json::from_str(golden).unwrap();
-    assert_eq!(serde_json::to_string(&envelope).unwrap(), golden);
+    let entry: LogEntry = serde_json::from_str(golden).unwrap();
+    assert_eq!(serde_json::to_string(&entry).unwrap(), golden);
 }

@@ -18,18 +18,18 @@ fn after(lines: &[&str]) -> Metadata {
 }
 
 /// Applies an entry of version 6 whose `field` is `command` or `extension`.
-fn run(state: &mut Metadata, field: &str, operation: &Value) -> Applied {
+fn run(state: &mut Metadata, field: &str, operation: &Value) -> Effects {
     let entry = serde_json::from_value(json!({"version": 6, "actor": "client", field: operation})).unwrap();
-    let applied = apply_entry(state, state.revision().0 + 1, 0, &entry);
+    let applied = apply_log_entry(state, state.revision().0 + 1, 0, &entry);
     assert_eq!(check(state), []);
     applied
 }
 
-fn upgrade(state: &mut Metadata) -> Applied {
+fn upgrade(state: &mut Metadata) -> Effects {
     run(state, "command", &json!({"type": "coordinate", "changes": []}))
 }
 
-fn set(state: &mut Metadata, value: &str, if_match: Option<Revision>) -> Applied {
+fn set(state: &mut Metadata, value: &str, if_match: Option<Revision>) -> Effects {
     run(
         state,
         "extension",
@@ -42,7 +42,7 @@ fn new_cluster_starts_with_serve() {
     assert_eq!(after(&["found shards=2 rf=1"]).without_quorum(), Serve);
     let mut state = after(&["version 1", "found shards=2 rf=1", "register a"]);
     assert_eq!(state.without_quorum(), Stop);
-    assert!(upgrade(&mut state).rows.contains(&RowKey::Policy));
+    assert!(upgrade(&mut state).rows.contains(&RowId::Policy));
     assert_eq!(state.without_quorum(), Serve);
 }
 
@@ -56,7 +56,7 @@ fn upgraded_and_restored_clusters_keep_stop() {
         assert!(!state.is_without_quorum_set());
         set(&mut state, "stop", None).outcome.result.unwrap();
         assert!(state.is_without_quorum_set());
-        assert_eq!(state.policy.settings.map(|row| row.serve_ended_ms), Some(None));
+        assert_eq!(state.runtime_settings().quorum.map(|row| row.serve_ended_ms), Some(None));
     }
 }
 
@@ -67,8 +67,8 @@ fn change_has_an_event_and_disturbs_neither_policy_nor_planner() {
     let applied = set(&mut state, "stop", Some(before.settings_revision()));
     let revision = Revision(before.revision().0 + 1);
     assert_eq!(applied.outcome.result, Ok(Answer::Policy { revision }));
-    assert_eq!(applied.changes, [Changed::Event(revision, 0)]);
-    assert!(applied.rows.contains(&RowKey::Policy));
+    assert_eq!(applied.changes, [Modified::Event(revision, 0)]);
+    assert!(applied.rows.contains(&RowId::Table("settings", Vec::new())));
     assert_eq!(state.policy_revision(), before.policy_revision());
     assert_eq!(state.decisive_revision(), before.decisive_revision());
     let event = state.stored_events(before.revision()).next().unwrap();
@@ -87,8 +87,8 @@ fn rows_and_restores_keep_the_setting() {
         let mut state = after(&ASSIGNED_AT_VERSION_5);
         upgrade(&mut state);
         set(&mut state, name, None);
-        for rows in [state.to_rows().collect::<Vec<_>>(), state.to_stored_rows().collect()] {
-            assert_eq!(Metadata::from_rows(rows).unwrap().policy, state.policy);
+        for rows in [state.to_rows().collect::<Vec<_>>(), state.local_rows().collect()] {
+            assert_eq!(Metadata::from_rows(rows).unwrap().runtime_settings(), state.runtime_settings());
         }
         let restored = state.restored_as("c2").unwrap().unwrap();
         assert_eq!((restored.without_quorum(), restored.is_without_quorum_set()), (value, true));
@@ -100,5 +100,5 @@ fn rows_and_restores_keep_the_setting() {
 #[test]
 fn command_needs_version_6() {
     let command = SettingsCommand::SetWithoutQuorum { value: Serve, if_match: None };
-    assert_eq!(Extension::Settings(command).since(), 6);
+    assert_eq!(Op::Settings(command).since(), 6);
 }

@@ -26,12 +26,12 @@ use super::super::check::check;
 use super::super::*;
 
 /// Returns the snapshot keys for the changes in a stored row. Returns none for the head and for cached outcomes.
-fn snapshot_keys(row: &RowKey, before: &Rows, after: &Rows) -> Vec<Vec<u8>> {
+fn snapshot_keys(row: &RowId, before: &Rows, after: &Rows) -> Vec<Vec<u8>> {
     match row {
-        RowKey::Head | RowKey::Request(_) => Vec::new(),
-        RowKey::Events(_) => {
+        RowId::Head | RowId::Request(_) => Vec::new(),
+        RowId::Events(_) => {
             let all: BTreeSet<&Vec<u8>> = before.keys().chain(after.keys()).collect();
-            let here = all.into_iter().filter(|key| superseded(key).as_ref() == Some(row));
+            let here = all.into_iter().filter(|key| local_home(key).as_ref() == Some(row));
             here.filter(|key| before.get(*key) != after.get(*key)).cloned().collect()
         }
         _ => vec![row.bytes()],
@@ -46,7 +46,7 @@ pub(super) struct Runner {
     pub(super) state: Metadata,
     index: u64,
     now_ms: u64,
-    last: Option<Envelope>,
+    last: Option<LogEntry>,
     version: Option<u32>,
 }
 
@@ -121,18 +121,18 @@ impl Runner {
                 let command = self.command(command, &words);
                 let actor = "client".to_owned();
                 let version = self.version.unwrap_or(COMMAND_VERSION);
-                self.last = Some(Envelope { version, actor, key, command });
+                self.last = Some(LogEntry { version, actor, key, op: command.into() });
             }
         }
-        let envelope = self.last.clone().unwrap();
-        self.apply(&envelope)
+        let entry = self.last.clone().unwrap();
+        self.apply(&entry)
     }
 
-    fn apply(&mut self, envelope: &Envelope) -> String {
+    fn apply(&mut self, entry: &LogEntry) -> String {
         let before: BTreeMap<_, _> = self.state.to_rows().collect();
         self.index += 1;
         self.now_ms += 1;
-        let applied = apply(&mut self.state, self.index, self.now_ms, envelope);
+        let applied = apply_log_entry(&mut self.state, self.index, self.now_ms, entry);
         assert_eq!(check(&self.state), []);
         let mut text = format!("{}: {}\n", applied.outcome.revision, told(&applied.outcome.result));
         let after: BTreeMap<_, _> = self.state.to_rows().collect();
@@ -140,7 +140,11 @@ impl Runner {
         for key in applied.rows.iter().flat_map(|row| snapshot_keys(row, &before, &after)) {
             if shown.insert(key.clone()) {
                 let [was, now] = [&before, &after].map(|rows| rows.get(&key).map(|value| json(value)));
-                writeln!(text, "    {}", difference(was.as_ref(), now.as_ref())).unwrap();
+                let line = match RowId::parse(&key) {
+                    Some(RowId::Table(name, key)) => table_row(name, &key, now.as_ref()),
+                    _ => difference(was.as_ref(), now.as_ref()),
+                };
+                writeln!(text, "    {line}").unwrap();
             }
         }
         text
@@ -372,6 +376,15 @@ fn name_of(row: &Value) -> String {
     }
 }
 
+/// Shows the new value of a table's row.
+fn table_row(table: &str, key: &[u8], now: Option<&Value>) -> String {
+    let key = match <[u8; 4]>::try_from(key) {
+        Ok(number @ [0, ..]) => u32::from_be_bytes(number).to_string(),
+        _ => String::from_utf8_lossy(key).into_owned(),
+    };
+    now.map_or(format!("- {table}/{key}"), |value| format!("= {table}/{key}: {value}").replace('"', ""))
+}
+
 fn difference(was: Option<&Value>, now: Option<&Value>) -> String {
     let Some(now) = now else { return format!("- {}", was.map(name_of).unwrap_or_default()) };
     let name = name_of(now);
@@ -379,7 +392,9 @@ fn difference(was: Option<&Value>, now: Option<&Value>) -> String {
     let old = was.map(fields);
     if name == "event" {
         let text = |field: &str| now.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-        return format!("event {}: {}", text("kind"), text("detail"));
+        let detail =
+            now.get("message").map_or(text("detail"), |message| message.to_string().replace('"', ""));
+        return format!("event {}: {detail}", text("kind"));
     }
     let mut told = Vec::new();
     for (field, value) in fields(now).into_iter().filter(|(field, _)| !UNTOLD.contains(&field.as_str())) {

@@ -37,13 +37,13 @@ impl Stored {
     }
 
     fn run(&mut self, command: Value) -> Result<(), RejectionCode> {
-        let envelope = Envelope::new("test", None, serde_json::from_value(command.clone()).unwrap());
-        assert_eq!((envelope.version, json!(envelope.command)), (3, command));
+        let entry = LogEntry::new("test", None, serde_json::from_value::<Command>(command.clone()).unwrap());
+        assert_eq!((entry.version, json!(entry.op.as_command())), (3, command));
         self.index += 1;
-        let applied = apply(&mut self.state, self.index, self.index, &envelope);
-        for key in applied.rows.iter().map(RowKey::bytes) {
+        let applied = apply_log_entry(&mut self.state, self.index, self.index, &entry);
+        for key in applied.rows.iter().map(RowId::bytes) {
             self.rows.remove(&key);
-            self.rows.extend(self.state.stored_row(&key).map(|row| (key, row)));
+            self.rows.extend(self.state.local_row(&key).map(|row| (key, row)));
         }
         applied.outcome.result.map(drop).map_err(|rejection| rejection.code)
     }

@@ -8,7 +8,7 @@ use super::script::Runner;
 fn set_day(state: &mut Metadata, from_ms: u64, ahead_ms: i64) -> Result<Answer, Rejection> {
     let command = Command::SetDay(DayOffset { from_ms, ahead_ms, uncounted: false });
     let index = state.revision().0 + 1;
-    apply(state, index, 1_000_000, &Envelope::new("coordinator", None, command)).outcome.result
+    apply_log_entry(state, index, 1_000_000, &LogEntry::new("coordinator", None, command)).outcome.result
 }
 
 fn after(lines: &[&str]) -> Metadata {
@@ -24,7 +24,7 @@ fn displayed_times_use_stored_offsets() {
     set_day(&mut state, 700_000, 50).unwrap();
     let days = |state: &Metadata| [400_000, 500_000, 700_000, 900_000].map(|ms| state.day_ms(ms));
     assert_eq!(days(&state), [400_000, 500_100, 699_950, 899_950]);
-    for rows in [state.to_rows().collect::<Vec<_>>(), state.to_stored_rows().collect()] {
+    for rows in [state.to_rows().collect::<Vec<_>>(), state.local_rows().collect()] {
         assert_eq!(days(&Metadata::from_rows(rows).unwrap()), days(&state));
     }
     set_day(&mut state, 600_000, -100).unwrap();

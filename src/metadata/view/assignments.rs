@@ -56,7 +56,7 @@ pub(crate) fn changed_assignments(
 /// Adds the fields that the frozen part lacks.
 pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullAssignments {
     let splits = |&Assignment { shard, role, .. }: &Assignment| {
-        let row = state.splits.rows.get(&shard)?;
+        let row = state.tables.splits.get(&shard)?;
         let dividing = row.active.as_ref().filter(|split| {
             split.phase == SplitPhase::Dividing && matches!(role, Role::Primary | Role::Replica)
         });

@@ -13,7 +13,7 @@ use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
 use super::super::state::Holdings;
-use super::super::{Changed, Metadata};
+use super::super::{Metadata, Modified};
 use super::{MigrationSoft, NodeSoft, ShardSoft, migration, node_holding, shard_in};
 
 /// The value of a row just after a change.
@@ -32,23 +32,23 @@ enum Kind {
 
 impl Noted {
     /// Captures the row that `changed` refers to. Returns `None` for changes that watches don't report.
-    pub fn of(state: &Metadata, changed: &Changed) -> Option<Self> {
+    pub(crate) fn capture(state: &Metadata, changed: &Modified) -> Option<Self> {
         let kind = match changed {
-            Changed::Shard(id) => {
+            Modified::Shard(id) => {
                 let entry = state.shards.get(id)?;
                 Kind::Shard(Arc::clone(&entry.row), entry.status, state.cuts_of(*id).parent_of(*id))
             }
-            Changed::Node(id) => Kind::Node(state.nodes.get(id)?.clone(), state.holdings.get(id).cloned()),
-            Changed::NodeRemoved(id) => Kind::NodeRemoved(id.clone()),
-            Changed::Migration(id) => {
+            Modified::Node(id) => Kind::Node(state.nodes.get(id)?.clone(), state.holdings.get(id).cloned()),
+            Modified::NodeRemoved(id) => Kind::NodeRemoved(id.clone()),
+            Modified::Migration(id) => {
                 let row = state.migrations.get(id)?;
                 let [created_ms, updated_ms] = [row.created_ms, row.updated_ms].map(|ms| state.day_ms(ms));
                 let is_same = (created_ms, updated_ms) == (row.created_ms, row.updated_ms);
                 let shown = || Arc::new(MigrationRow { created_ms, updated_ms, ..row.as_ref().clone() });
                 Kind::Migration(if is_same { Arc::clone(row) } else { shown() })
             }
-            Changed::Policy => Kind::Policy(state.policy_revision()),
-            Changed::Founded | Changed::Assignments(_) | Changed::Event(..) => return None,
+            Modified::Policy => Kind::Policy(state.policy_revision()),
+            Modified::Founded | Modified::Assignments(_) | Modified::Event(..) => return None,
         };
         Some(Self(kind))
     }

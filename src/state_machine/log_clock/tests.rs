@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::metadata::{Command, Envelope, FIRST_VERSION, Settings, apply};
+use crate::metadata::{Command, FIRST_VERSION, LogEntry, Settings, apply_log_entry};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 const DAY_MS: u64 = 1_000 * HOUR_MS;
@@ -56,8 +56,8 @@ impl Cluster {
     fn commit(&mut self, leader: &Process, version: u32, command: Command) {
         let mut state = self.state().as_ref().clone();
         self.index += 1;
-        let envelope = Envelope { version, actor: "client".to_owned(), key: None, command };
-        apply(&mut state, self.index, leader.clock.wall_ms(), &envelope).outcome.result.unwrap();
+        let entry = LogEntry { version, actor: "client".to_owned(), key: None, op: command.into() };
+        apply_log_entry(&mut state, self.index, leader.clock.wall_ms(), &entry).outcome.result.unwrap();
         self.publish.send_replace(Arc::new(state));
     }
 

@@ -16,9 +16,7 @@ fn without_placeholder_names(text: &str) -> String {
 
 /// Returns the code that produces stored texts, with continued string literals and adjacent placeholders joined.
 fn sources_of_apply() -> String {
-    // The chaos runner includes this module too.
-    let parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    let metadata = parents.map(|parent| parent.join("src/metadata")).find(|dir| dir.is_dir()).unwrap();
+    let metadata = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata");
     let submodules = std::fs::read_dir(metadata.join("apply")).unwrap().map(|entry| entry.unwrap().path());
     let files = submodules.chain(["apply.rs", "location.rs", "members.rs"].map(|name| metadata.join(name)));
     let code: String = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
@@ -39,6 +37,17 @@ fn every_current_template_is_produced_by_apply() {
     for (stored, _) in OLDER_BUILDS {
         assert!(!is_literal(stored), "apply still produces: {stored}");
     }
+}
+
+/// A new sentence in the state could never be reworded without another template.
+#[test]
+fn apply_stores_no_new_sentence() {
+    let sources = sources_of_apply();
+    let calls = ["reject(", ".event(", "split_event("].map(|call| sources.matches(call).count());
+    assert!(
+        calls.iter().sum::<usize>() <= 142,
+        "{calls:?}: use a `Reason` or a `Message` (src/metadata/messages.rs)"
+    );
 }
 
 #[test]

@@ -29,7 +29,8 @@ pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerR
 pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport {
     let Some(leader_view) = app.leader_view() else { return LeaderReport::default() };
     let drains = stalls::drains(app, state, &leader_view).await;
-    let mut report = LeaderReport::new(state, &leader_view, &drains, &app.damage.reports(state), app.now());
+    let mut report =
+        LeaderReport::new(state, &leader_view, &drains, &app.coordinator.storage_reports(state), app.now());
     let (returns, refusals) = (recovery::returns(app, state), recovery::refusals(app));
     report.findings.extend(restore::findings(state, &leader_view, &returns, &refusals));
     report.findings.extend(app.nodes_ahead.finding());

@@ -17,7 +17,7 @@ use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::handlers::certificates::with_version;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::health::storage_reports::StorageReport;
+use crate::coordinator::storage_reports::StorageReport;
 
 /// The maximum number of suspected nodes in a response. The list only saves data nodes a timeout.
 const MAX_SUSPECTED: usize = 64;
@@ -116,7 +116,7 @@ pub(crate) async fn heartbeat(
         let suspected = app.coordinator.look(|view| view.suspected(&state).take(MAX_SUSPECTED).collect());
         response.suspected = suspected.unwrap_or_default();
     }
-    response.verify = app.damage.observe(&state, &node, storage);
+    response.verify = app.coordinator.observe_storage(&state, &node, storage);
     response.without_quorum = state.without_quorum();
     response.pending_revision = state
         .node(&node)

@@ -23,7 +23,7 @@ use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::health::restore;
 use crate::health::returns::{Returns, RosterProgress};
-use crate::metadata::{Extension, Metadata, RecoveryCommand, RequestKey};
+use crate::metadata::{Metadata, Op, RecoveryCommand, RequestKey};
 use crate::security::no_key;
 
 /// `POST /v1/cluster/adopt`.
@@ -40,7 +40,7 @@ async fn propose(
     key: Option<RequestKey>,
     command: RecoveryCommand,
 ) -> Result<(), HttpError> {
-    app.propose_for(caller, key, Extension::Recovery(command)).await.map(drop)
+    app.propose_for(caller, key, Op::Recovery(command)).await.map(drop)
 }
 
 fn current_generation(app: &App) -> HandlerResult {

@@ -3,6 +3,8 @@
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 
+use crate::metadata::tables::{TableKey, Tables};
+
 /// Number of revisions whose events share a row, so that many writes change few rows.
 pub(super) const REVISIONS: u64 = 64;
 
@@ -18,7 +20,7 @@ pub(super) fn first_of(number: u64) -> Revision {
 
 /// The key of a stored row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RowKey {
+pub enum RowId {
     /// Counters, the revision and log time.
     Head,
     /// The bootstrap record.
@@ -49,9 +51,11 @@ pub enum RowKey {
     Token(String),
     /// The recorded key of a data node.
     NodeKey(NodeId),
+    /// A row of a table: the table's name, and the encoded key.
+    Table(&'static str, Vec<u8>),
 }
 
-impl RowKey {
+impl RowId {
     /// Returns the key of the row that holds the events of `revision`.
     pub fn events_of(revision: Revision) -> Self {
         Self::Events(number_of(revision))
@@ -77,10 +81,11 @@ impl RowKey {
             Self::Migration(id) => [b"m/".as_slice(), &id.0.to_be_bytes()].concat(),
             Self::Events(number) => [b"E/".as_slice(), &number.to_be_bytes()].concat(),
             Self::Request(index) => [b"K/".as_slice(), &index.0.to_be_bytes()].concat(),
+            Self::Table(name, key) => [name.as_bytes(), b"/", key].concat(),
         }
     }
 
-    /// The reverse of [`RowKey::bytes`].
+    /// The reverse of [`RowId::bytes`].
     pub fn parse(key: &[u8]) -> Option<Self> {
         match key {
             b"head" => Some(Self::Head),
@@ -91,34 +96,33 @@ impl RowKey {
             b"policy" => Some(Self::Policy),
             b"security" => Some(Self::Security),
             [b't', b'/', name @ ..] => Some(Self::Token(String::from_utf8(name.to_vec()).ok()?)),
-            [b'p', b'/', id @ ..] => Some(Self::NodeKey(node(id)?)),
-            [b'n', b'/', id @ ..] => Some(Self::Node(node(id)?)),
-            [b's', b'/', id @ ..] => Some(Self::Shard(ShardId(u32::from_be_bytes(id.try_into().ok()?)))),
+            [b'p', b'/', id @ ..] => Some(Self::NodeKey(NodeId::decode(id)?)),
+            [b'n', b'/', id @ ..] => Some(Self::Node(NodeId::decode(id)?)),
+            [b's', b'/', id @ ..] => Some(Self::Shard(ShardId::decode(id)?)),
             [b'r', b'/', rest @ ..] => {
                 let (shard, id) = rest.split_first_chunk::<4>()?;
-                Some(Self::Retiring(ShardId(u32::from_be_bytes(*shard)), node(id)?))
+                Some(Self::Retiring(ShardId(u32::from_be_bytes(*shard)), NodeId::decode(id)?))
             }
             [b'm', b'/', id @ ..] => Some(Self::Migration(MigrationId(number(id)?))),
             [b'E', b'/', id @ ..] => Some(Self::Events(number(id)?)),
             [b'K', b'/', index @ ..] => Some(Self::Request(Revision(number(index)?))),
-            _ => None,
+            _ => Tables::NAMES.iter().find_map(|name| {
+                let key = key.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?;
+                Some(Self::Table(name, key.to_vec()))
+            }),
         }
     }
 }
 
 /// Maps a key of an older build or a snapshot to the row that now stores its content. Returns `None` if the key is the same in
 /// both formats.
-pub fn superseded(key: &[u8]) -> Option<RowKey> {
+pub(crate) fn local_home(key: &[u8]) -> Option<RowId> {
     let leading = |rest: &[u8]| rest.first_chunk::<8>().map(|bytes| Revision(u64::from_be_bytes(*bytes)));
     match key {
-        [b'e', b'/', revision @ ..] => leading(revision).map(RowKey::events_of),
-        [b'k', b'/', index @ ..] => leading(index).map(RowKey::Request),
+        [b'e', b'/', revision @ ..] => leading(revision).map(RowId::events_of),
+        [b'k', b'/', index @ ..] => leading(index).map(RowId::Request),
         _ => None,
     }
-}
-
-fn node(id: &[u8]) -> Option<NodeId> {
-    NodeId::new(std::str::from_utf8(id).ok()?).ok()
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {

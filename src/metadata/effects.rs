@@ -3,22 +3,22 @@
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 
 use super::outcome::Outcome;
-use super::rows::RowKey;
+use super::rows::RowId;
 
 /// The result of applying a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct Effects {
     /// The outcome that is returned to the proposer.
     pub outcome: Outcome,
     /// The stored rows that were written or deleted. Always includes the head row, which holds log time.
-    pub rows: Vec<RowKey>,
+    pub rows: Vec<RowId>,
     /// The changes for watches, ascending within each kind. Empty if nothing changed.
-    pub changes: Vec<Changed>,
+    pub changes: Vec<Modified>,
 }
 
 /// What a command changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Changed {
+pub enum Modified {
     /// The cluster was bootstrapped: all shards exist and are unassigned.
     Founded,
     /// A node's row, not counting `assigned_revision` and `assignments_revision`.

@@ -1,0 +1,64 @@
+//! The routine decisions: steps of splits, and commits of what the leader has observed.
+//!
+//! Each decision compares an observation with the replicated state, and is due while they differ. So a failed
+//! proposal needs no retry logic, and a new leader needs no hand-over.
+
+use super::checkpoints::PendingCheckpoints;
+use super::damage::DamageReports;
+use super::security::SecurityDirectory;
+use super::splits::plan_split_steps;
+use crate::leader_view::{LeaderView, Now};
+use crate::metadata::integrity::IntegrityChange;
+use crate::metadata::members::{RecordMembers, SeenMembers};
+use crate::metadata::{Command, DayOffset, Metadata, Op};
+
+/// The steps of splits in one decision. Operations are proposed in turn, so more would delay the next one.
+const MAX_SPLIT_STEPS: usize = 64;
+
+/// The leader's soft state besides the [`LeaderView`]. Unlike the view, it is never sent to other nodes.
+#[derive(Debug, Default)]
+pub struct Observed {
+    pub(super) checkpoints: PendingCheckpoints,
+    pub(super) damage: DamageReports,
+    pub(super) local: LocalFacts,
+}
+
+/// What the leader reads from its own process before each routine decision.
+#[derive(Debug, Default)]
+pub(crate) struct LocalFacts {
+    /// Raft's membership. `None` while it is being changed.
+    pub(crate) members: Option<SeenMembers>,
+    /// The offset between log time and the wall clock, if the committed one is wrong.
+    pub(crate) clock_offset: Option<DayOffset>,
+    /// `None` without `--security-dir`.
+    pub(crate) security: Option<SecurityDirectory>,
+}
+
+impl Observed {
+    /// Records that `op` was applied. A rejection counts too, since proposing it again would not help.
+    pub(super) fn observe_applied(&mut self, op: &Op, now: Now) {
+        match op {
+            Op::RaiseCheckpoints(batch) => self.checkpoints.observe_applied(batch, now.boot_ms),
+            Op::Integrity(IntegrityChange::Record { node, incarnation, copies }) => {
+                self.damage.observe_recorded(node, *incarnation, copies);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the operations that are due.
+pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now: Now) -> Vec<Op> {
+    let Observed { checkpoints, damage, local: LocalFacts { members, clock_offset, security } } = observed;
+    let mut ops = Vec::new();
+    // First, since it goes stale if an operator changes the membership meanwhile.
+    let members = members.clone().and_then(|seen| RecordMembers::due(state, seen, Vec::new()));
+    ops.extend(members.map(Op::RecordMembers));
+    ops.extend(clock_offset.map(|offset| Op::from(Command::SetDay(offset))));
+    ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
+    // Ahead of the lists below, since a prompt failover needs the batch's record of fenced nodes.
+    ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
+    ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_SPLIT_STEPS).map(Op::Split));
+    ops.extend(damage.due(state).into_iter().map(Op::Integrity));
+    ops
+}

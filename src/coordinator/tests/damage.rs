@@ -1,0 +1,63 @@
+//! The leader's decisions about reported damage and verifications.
+
+use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
+use serde_json::{Value, json};
+
+use super::{World, id};
+use crate::coordinator::decide::{Lane, decide};
+use crate::coordinator::routine::Observed;
+use crate::coordinator::storage_reports::StorageReport;
+use crate::metadata::Op;
+use crate::metadata::integrity::IntegrityChange;
+
+fn world() -> World {
+    let mut world = World::founded(1, 1);
+    world.join("d1", "r1");
+    world.settle();
+    world
+}
+
+fn report(world: &World, observed: &mut Observed, integrity: Value) {
+    let integrity = Some(serde_json::from_value(integrity).unwrap());
+    let report = StorageReport { incarnation: Incarnation(1), integrity, blocked_compaction: None };
+    observed.damage.observe(&world.metadata, &id("d1"), report);
+}
+
+fn due(world: &World, observed: &Observed) -> Vec<Op> {
+    decide(&world.metadata, &world.leader_view, world.now(), &[Lane::Routine(observed)]).ops
+}
+
+fn commit(world: &mut World, observed: &mut Observed, ops: Vec<Op>) {
+    for op in ops {
+        observed.observe_applied(&op, world.now());
+        world.apply(op);
+    }
+}
+
+#[test]
+fn damage_is_due_until_its_latest_report_is_committed() {
+    let (mut world, mut observed) = (world(), Observed::default());
+    let found = |rows: u64| json!({"copies": [{"shard": 0, "found_rows": rows}]});
+    report(&world, &mut observed, found(1));
+    let first = due(&world, &observed);
+    assert_eq!(due(&world, &observed), first, "a failed proposal is decided again");
+    report(&world, &mut observed, found(2));
+    commit(&mut world, &mut observed, first);
+    let second = due(&world, &observed);
+    commit(&mut world, &mut observed, second);
+    report(&world, &mut observed, found(2));
+    assert_eq!((world.metadata.total_damage().found_rows, due(&world, &observed)), (2, Vec::new()));
+}
+
+#[test]
+fn verification_ends_after_the_damage_that_it_found() {
+    let (mut world, mut observed) = (world(), Observed::default());
+    world.apply(Op::Integrity(IntegrityChange::Verify { shard: Some(ShardId(0)) }));
+    assert_eq!(due(&world, &observed), []);
+    let done = json!({"id": world.metadata.revision(), "copies": 1, "done": 1});
+    report(&world, &mut observed, json!({"copies": [{"shard": 0, "repaired_rows": 3}], "verifying": [done]}));
+    let ops = due(&world, &observed);
+    commit(&mut world, &mut observed, ops);
+    let row = &world.metadata.verifications()[0];
+    assert_eq!((row.counts.repaired_rows, row.result.is_some()), (3, true));
+}

@@ -1,0 +1,140 @@
+//! Events and rejections as a code with arguments.
+//!
+//! The replicated state holds only the code and the arguments, and each build renders its own sentence. So
+//! the wording here may change at any time. The names of variants and fields are stored, and never change once
+//! they are released.
+//!
+//! Command versions 1 to 7 store sentences instead. Those are frozen, and `text/stored.rs` rewords them.
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision, Thousandths};
+use serde::{Deserialize, Serialize};
+
+use super::integrity::UnresolvedRows;
+use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
+
+/// What an event says. `Tx::emit` adds one to the event log. The emitter bounds any text in it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum Message {
+    NodeStopped { node: NodeId },
+    SettingsChanged,
+    VerificationStarted { id: Revision },
+    VerificationDone { id: Revision, copies: u64, verified: u64, repaired: u64, left: UnresolvedRows },
+    DamageFound { rows: u64, files: u64, finding: String },
+    DamageRepaired { rows: u64, files: u64 },
+    RowsLost { rows: u64, ids: String },
+    RowsDiffer { rows: u64, ids: String },
+    RowsResolved { lost: u64, differing: u64 },
+}
+
+impl Message {
+    /// Returns the event's kind, which is stored and never changes, and its sentence.
+    pub(super) fn render(&self) -> (&'static str, String) {
+        match self {
+            Self::NodeStopped { node } => ("node_down", format!("{node} stopped gracefully")),
+            Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
+            Self::VerificationStarted { id } => ("verification_started", format!("verification {id}")),
+            Self::VerificationDone { id, copies, verified, repaired, left } => {
+                let UnresolvedRows { damaged, lost, differing } = left;
+                let text = format!(
+                    "verification {id}; copies verified: {verified} of {copies}; rows: {repaired} repaired, \
+                     {damaged} still damaged, {lost} lost, {differing} differing"
+                );
+                ("verification_done", text)
+            }
+            Self::DamageFound { rows, files, finding } => {
+                ("damage_found", format!("rows: {rows}, files: {files}; {finding}"))
+            }
+            Self::DamageRepaired { rows, files } => {
+                ("damage_repaired", format!("rows: {rows}, files: {files}"))
+            }
+            Self::RowsLost { rows, ids } => ("rows_lost", format!("rows: {rows}; ids: {ids}")),
+            Self::RowsDiffer { rows, ids } => ("rows_differ", format!("rows: {rows}; ids: {ids}")),
+            Self::RowsResolved { lost, differing } => {
+                ("rows_resolved", format!("rows left: {lost} lost, {differing} differing"))
+            }
+        }
+    }
+}
+
+/// Why a command is rejected. Return it with `Err(reason.into())`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum Reason {
+    MinInSyncZero { factor: u32 },
+    MinInSyncAboveFactor { min_in_sync: u32, factor: u32 },
+    MemoryWatermarkOutOfRange { value: Thousandths },
+    TooManyVerifications { limit: usize },
+}
+
+impl Reason {
+    /// Returns the class of the rejection, which is stored and never changes, and its sentence.
+    fn render(&self) -> (RejectionCode, String) {
+        use RejectionCode::{Conflict, Invalid};
+        match self {
+            Self::MinInSyncZero { factor } => {
+                (Invalid, format!("min_in_sync must be from 1 to the replication_factor of {factor}, not 0"))
+            }
+            Self::MinInSyncAboveFactor { min_in_sync, factor } => {
+                let text = format!(
+                    "min_in_sync {min_in_sync} would exceed replication_factor {factor}, so no shard could \
+                     accept writes; one request can change both"
+                );
+                (Invalid, text)
+            }
+            Self::MemoryWatermarkOutOfRange { value } => {
+                (Invalid, format!("memory_watermark must be above 0 and at most 1, not {value}"))
+            }
+            Self::TooManyVerifications { limit } => {
+                (Conflict, format!("{limit} verifications are running, which is the limit"))
+            }
+        }
+    }
+}
+
+/// Inside the state machine, and so in a cached outcome, `detail` holds the reason as JSON. Released answers
+/// contain rejections, so their type can't get a field for it. [`Outcome::rendered`] makes it a sentence.
+impl From<Reason> for Rejection {
+    fn from(reason: Reason) -> Self {
+        let detail = serde_json::to_string(&Coded { reason: &reason }).expect("a reason is plain data");
+        Self { code: reason.render().0, detail }
+    }
+}
+
+/// Makes each reason a JSON object, even one without arguments. No stored sentence starts with a brace.
+#[derive(Serialize, Deserialize)]
+struct Coded<R> {
+    reason: R,
+}
+
+impl Outcome {
+    /// Turns each coded rejection into a sentence. Every outcome passes here when it leaves the state machine.
+    pub(super) fn rendered(mut self) -> Self {
+        match &mut self.result {
+            Err(rejection) => render(rejection),
+            Ok(Answer::Migrations { started, .. }) => render_each(started),
+            Ok(Answer::Coordinated { changes }) => render_each(changes),
+            Ok(
+                Answer::Done
+                | Answer::Registered { .. }
+                | Answer::Node { .. }
+                | Answer::Shard { .. }
+                | Answer::Policy { .. }
+                | Answer::Reported { .. },
+            ) => {}
+        }
+        self
+    }
+}
+
+fn render_each<T>(results: &mut [Result<T, Rejection>]) {
+    results.iter_mut().filter_map(|result| result.as_mut().err()).for_each(render);
+}
+
+fn render(rejection: &mut Rejection) {
+    if rejection.detail.starts_with('{')
+        && let Ok(Coded::<Reason> { reason }) = serde_json::from_str(&rejection.detail)
+    {
+        rejection.detail = reason.render().1;
+    }
+}

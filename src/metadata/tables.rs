@@ -1,0 +1,215 @@
+//! The *tables* of the replicated state. A table maps keys to values, and stores each pair as a row.
+//!
+//! A new kind of state needs one line in the list below. Storage, snapshots and backups then include it. A
+//! row's key is the table's name, a slash and the encoded key, so a name never changes once it is released.
+//!
+//! Nodes, shards, migrations, events and security have their own codecs (`rows.rs`), since their formats are
+//! older than tables. Up to command version 7, the first tables are stored inside those rows
+//! (`rows/combined.rs`).
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::cow::CowMap;
+use super::integrity::IntegrityRow;
+use super::members::MembersRow;
+use super::rows::{Row, RowId, value};
+use super::runtime_settings::RuntimeSettingsRow;
+use super::splits::SplitRow;
+
+macro_rules! tables {
+    ($($(#[$doc:meta])* $field:ident: $key:ty => $value:ty = $name:literal;)*) => {
+        /// All tables. Cloning copies one pointer for each.
+        #[derive(Clone, Debug)]
+        pub(super) struct Tables {
+            $($(#[$doc])* pub(super) $field: Table<$key, $value>,)*
+        }
+
+        impl Default for Tables {
+            fn default() -> Self {
+                Self { $($field: Table { name: $name, rows: CowMap::default() },)* }
+            }
+        }
+
+        impl Tables {
+            pub(super) const NAMES: &[&str] = &[$($name),*];
+
+            pub(super) fn all(&self) -> impl Iterator<Item = &dyn StoredTable> {
+                [$(&self.$field as &dyn StoredTable),*].into_iter()
+            }
+
+            pub(super) fn named_mut(&mut self, name: &str) -> Option<&mut dyn StoredTable> {
+                match name {
+                    $($name => Some(&mut self.$field),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+tables! {
+    /// The settings that an operator can change.
+    settings: () => RuntimeSettingsRow = "settings";
+    /// The control nodes and their leader, for the event log.
+    members: () => Arc<MembersRow> = "members";
+    /// Damaged copies and verifications.
+    integrity: () => Arc<IntegrityRow> = "integrity";
+    /// The highest shard id that a split has used.
+    last_shard: () => ShardId = "last_shard";
+    /// The cuts and the split in progress, of each shard that has ever had a split.
+    splits: ShardId => Arc<SplitRow> = "split";
+    /// The position that every in-sync copy of a shard has on disk.
+    checkpoints: ShardId => Position = "checkpoint";
+    /// A node's store id, and the highest incarnation that this store has persisted.
+    stores: NodeId => (String, Incarnation) = "store";
+    /// The incarnation of a node that has declared itself fenced by copies.
+    fenced: NodeId => Incarnation = "fenced";
+}
+
+impl Tables {
+    pub(super) fn named(&self, name: &str) -> Option<&dyn StoredTable> {
+        self.all().find(|table| table.name() == name)
+    }
+}
+
+/// An ordered map whose entries are rows. A table with the key `()` has at most one row.
+#[derive(Clone, Debug)]
+pub(super) struct Table<K, V> {
+    name: &'static str,
+    rows: CowMap<K, V>,
+}
+
+/// Reads go to the map. Writes go through the table, which returns the row to store.
+impl<K, V> Deref for Table<K, V> {
+    type Target = CowMap<K, V>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.rows
+    }
+}
+
+impl<K: TableKey, V: Clone> Table<K, V> {
+    #[must_use = "pass the id to `Tx::changed`, or the row is not stored"]
+    pub(super) fn put(&mut self, key: K, value: V) -> RowId {
+        let id = self.id(&key);
+        self.rows.insert(key, value);
+        id
+    }
+
+    /// Returns `None` if there was no such row.
+    #[must_use = "pass the id to `Tx::changed`, or the row stays in storage"]
+    pub(super) fn delete(&mut self, key: &K) -> Option<RowId> {
+        self.rows.remove(key).map(|_| self.id(key))
+    }
+
+    /// Adds rows to a state that is being loaded or built, and is stored as a whole.
+    pub(super) fn fill(&mut self, rows: impl IntoIterator<Item = (K, V)>) {
+        rows.into_iter().for_each(|(key, value)| _ = self.rows.insert(key, value));
+    }
+
+    /// Returns a table with the same keys and converted values.
+    pub(super) fn map(&self, convert: impl Fn(&V) -> V) -> Self {
+        let mut table = self.emptied();
+        table.fill(self.iter().map(|(key, value)| (key.clone(), convert(value))));
+        table
+    }
+
+    pub(super) fn emptied(&self) -> Self {
+        Self { name: self.name, rows: CowMap::default() }
+    }
+
+    fn id(&self, key: &K) -> RowId {
+        RowId::Table(self.name, key.encode())
+    }
+}
+
+impl<V: Clone> Table<(), V> {
+    /// Returns the only row.
+    pub(super) fn row(&self) -> Option<&V> {
+        self.get(&())
+    }
+}
+
+/// The key of a table. Its encoding must sort like the key.
+pub(super) trait TableKey: Ord + Clone + Send + Sync + 'static {
+    fn encode(&self) -> Vec<u8>;
+    fn decode(bytes: &[u8]) -> Option<Self>;
+}
+
+impl TableKey for () {
+    fn encode(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        bytes.is_empty().then_some(())
+    }
+}
+
+impl TableKey for ShardId {
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_be_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(Self(u32::from_be_bytes(bytes.try_into().ok()?)))
+    }
+}
+
+impl TableKey for NodeId {
+    fn encode(&self) -> Vec<u8> {
+        self.as_str().as_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::new(std::str::from_utf8(bytes).ok()?).ok()
+    }
+}
+
+/// A table as storage sees it, with encoded keys and values.
+pub(super) trait StoredTable {
+    fn name(&self) -> &'static str;
+
+    fn ids(&self) -> Vec<RowId>;
+
+    fn encode(&self, key: &[u8]) -> Option<Vec<u8>>;
+
+    /// Iterates over all rows. Later changes are not visible.
+    fn encode_all(&self) -> Box<dyn Iterator<Item = Row> + Send>;
+
+    /// Adds a stored row. Returns `None` if its key is invalid.
+    fn load(&mut self, key: &[u8], json: &[u8]) -> Option<serde_json::Result<()>>;
+}
+
+impl<K, V> StoredTable for Table<K, V>
+where
+    K: TableKey,
+    V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+{
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn ids(&self) -> Vec<RowId> {
+        self.iter().map(|(key, _)| self.id(key)).collect()
+    }
+
+    fn encode(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.get(&K::decode(key)?).map(value)
+    }
+
+    fn encode_all(&self) -> Box<dyn Iterator<Item = Row> + Send> {
+        let name = self.name;
+        Box::new(self.owned().map(move |(key, row)| (RowId::Table(name, key.encode()).bytes(), value(&row))))
+    }
+
+    fn load(&mut self, key: &[u8], json: &[u8]) -> Option<serde_json::Result<()>> {
+        let key = K::decode(key)?;
+        Some(serde_json::from_slice(json).map(|row| self.fill([(key, row)])))
+    }
+}

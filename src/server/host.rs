@@ -1,0 +1,71 @@
+//! Connects the coordinator to this control node's Raft node, clock and security directory.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use ruvector_cluster_raft::{Leadership, LeadershipState, Node, ProposeError, ReadError};
+use tokio::sync::watch;
+
+use crate::coordinator::{Host, LocalFacts, SecurityDirectory};
+use crate::metadata::{LogEntry, Op, Outcome};
+use crate::proposer;
+use crate::security::Security;
+use crate::state_machine::LogClock;
+
+pub(super) struct ControlNode {
+    pub(super) node: Node,
+    pub(super) clock: Arc<LogClock>,
+    pub(super) security: Option<Arc<Security>>,
+}
+
+#[async_trait]
+impl Host for ControlNode {
+    fn name(&self) -> &str {
+        self.node.name()
+    }
+
+    fn leadership(&self) -> watch::Receiver<LeadershipState> {
+        self.node.leadership()
+    }
+
+    fn local_facts(&self) -> LocalFacts {
+        // A membership change can hold the lock for minutes, so nothing here waits for it.
+        let members =
+            self.node.hold_members().now_or_never().and_then(|_| proposer::seen_members(&self.node));
+        LocalFacts {
+            members: members.map(|(_, seen)| seen),
+            clock_offset: self.clock.has_caught_up().then(|| self.clock.judge()).flatten(),
+            security: self.security.as_deref().map(directory),
+        }
+    }
+
+    async fn propose(&self, leadership: Leadership, entry: &LogEntry) -> Result<Outcome, ProposeError> {
+        // Requests for membership changes record the members too. Holding the lock from the check to the commit
+        // keeps an older view from following a newer one.
+        let _members = match &entry.op {
+            Op::RecordMembers(command) => {
+                let held = self.node.hold_members().now_or_never();
+                let is_current =
+                    proposer::seen_members(&self.node).is_some_and(|(_, seen)| seen == command.seen);
+                Some(held.filter(|_| is_current).ok_or(ProposeError::Overloaded)?)
+            }
+            _ => None,
+        };
+        proposer::propose_log_entry(&self.node, Some(leadership), entry).await
+    }
+
+    async fn confirm(&self, leadership: Leadership) -> Result<(), ReadError> {
+        self.node.confirm(leadership).await.map(drop)
+    }
+}
+
+fn directory(security: &Security) -> SecurityDirectory {
+    let authority = &security.dir().authority;
+    let stage = authority.stage();
+    SecurityDirectory {
+        first: security.first_tokens(),
+        made_ms: authority.made_ms(),
+        only_ca: stage.finished.then_some(stage.generation),
+    }
+}
