@@ -56,30 +56,25 @@ impl DamageReports {
         StorageReports(current.map(|(node, report)| (node.clone(), report.clone())).collect())
     }
 
-    /// Returns the commands that are due. They must be proposed in order, and none after a failure.
-    pub(super) fn due(&self, state: &Metadata) -> Vec<IntegrityChange> {
-        let mut due = Vec::new();
-        if state.command_version() < KNOWS_INTEGRITY {
-            return due;
-        }
-        for ((node, incarnation), records) in &self.unrecorded {
+    /// Returns the commands that are due. They must be proposed in order, and none after one that failed or was left out.
+    pub(super) fn due(&self, state: &Metadata, round: usize) -> impl Iterator<Item = IntegrityChange> {
+        let unrecorded = self.unrecorded.iter().filter(|_| state.command_version() >= KNOWS_INTEGRITY);
+        let records = unrecorded.flat_map(|((node, incarnation), records)| {
             let records: Vec<DamageRecord> = records.values().cloned().collect();
-            due.extend(records.chunks(IntegrityReport::MAX_COPIES).map(|copies| IntegrityChange::Record {
+            let record = |copies: &[DamageRecord]| IntegrityChange::Record {
                 node: node.clone(),
                 incarnation: *incarnation,
                 copies: copies.to_vec(),
-            }));
-        }
-        // Collecting the reports visits every node, so it waits for a verification that needs them.
-        let mut reports = None;
-        for row in state.running_verifications() {
-            let (result, waiting_for) =
-                reports.get_or_insert_with(|| self.current(state)).progress(state, row);
-            if waiting_for.is_empty() {
-                due.push(IntegrityChange::Finish { id: row.id, result });
-            }
-        }
-        due
+            };
+            records.chunks(IntegrityReport::MAX_COPIES).map(record).collect::<Vec<_>>()
+        });
+        // Checking a verification visits every node, so they take turns.
+        let running = state.running_verifications().count();
+        let in_turn = round.checked_rem(running).and_then(|turn| state.running_verifications().nth(turn));
+        records.chain(in_turn.into_iter().filter_map(|row| {
+            let (result, waiting_for) = self.current(state).progress(state, row);
+            waiting_for.is_empty().then_some(IntegrityChange::Finish { id: row.id, result })
+        }))
     }
 
     /// Forgets the records that were applied, unless a heartbeat has replaced them since.

@@ -12,8 +12,9 @@ use crate::metadata::integrity::IntegrityChange;
 use crate::metadata::members::{RecordMembers, SeenMembers};
 use crate::metadata::{Command, DayOffset, Metadata, Op};
 
-/// The steps of splits in one decision. Operations are proposed in turn, so more would delay the next one.
-const MAX_SPLIT_STEPS: usize = 64;
+/// The most operations of one subject in a decision. They are proposed in turn, so more would delay the next
+/// decision, whose record of fenced nodes a prompt failover needs.
+const MAX_PER_SUBJECT: usize = 16;
 
 /// The leader's soft state besides the [`LeaderView`]. Unlike the view, it is never sent to other nodes.
 #[derive(Debug, Default)]
@@ -21,6 +22,8 @@ pub struct Observed {
     pub(super) checkpoints: PendingCheckpoints,
     pub(super) damage: DamageReports,
     pub(super) local: LocalFacts,
+    /// Counts the routine decisions, so that expensive checks can take turns.
+    pub(super) round: usize,
 }
 
 /// What the leader reads from its own process before each routine decision.
@@ -49,16 +52,16 @@ impl Observed {
 
 /// Returns the operations that are due.
 pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now: Now) -> Vec<Op> {
-    let Observed { checkpoints, damage, local: LocalFacts { members, clock_offset, security } } = observed;
+    let Observed { checkpoints, damage, round, local: LocalFacts { members, clock_offset, security } } =
+        observed;
     let mut ops = Vec::new();
     // First, since it goes stale if an operator changes the membership meanwhile.
     let members = members.clone().and_then(|seen| RecordMembers::due(state, seen, Vec::new()));
     ops.extend(members.map(Op::RecordMembers));
     ops.extend(clock_offset.map(|offset| Op::from(Command::SetDay(offset))));
     ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
-    // Ahead of the lists below, since a prompt failover needs the batch's record of fenced nodes.
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
-    ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_SPLIT_STEPS).map(Op::Split));
-    ops.extend(damage.due(state).into_iter().map(Op::Integrity));
+    ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
+    ops.extend(damage.due(state, *round).take(MAX_PER_SUBJECT).map(Op::Integrity));
     ops
 }

@@ -3,6 +3,7 @@
 //! A node divides one copy at a time. Splits start in the order in which they were queued, and give way to migrations. The leader
 //! commits a cut once every copy is in sync and has built its halves, so that writes pause only briefly.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::{ActiveSplit, EventRow, Metadata, ShardRow, SplitCommand, SplitStep};
+use crate::metadata::{ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 use crate::text::{bytes, bytes_needed};
 
@@ -81,6 +82,17 @@ pub(crate) fn waits_for(
     shard: &ShardRow,
     split: &ActiveSplit,
 ) -> Option<String> {
+    waits_given(state, view, shard, split, || unable_nodes(state, view).first().copied())
+}
+
+/// Like [`waits_for`]. Finding the `unable` node visits all nodes, so a caller with many splits caches it.
+fn waits_given<'a>(
+    state: &Metadata,
+    view: &LeaderView,
+    shard: &ShardRow,
+    split: &ActiveSplit,
+    unable: impl FnOnce() -> Option<&'a NodeId>,
+) -> Option<String> {
     let behind = || {
         shard
             .copies()
@@ -96,9 +108,7 @@ pub(crate) fn waits_for(
             .copies()
             .find(|node| !is_ready(view, node, split))
             .map(|node| format!("{node} to build its halves"));
-        building.or_else(|| {
-            unable_nodes(state, view).first().map(|node| format!("{node} to report that it can split"))
-        })
+        building.or_else(|| unable().map(|node| format!("{node} to report that it can split")))
     };
     let memory = || {
         let node = view.node_without_memory(state, shard).filter(|_| split.phase == SplitPhase::Queued)?;
@@ -124,20 +134,23 @@ pub fn plan_split_steps(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Sp
         state.active_splits().filter_map(|(id, split)| Some((state.shard(id)?, split))).collect();
     splits.sort_by_key(|(_, split)| (split.phase == SplitPhase::Queued, split.into));
     let (mut busy, mut commands) = (BTreeSet::new(), Vec::new());
+    let unable = LazyCell::new(|| unable_nodes(state, view).first().copied());
     for (shard, split) in splits {
         let step = |step| SplitCommand::Step { shard: shard.id, into: split.into, step };
-        let is_due = || waits_for(state, view, shard, split).is_none();
+        let awaited = || waits_given(state, view, shard, split, || *unable);
         if split.phase == SplitPhase::Queued {
-            if shard.copies().any(|node| busy.contains(node)) || !is_due() {
+            if shard.copies().any(|node| busy.contains(node)) || awaited().is_some() {
                 continue;
             }
             commands.push(step(SplitStep::Start));
         } else if interruption(state, shard).is_some() {
+            // Gives way, so that its nodes can serve a migration or another split meanwhile.
             commands.push(step(SplitStep::Requeue));
-        } else if is_due() {
+        } else if let Some(awaited) = awaited() {
+            let cancel = |reason| SplitCommand::Cancel { shard: shard.id, into: Some(split.into), reason };
+            commands.extend(failure(state, view, (shard, split), &awaited, now).map(cancel));
+        } else {
             commands.push(step(SplitStep::Cut));
-        } else if let Some(reason) = failure(state, view, shard, split, now) {
-            commands.push(SplitCommand::Cancel { shard: shard.id, into: Some(split.into), reason });
         }
         busy.extend(shard.copies());
     }
@@ -148,8 +161,8 @@ pub fn plan_split_steps(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Sp
 fn failure(
     state: &Metadata,
     view: &LeaderView,
-    shard: &ShardRow,
-    split: &ActiveSplit,
+    (shard, split): (&ShardRow, &ActiveSplit),
+    awaited: &str,
     now: Now,
 ) -> Option<String> {
     let error_of = |node| {
@@ -160,9 +173,9 @@ fn failure(
             shard.copies().filter_map(|node| Some(view.liveness.splits_of(node)?.changed_ms)).max()?;
         let phase_ms = now.wall_ms.saturating_sub(state.timeout_start_ms(split.since_ms));
         let timeout_ms = state.policy().phase_timeout_ms;
-        let awaited = waits_for(state, view, shard, split)
-            .filter(|_| phase_ms.min(now.boot_ms.saturating_sub(changed_ms)) >= timeout_ms)?;
-        Some(format!("no progress for {timeout_ms} ms while waiting for {awaited}"))
+        let idle_ms = phase_ms.min(now.boot_ms.saturating_sub(changed_ms));
+        (idle_ms >= timeout_ms)
+            .then(|| format!("no progress for {timeout_ms} ms while waiting for {awaited}"))
     })
 }
 
@@ -222,5 +235,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             });
         }
     }
+    // `apply` would reject the rest.
+    commands.truncate(MAX_BATCH.saturating_sub(state.active_splits().count()));
     commands
 }

@@ -6,8 +6,8 @@
 //!   clone of the state and of the leader view, both taken under one lock. Each round proposes its urgent
 //!   operations, and then one from the last background decision. So a failover waits for at most one background
 //!   proposal, and never for planning.
-//! - **Routine** decisions are made ten times a second. They are proposed concurrently with the rounds, so no
-//!   failover waits for one.
+//! - **Routine** decisions are made ten times a second. Each visits the nodes at most twice, like an urgent one.
+//!   They are proposed concurrently with the rounds, so no failover waits for their commits.
 //!
 //! Invariants:
 //! - One background decision runs at a time. Its commands are proposed or dropped before the input of the next background
@@ -286,7 +286,7 @@ impl Driver {
         // Until the cluster is bootstrapped, this leader has no view.
         let Some(leading) = leading.as_ref() else { return Vec::new() };
         let mut observed = self.shared.observed();
-        observed.local = local;
+        (observed.local, observed.round) = (local, observed.round.wrapping_add(1));
         decide(&self.shared.state(), &leading.leader_view, now, &[Lane::Routine(&observed)]).ops
     }
 

@@ -61,3 +61,21 @@ fn verification_ends_after_the_damage_that_it_found() {
     let row = &world.metadata.verifications()[0];
     assert_eq!((row.counts.repaired_rows, row.result.is_some()), (3, true));
 }
+
+#[test]
+fn unfinished_verification_does_not_hold_back_a_later_one() {
+    let (mut world, mut observed) = (world(), Observed::default());
+    (0..2).for_each(|_| drop(world.apply(Op::Integrity(IntegrityChange::Verify { shard: None }))));
+    report(
+        &world,
+        &mut observed,
+        json!({"verifying": [{"id": world.metadata.revision(), "copies": 1, "done": 1}]}),
+    );
+    for round in 0..2 {
+        observed.round = round;
+        let ops = due(&world, &observed);
+        commit(&mut world, &mut observed, ops);
+    }
+    let ended: Vec<bool> = world.metadata.verifications().iter().map(|row| row.result.is_some()).collect();
+    assert_eq!(ended, [false, true]);
+}

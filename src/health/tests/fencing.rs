@@ -110,16 +110,9 @@ fn explain_shows_suspicion_then_cooldown_then_down() {
 fn upgraded_cluster_has_a_notice_until_an_operator_chooses() {
     let (new, _) = with_shard(&[]);
     assert_eq!(reason(&new, "without_quorum_unset"), None);
-    // An upgraded cluster differs only in that its policy's row has no settings.
-    let without_settings = |(key, value): (Vec<u8>, Vec<u8>)| {
-        if key != b"policy" {
-            return (key, value);
-        }
-        let mut row: Value = serde_json::from_slice(&value[1..]).unwrap();
-        row.as_object_mut().unwrap().remove("settings").unwrap();
-        (key, [&value[..1], row.to_string().as_bytes()].concat())
-    };
-    let mut state = Metadata::from_rows(cluster().0.to_rows().map(without_settings)).unwrap();
+    // An upgraded cluster differs only in that it has no settings.
+    let mut state =
+        Metadata::from_rows(cluster().0.to_rows().filter(|(key, _)| key != b"settings/")).unwrap();
     assert_eq!(reason(&state, "without_quorum_unset"), None, "the setting affects no node");
     fence(&mut state, "d1");
     let notice = reason(&state, "without_quorum_unset").unwrap();

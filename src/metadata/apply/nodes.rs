@@ -213,8 +213,7 @@ impl Tx<'_> {
             Some(cause) => self.emit(about, cause),
             None => self.event("node_down", about, format!("the lease of {id} ran out")),
         }
-        // The node stays in its in-sync sets. Only a primary may shrink one, since it knows what it has
-        // acknowledged.
+        // A verdict shrinks no in-sync set: the node's copy may turn out to be the last one.
         let held: Vec<ShardId> = self.state.shards_of(id).collect();
         for shard in held {
             let mut shard = self.shard(shard)?;

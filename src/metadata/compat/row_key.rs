@@ -101,7 +101,8 @@ impl RowKey {
 /// is the same in both formats.
 #[deprecated(note = "internal to the control node")]
 pub fn superseded(key: &[u8]) -> Option<RowKey> {
-    local_home(key).map(RowKey::holding)
+    let table_row = RowId::parse(key).filter(|id| matches!(id, RowId::Table(..)));
+    table_row.or_else(|| local_home(key)).map(RowKey::holding)
 }
 
 impl Metadata {

@@ -62,7 +62,9 @@ fn released_row_keys_reach_all_state_of_the_current_version() {
         }
         Line::Outcome(_) | Line::Digest(_) => {}
     });
-    let mut storage = last.to_stored_rows().collect();
+    // It starts from a snapshot, and replaces the rows that are superseded.
+    let homes = last.to_rows().map(|(key, _)| superseded(&key).map_or(key, |home| home.bytes()));
+    let mut storage = homes.map(|key| (key.clone(), last.stored_row(&key).unwrap())).collect();
     for extension in [
         json!({"integrity": {"verify": {"shard": 0}}}),
         json!({"settings": {"set": {"memory_watermark": 0.5}}}),

@@ -20,6 +20,7 @@ use ruvector_cluster_protocol::wire::RebalancePolicy;
 use serde::{Deserialize, Serialize};
 
 use super::{Row, RowId, value};
+use crate::metadata::integrity::IntegrityRow;
 use crate::metadata::logged;
 use crate::metadata::members::MembersRow;
 use crate::metadata::node::NodeRow;
@@ -74,6 +75,9 @@ pub(super) struct CombinedPolicy {
     limits: Option<LimitsRow>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     other_rows: Vec<Row>,
+    /// Only read. Early builds of version 8 stored it here.
+    #[serde(default, skip_serializing)]
+    integrity: Option<Arc<IntegrityRow>>,
     revision: Revision,
 }
 
@@ -92,6 +96,7 @@ impl CombinedPolicy {
             last_shard: tables.last_shard.row().copied(),
             limits,
             other_rows: others.flat_map(|table| table.encode_all()).collect(),
+            integrity: None,
             revision,
         }
     }
@@ -105,6 +110,7 @@ impl CombinedPolicy {
         state.tables.settings.fill((settings != RuntimeSettingsRow::default()).then_some(((), settings)));
         state.tables.members.fill(self.members.map(|row| ((), row)));
         state.tables.last_shard.fill(self.last_shard.map(|id| ((), id)));
+        state.tables.integrity.fill(self.integrity.map(|row| ((), row)));
         self.other_rows
     }
 }
