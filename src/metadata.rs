@@ -83,6 +83,7 @@ pub(crate) mod for_tools {
     pub use super::effects::{Effects, Modified};
     pub use super::entry::{LogEntry, Op};
     pub use super::rows::RowId;
+    pub use super::view::assignments::full_assignments;
 }
 
 #[cfg(test)]

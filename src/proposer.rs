@@ -20,6 +20,9 @@ pub use compat::{propose, propose_entry, propose_fenced};
 
 /// Proposes an entry and waits for its outcome. Works only on the leader. With a `fence`, proposes only if this
 /// node still leads in that term.
+///
+/// # Errors
+/// The reason why there is no outcome.
 pub(crate) async fn propose_log_entry(
     node: &Node,
     fence: Option<Leadership>,

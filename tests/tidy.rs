@@ -80,7 +80,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("security", &["metadata", "config"]),
     ("admin", &["config", "backup", "health", "text"]),
     ("compat", &["leader_view", "state_machine"]),
-    ("unstable", &["metadata", "coordinator"]),
+    ("unstable", &["metadata", "coordinator", "proposer"]),
     ("cli", &["config", "admin"]),
     (
         "api",

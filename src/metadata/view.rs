@@ -4,7 +4,7 @@
 //! The conversion rewords stored texts, such as event details, for display (`text/stored.rs`). A converted record must never be
 //! stored or proposed, because all builds must store the same bytes, and the rewording may differ between builds.
 
-mod assignments;
+pub(super) mod assignments;
 pub(crate) mod awaited;
 mod compat;
 mod map;
@@ -29,12 +29,6 @@ use super::events::{ACTOR_FROM, Edit, StoredEvent};
 use super::state::Holdings;
 use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::text::reword_stored;
-
-/// Internals for the verification tools. They are outside the compatibility promise.
-#[doc(hidden)]
-pub mod unstable {
-    pub use super::assignments::full_assignments;
-}
 
 /// The leader's soft state about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

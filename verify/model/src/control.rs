@@ -6,13 +6,12 @@
 
 use std::collections::VecDeque;
 
-use ruvector_cluster::coordinator::{Decision, Scope, decide};
 use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::metadata::check::check;
 use ruvector_cluster::metadata::{
-    COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, Outcome, RaiseCheckpoints,
-    Settings, ShardRow, SplitCommand, SplitStep, apply, apply_entry,
+    Change, Command, Metadata, Outcome, RaiseCheckpoints, Settings, ShardRow, SplitCommand, SplitStep,
 };
+use ruvector_cluster::unstable::{Decision, Lane, LogEntry, Op, apply_log_entry, decide};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, RebalancePolicy};
 
@@ -31,7 +30,7 @@ pub(crate) struct Control {
     /// The current leader's soft state.
     pub(crate) leader_view: LeaderView,
     /// What the leader decided and has not committed yet, in order.
-    pub(crate) proposals: VecDeque<Command>,
+    pub(crate) proposals: VecDeque<Op>,
 }
 
 /// Returns the leader's clock readings. Its clock runs 5 % faster than the data nodes', the most that the lease rules allow.
@@ -76,39 +75,36 @@ impl Control {
         let command = serde_json::from_value(serde_json::json!({"set": {"min_in_sync": copies}}));
         self.index += 1;
         let is_set = command.is_ok_and(|command| {
-            let entry = Entry::new("model", None, Extension::Settings(command));
-            apply_entry(&mut self.metadata, self.index, now_ms, &entry).outcome.result.is_ok()
+            let entry = LogEntry::new("model", None, Op::Settings(command));
+            apply_log_entry(&mut self.metadata, self.index, now_ms, &entry).outcome.result.is_ok()
         });
         assert!(is_set, "the scenario's min_in_sync is invalid");
     }
 
     /// Applies the command, and checks that applying it a second time would change nothing.
-    pub(crate) fn commit(&mut self, now_ms: u64, command: Command, ghost: &mut Ghost) -> Outcome {
-        let envelope = Envelope { version: COMMAND_VERSION, actor: "model".to_owned(), key: None, command };
-        let is_repeatable = match envelope.command {
-            // Each registration starts a new incarnation.
-            Command::Register(_) => false,
-            _ => true,
-        };
+    pub(crate) fn commit(&mut self, now_ms: u64, op: impl Into<Op>, ghost: &mut Ghost) -> Outcome {
+        let entry = LogEntry::upgrading("model", op);
+        // Each registration starts a new incarnation.
+        let is_repeatable = !matches!(entry.op, Op::Command(Command::Register(_)));
         self.index += 1;
         let before = self.metadata.clone();
-        let outcome = apply(&mut self.metadata, self.index, now_ms, &envelope).outcome;
+        let outcome = apply_log_entry(&mut self.metadata, self.index, now_ms, &entry).outcome;
         if is_repeatable {
             let mut again = self.metadata.clone();
-            apply(&mut again, self.index + 1, now_ms, &envelope);
+            apply_log_entry(&mut again, self.index + 1, now_ms, &entry);
             if !is_same(&self.metadata, &again) {
                 ghost.violate(
                     Rule::RepeatsChangeNothing,
-                    format!("applying {:?} a second time has an effect", envelope.command),
+                    format!("applying {:?} a second time has an effect", entry.op),
                 );
             }
         }
         for (was, now) in before.shards().zip(self.metadata.shards()) {
             // The copy that a primary yields to enters the in-sync set with its promotion, and is then checked as a member.
-            if !is_yield(&envelope.command) {
+            if !is_yield(&entry.op) {
                 check_promotion(was, now, ghost);
             }
-            check_failover((&before, &self.metadata), was.id, &envelope.command, ghost);
+            check_failover((&before, &self.metadata), was.id, &entry.op, ghost);
         }
         self.check_state(ghost);
         outcome
@@ -141,10 +137,10 @@ impl Control {
 
     fn commit_split(&mut self, now_ms: u64, command: SplitCommand, ghost: &mut Ghost) {
         self.index += 1;
-        let entry = Entry::new("model", None, Extension::Split(command));
-        apply_entry(&mut self.metadata, self.index, now_ms, &entry);
+        let entry = LogEntry::new("model", None, Op::Split(command));
+        apply_log_entry(&mut self.metadata, self.index, now_ms, &entry);
         let mut again = self.metadata.clone();
-        apply_entry(&mut again, self.index + 1, now_ms, &entry);
+        apply_log_entry(&mut again, self.index + 1, now_ms, &entry);
         if !is_same(&self.metadata, &again) {
             ghost.violate(
                 Rule::RepeatsChangeNothing,
@@ -170,8 +166,8 @@ impl Control {
 
     fn raise(&mut self, now_ms: u64, raise: RaiseCheckpoints) {
         self.index += 1;
-        let entry = Entry::new("model", None, Extension::RaiseCheckpoints(raise));
-        apply_entry(&mut self.metadata, self.index, now_ms, &entry);
+        let entry = LogEntry::new("model", None, Op::RaiseCheckpoints(raise));
+        apply_log_entry(&mut self.metadata, self.index, now_ms, &entry);
     }
 
     /// Starts a new leadership. The new leader has applied all committed entries, and assumes that every lease was granted just
@@ -188,7 +184,7 @@ impl Control {
     }
 
     /// Returns the leader's next decision and its resulting soft state, or `None` if deciding would have no effect.
-    pub(crate) fn decision(&self, now_ms: u64, scope: Scope) -> Option<(LeaderView, Decision)> {
+    pub(crate) fn decision(&self, now_ms: u64, lanes: &[Lane<'_>]) -> Option<(LeaderView, Decision)> {
         if !self.proposals.is_empty() {
             return None;
         }
@@ -196,14 +192,14 @@ impl Control {
         let mut leader_view = self.leader_view.clone();
         leader_view.observe_state(&self.metadata, now.boot_ms);
         leader_view.liveness.stop_granting(now.boot_ms);
-        let decision = decide(&self.metadata, &leader_view, now, scope);
-        let has_effect = !decision.commands.is_empty() || leader_view.liveness != self.leader_view.liveness;
+        let decision = decide(&self.metadata, &leader_view, now, lanes);
+        let has_effect = !decision.ops.is_empty() || leader_view.liveness != self.leader_view.liveness;
         has_effect.then_some((leader_view, decision))
     }
 }
 
-fn is_yield(command: &Command) -> bool {
-    let Command::Reports { reports, .. } = command else { return false };
+fn is_yield(op: &Op) -> bool {
+    let Op::Command(Command::Reports { reports, .. }) = op else { return false };
     reports.iter().any(|report| report.error.as_deref() == Some(PEER_AHEAD))
 }
 
@@ -216,19 +212,14 @@ fn check_promotion(was: &ShardRow, now: &ShardRow, ghost: &mut Ghost) {
 }
 
 /// Checks that a failover replaces only a primary whose node is down or fenced by copies.
-fn check_failover(
-    (before, after): (&Metadata, &Metadata),
-    id: ShardId,
-    command: &Command,
-    ghost: &mut Ghost,
-) {
-    let Command::Coordinate { changes } = command else { return };
+fn check_failover((before, after): (&Metadata, &Metadata), id: ShardId, op: &Op, ghost: &mut Ghost) {
+    let Some(changes) = op.changes() else { return };
     let fails_over =
         changes.iter().any(|change| matches!(change, Change::Failover { shard, .. } if *shard == id));
     let (Some(was), Some(now)) = (before.shard(id), after.shard(id)) else { return };
     let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !before.is_fenced_by_copies(primary);
     if fails_over && was.primary.as_ref().is_some_and(may_hold_lease) && was.primary != now.primary {
-        let how = format!("{:?} is alive and not fenced by copies, but {command:?} replaced it", was.primary);
+        let how = format!("{:?} is alive and not fenced by copies, but {op:?} replaced it", was.primary);
         ghost.violate(Rule::FailedOverWhenDownOrFenced, how);
     }
 }

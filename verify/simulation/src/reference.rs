@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster::metadata::{Changed, Entry, EventRow, Metadata, apply_entry};
+use ruvector_cluster::metadata::{EventRow, Metadata};
 use ruvector_cluster::state_machine::decode;
+use ruvector_cluster::unstable::{LogEntry, Modified, apply_log_entry};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
@@ -49,13 +50,13 @@ impl Reference {
     /// state hash.
     pub fn take(&self, index: u64, time_ms: u64, command: &[u8]) -> Option<(u64, u64)> {
         let mut state = self.state();
-        let entry: Entry = decode(command).ok()?;
+        let entry: LogEntry = decode(command).ok()?;
         if index <= state.index {
             return None;
         }
         state.index = index;
         let before = state.metadata.revision();
-        let applied = apply_entry(&mut state.metadata, index, time_ms, &entry);
+        let applied = apply_log_entry(&mut state.metadata, index, time_ms, &entry);
         let State { metadata, failovers, cuts, restored_cuts, .. } = &mut *state;
         let count = if metadata.is_suspended() { restored_cuts } else { cuts };
         *count += metadata.events(before, usize::MAX).filter(|event| event.kind == "split").count() as u64;
@@ -63,16 +64,16 @@ impl Reference {
             failovers.all += 1;
             failovers.prompt += u64::from(is_prompt(event));
         }
-        let is_watched = |changed: &Changed| match changed {
-            Changed::Node(_)
-            | Changed::NodeRemoved(_)
-            | Changed::Shard(_)
-            | Changed::Migration(_)
-            | Changed::Policy => true,
-            Changed::Founded | Changed::Assignments(_) | Changed::Event(..) => false,
+        let is_watched = |changed: &Modified| match changed {
+            Modified::Node(_)
+            | Modified::NodeRemoved(_)
+            | Modified::Shard(_)
+            | Modified::Migration(_)
+            | Modified::Policy => true,
+            Modified::Founded | Modified::Assignments(_) | Modified::Event(..) => false,
         };
         let revision = state.metadata.revision();
-        let founds = applied.changes.contains(&Changed::Founded);
+        let founds = applied.changes.contains(&Modified::Founded);
         if !founds && applied.changes.iter().any(is_watched) {
             state.watchable.push(revision);
         }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::coordinator::{Scope, record_heartbeat};
-use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register, view};
+use ruvector_cluster::coordinator::record_heartbeat;
+use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register};
+use ruvector_cluster::unstable::{Lane, Op, full_assignments};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_data_node::unstable::Input;
@@ -17,11 +18,11 @@ use crate::ghost::Rule;
 use crate::node::Splitter;
 
 impl World {
-    fn scope(&self) -> Scope {
-        if self.whole { Scope::Whole } else { Scope::Urgent }
+    fn lanes(&self) -> &'static [Lane<'static>] {
+        if self.whole { &[Lane::Urgent, Lane::Background] } else { &[Lane::Urgent] }
     }
 
-    fn commit(&mut self, command: Command) -> Outcome {
+    fn commit(&mut self, command: impl Into<Op>) -> Outcome {
         let now_ms = self.now_ms;
         let mut ghost = std::mem::take(&mut self.ghost);
         let outcome = self.control().commit(now_ms, command, &mut ghost);
@@ -30,14 +31,14 @@ impl World {
     }
 
     /// Returns the pending proposals and the commands that the leader would decide next, for diagnostics.
-    pub(crate) fn decided(&self) -> Vec<Command> {
-        let decision = self.control.decision(self.now_ms, self.scope());
-        let decided = decision.map(|(_, decision)| decision.commands).unwrap_or_default();
+    pub(crate) fn decided(&self) -> Vec<Op> {
+        let decision = self.control.decision(self.now_ms, self.lanes());
+        let decided = decision.map(|(_, decision)| decision.ops).unwrap_or_default();
         self.control.proposals.iter().cloned().chain(decided).collect()
     }
 
     pub(crate) fn may_decide(&self) -> bool {
-        !self.is_outage && self.control.decision(self.now_ms, self.scope()).is_some()
+        !self.is_outage && self.control.decision(self.now_ms, self.lanes()).is_some()
     }
 
     /// Runs the leader's `decide`. Returns whether it had any effect.
@@ -45,13 +46,13 @@ impl World {
         if self.is_outage {
             return false;
         }
-        let Some((mut leader_view, decision)) = self.control.decision(self.now_ms, self.scope()) else {
+        let Some((mut leader_view, decision)) = self.control.decision(self.now_ms, self.lanes()) else {
             return false;
         };
-        leader_view.observe_decision(decision.levelling, decision.load_watch);
+        leader_view.observe_decision(decision.balancing, decision.load_watch);
         let control = self.control();
         control.leader_view = leader_view;
-        control.proposals = decision.commands.into();
+        control.proposals = decision.ops.into();
         true
     }
 
@@ -202,8 +203,7 @@ impl World {
         if !self.may_install(at) {
             return false;
         }
-        let Some(answer) = view::unstable::full_assignments(&self.control.metadata, &self.nodes[at].name)
-        else {
+        let Some(answer) = full_assignments(&self.control.metadata, &self.nodes[at].name) else {
             return false;
         };
         self.take_assignments(at, &answer);

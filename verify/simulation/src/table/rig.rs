@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use http::Method;
 use ruvector_cluster::metadata::{
-    Answer, Command, Envelope, Metadata, NewMigration, Rejection, RejectionCode, Settings,
+    Answer, Command, Metadata, NewMigration, Rejection, RejectionCode, Settings,
 };
-use ruvector_cluster::proposer::propose;
+use ruvector_cluster::unstable::{LogEntry, propose};
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, WithoutQuorum};
@@ -378,11 +378,11 @@ impl Rig {
         let reason = "requested by an operator".to_owned();
         let asked = NewMigration { shard, kind: kind.asked(), from, to, if_epoch: None, reason };
         let command = Command::Migrate { migrations: vec![asked], plan: None };
-        let envelope = Envelope::new("client", None, command);
+        let entry = LogEntry::new("client", None, command);
         let Some(live) = self.cluster.leader().and_then(|leader| leader.live()) else {
             return broken("somebody leads", self.describe());
         };
-        let outcome = match propose(&live.node, &envelope).await {
+        let outcome = match propose(&live.node, &entry).await {
             Ok(outcome) => outcome.result,
             Err(error) => return broken("a migration is queued", error.to_string()),
         };

@@ -114,8 +114,8 @@ fn false_done_and_abort_without_error_are_detected() {
         heartbeat_interval_ms: 150,
     };
     let command = ruvector_cluster::metadata::Command::Found { cluster_id: "c".to_owned(), settings };
-    let envelope = ruvector_cluster::metadata::Envelope::new("client", None, command);
-    ruvector_cluster::metadata::apply(&mut state, 1, 1, &envelope);
+    let entry = ruvector_cluster::unstable::LogEntry::new("client", None, command);
+    ruvector_cluster::unstable::apply_log_entry(&mut state, 1, 1, &entry);
     let watched = Watched { id: MigrationId(1), kind: Kind::MovePrimary, epoch: Epoch(1) };
     assert_eq!(wrong_end(&watched, &row(Phase::Done), &state).len(), 1);
     assert_eq!(wrong_end(&watched, &row(Phase::Aborted), &state).len(), 1);
