@@ -107,9 +107,13 @@ fn planned_changes(
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
     let interval_ms = metadata.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
     let may_assign = is_settled(metadata, interval_ms, now_ms);
-    let may_migrate = !metadata.paused() && !Slots::wanted(metadata, leader_view, now).is_full();
+    // While a new cluster's nodes join, there is nothing to move, and a plan would only delay the real one.
+    let counts = metadata.shard_counts();
+    let may_migrate = counts.unassigned < counts.total
+        && !metadata.paused()
+        && !Slots::wanted(metadata, leader_view, now).is_full();
     if !may_assign && !may_migrate {
-        // All slots are taken, so nothing is planned. Load balancing is still in progress.
+        // If all slots are taken, load balancing is still in progress, although nothing is planned.
         if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some() {
             decision.load_watch = Some(leader_view.load_watch.seen(true, now.boot_ms));
         }

@@ -4,8 +4,8 @@
 //!   changes in the order in which it was decided.
 //! - A **background** decision scans the whole state on another thread, while the rounds continue. Its input is a
 //!   clone of the state and of the leader view, both taken under one lock. Each round proposes its urgent
-//!   operations, and then one from the last background decision. So a failover waits for at most one background
-//!   proposal, and never for planning.
+//!   operations, and then those of the last background decision until the next round is due. So a failover waits
+//!   for at most one background proposal more than usual, and never for planning.
 //! - **Routine** decisions are made ten times a second. Each visits the nodes at most twice, like an urgent one.
 //!   They are proposed concurrently with the rounds, so no failover waits for their commits.
 //!
@@ -138,7 +138,9 @@ impl Driver {
             let Some(Urgent { ops, next_expiry, seen }) = self.decide_urgent() else { return };
             let took = round_began.elapsed();
             background.is_dirty |= published.borrow().decisive_revision() > background.snapshot_revision;
-            if !self.propose_round(leadership, ops, &mut background).await {
+            // Limit deciding to about a tenth of the time, however many nodes there are.
+            let rest = (took * 10).min(ROUND_AT_LEAST_EVERY);
+            if !self.propose_round(leadership, ops, &mut background, round_began + rest).await {
                 // Whatever the failure was, decide everything again.
                 background.waiting.clear();
                 background.is_dirty = true;
@@ -153,8 +155,7 @@ impl Driver {
             {
                 return;
             }
-            // Limit deciding to about a tenth of the time, however many nodes there are.
-            let soonest = round_began + (took * 10).clamp(ROUND_EVERY, ROUND_AT_LEAST_EVERY);
+            let soonest = round_began + rest.max(ROUND_EVERY);
             sleep_until(soonest).await;
             let wake = next_expiry.map(|after| round_began + after).into_iter().chain(background.due()).min();
             let wake = wake.unwrap_or(round_began + BACKGROUND_EVERY).max(soonest);
@@ -238,13 +239,14 @@ impl Driver {
         }
     }
 
-    /// Proposes the urgent operations, then one background operation. Returns `false` if a proposal failed or a
-    /// change was rejected.
+    /// Proposes the urgent operations, then one background operation, and further ones until `next_round`.
+    /// Returns `false` if a proposal failed or a change was rejected.
     async fn propose_round(
         &self,
         leadership: Leadership,
         urgent: Vec<Op>,
         background: &mut Background,
+        next_round: Instant,
     ) -> bool {
         let succeeds = async |op| match self.propose(leadership, op).await {
             Ok(rejections) => rejections == 0,
@@ -258,10 +260,17 @@ impl Driver {
                 return false;
             }
         }
-        match background.next(&self.shared.state()) {
-            Some(op) => succeeds(op).await,
-            None => true,
+        // An urgent decision visits every node. One after each batch would make the first assignment of a large
+        // cluster quadratic.
+        while let Some(op) = background.next(&self.shared.state()) {
+            if !succeeds(op).await {
+                return false;
+            }
+            if Instant::now() >= next_round {
+                break;
+            }
         }
+        true
     }
 
     /// Makes and proposes the routine decisions. Never returns.
