@@ -77,8 +77,14 @@ const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering
 /// Builds a server-sent event stream that proxies don't buffer, compress or cache. An idle stream sends a comment every 15 s,
 /// because proxies close a connection that is idle for a minute.
 pub(crate) fn stream(events: impl Stream<Item = Result<Event, Infallible>> + Send + 'static) -> Response {
-    let mut response = Sse::new(events).keep_alive(KeepAlive::default()).into_response();
+    encoded_stream(Sse::new(events).keep_alive(KeepAlive::default()).into_response().into_body())
+}
+
+/// Like [`stream`], for events that are encoded already. The caller must keep an idle stream alive.
+pub(crate) fn encoded_stream(events: Body) -> Response {
+    let mut response = Response::new(events);
     let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     response

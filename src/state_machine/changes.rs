@@ -13,10 +13,11 @@
 //! entry.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use bytes::Bytes;
 use ruvector_cluster_protocol::ids::Revision;
-
 use smallvec::SmallVec;
 
 use crate::metadata::view::Noted;
@@ -44,7 +45,15 @@ pub struct Logged {
     /// Most entries have one change, which then needs no allocation of its own.
     changes: SmallVec<[Noted; 1]>,
     bytes: usize,
-    json: OnceLock<String>,
+    frame: OnceLock<Frame>,
+}
+
+/// A server-sent event, which all watchers share.
+#[derive(Debug)]
+struct Frame {
+    bytes: Bytes,
+    /// Where its JSON is.
+    data: Range<usize>,
 }
 
 /// Serializes as a `WatchEvent`.
@@ -67,12 +76,23 @@ impl Logged {
 
     /// Returns the data of a `change` event. It would be empty if serialization failed, which can't happen for plain data.
     pub fn json(&self) -> &str {
-        self.json.get_or_init(|| {
+        let Frame { bytes, data } = self.frame();
+        std::str::from_utf8(&bytes[data.clone()]).unwrap_or_default()
+    }
+
+    /// Returns the whole `change` event of a watch stream, without copying it.
+    pub(crate) fn stream_event(&self) -> Bytes {
+        self.frame().bytes.clone()
+    }
+
+    fn frame(&self) -> &Frame {
+        self.frame.get_or_init(|| {
             let json = serde_json::to_string(&Event { revision: self.revision, changes: &self.changes });
-            let mut json = json.unwrap_or_default();
-            // Release the spare capacity from growing the buffer.
-            json.shrink_to_fit();
-            json
+            let (head, json) =
+                (format!("event: change\nid: {}\ndata: ", self.revision), json.unwrap_or_default());
+            // Compact JSON has no line break, so it fits one `data` line.
+            let bytes = [head.as_str(), &json, "\n\n"].concat().into();
+            Frame { bytes, data: head.len()..head.len() + json.len() }
         })
     }
 }
@@ -174,7 +194,7 @@ impl ChangeLog {
         let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);
         retained.changes = retained.changes.saturating_add(changes.len());
         retained.bytes = retained.bytes.saturating_add(bytes);
-        let logged = Logged { revision: state.revision(), changes, bytes, json: OnceLock::new() };
+        let logged = Logged { revision: state.revision(), changes, bytes, frame: OnceLock::new() };
         retained.events.push_back(Arc::new(logged));
         let max_bytes = capacity.saturating_mul(BYTES_EACH);
         while retained.events.len() > 1 && (retained.changes > capacity || retained.bytes > max_bytes) {

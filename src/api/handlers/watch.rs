@@ -2,6 +2,7 @@
 //! duplicates. A client that can't receive a stream can use a long poll instead.
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::vec;
@@ -9,14 +10,14 @@ use std::vec;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
-use axum::response::sse::Event;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode, header};
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::WatchBookmark;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::admission::recovery::is_of_predecessor;
 use crate::api::app::App;
@@ -28,7 +29,8 @@ use crate::api::response::{self, CLUSTER_REVISION};
 use crate::metadata::Metadata;
 use crate::state_machine::{ChangeLog, Compacted, Logged};
 
-/// The bookmark interval of an idle stream. It is well below the clients' timeout for a dead stream.
+/// The bookmark interval of an idle stream. It is well below the clients' timeout for a dead stream, and also
+/// keeps proxies from closing the connection.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(5);
 
 /// The maximum number of events in a long poll's response.
@@ -71,20 +73,16 @@ pub(crate) async fn watch(
             (map.revision, map.revision, Some(map.json))
         }
     };
-    let wakeups = app.news.clone();
-    let bookmark_at = Instant::now() + BOOKMARK_EVERY;
-    let watcher = Watcher { app, wakeups, prefetch: Prefetch::after(sent), bookmark_at, _permit: permit };
-    let mut response = response::stream(events(watcher));
+    let snapshot = map.into_iter().flat_map(move |map| snapshot_event(sent, map));
+    let events = futures::stream::iter(snapshot).chain(events(Watcher::new(app, sent, permit)));
+    let mut response = response::encoded_stream(Body::from_stream(events.map(Ok::<_, Infallible>)));
     response.headers_mut().insert(CLUSTER_REVISION, published.0.into());
-    Ok(response.map(|changes| prepend_snapshot(sent, map, changes)))
+    Ok(response)
 }
 
-/// Prepends the map, if any, to `changes` as a snapshot event. The map may be large, so its bytes are shared and not copied.
-fn prepend_snapshot(revision: Revision, map: Option<Bytes>, changes: Body) -> Body {
-    let Some(map) = map else { return changes };
-    let head = Bytes::from(format!("event: snapshot\nid: {revision}\ndata: "));
-    let snapshot = [head, map, Bytes::from_static(b"\n\n")].map(Ok);
-    Body::from_stream(futures::stream::iter(snapshot).chain(changes.into_data_stream()))
+/// Returns the parts of a snapshot event. The map may be large, so its bytes are shared and not copied.
+fn snapshot_event(revision: Revision, map: Bytes) -> [Bytes; 3] {
+    [Bytes::from(format!("event: snapshot\nid: {revision}\ndata: ")), map, Bytes::from_static(b"\n\n")]
 }
 
 /// Returns whether the client accepts JSON but not a stream. The default is a stream.
@@ -173,7 +171,7 @@ fn compacted(from: Revision, compacted: Compacted) -> HttpError {
     )
 }
 
-/// The changes that a watch sends next. They are shared with all other watches. Each is copied out only when the connection is
+/// The changes that a watch sends next. They are shared with all other watches. Each is handed on only when the connection is
 /// writable, so a stalled watcher uses almost no memory.
 struct Prefetch {
     /// All changes up to this revision have been sent or prefetched.
@@ -221,25 +219,40 @@ struct Watcher {
     prefetch: Prefetch,
     /// When the next bookmark is due. Sending an event postpones it, but a wakeup without an event doesn't.
     bookmark_at: Instant,
+    /// These two outlive an event. Registering them again for each would contend with all other watchers.
+    timer: Pin<Box<Sleep>>,
+    shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     _permit: Permit,
 }
 
-fn events(watcher: Watcher) -> impl Stream<Item = Result<Event, Infallible>> {
+fn events(watcher: Watcher) -> impl Stream<Item = Bytes> {
     futures::stream::unfold(watcher, |mut watcher| async move {
         let event = watcher.next().await?;
-        Some((Ok(event), watcher))
+        Some((event, watcher))
     })
 }
 
 impl Watcher {
+    fn new(app: Arc<App>, sent: Revision, permit: Permit) -> Self {
+        let bookmark_at = Instant::now() + BOOKMARK_EVERY;
+        Self {
+            wakeups: app.news.clone(),
+            prefetch: Prefetch::after(sent),
+            bookmark_at,
+            timer: Box::pin(tokio::time::sleep_until(bookmark_at)),
+            shutdown: Box::pin(app.shutdown.clone().cancelled_owned()),
+            app,
+            _permit: permit,
+        }
+    }
+
     /// Waits for the next event. Returns `None` if this node stops, or if the watcher's revision was compacted. The watcher then
     /// gets that error when it reconnects.
-    async fn next(&mut self) -> Option<Event> {
+    async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(logged) = self.prefetch.taken.next() {
                 self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
-                let event = Event::default().event("change").id(logged.revision().to_string());
-                return Some(event.data(logged.json()));
+                return Some(logged.stream_event());
             }
             self.wakeups.mark_unchanged();
             let published = self.app.published().revision();
@@ -249,10 +262,15 @@ impl Watcher {
             }
             tokio::select! {
                 changed = self.wakeups.changed() => changed.ok()?,
-                () = self.app.shutdown.cancelled() => return None,
-                () = tokio::time::sleep_until(self.bookmark_at) => {
-                    self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
-                    if published == self.prefetch.taken_up_to {
+                () = &mut self.shutdown => return None,
+                () = &mut self.timer => {
+                    // The timer is early if an event has postponed the bookmark.
+                    let is_due = self.timer.deadline() >= self.bookmark_at;
+                    if is_due {
+                        self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
+                    }
+                    self.timer.as_mut().reset(self.bookmark_at);
+                    if is_due && published == self.prefetch.taken_up_to {
                         return bookmark(published);
                     }
                 }
@@ -261,9 +279,9 @@ impl Watcher {
     }
 }
 
-fn bookmark(revision: Revision) -> Option<Event> {
-    let event = Event::default().event("bookmark").id(revision.to_string());
-    event.json_data(WatchBookmark { revision }).ok()
+fn bookmark(revision: Revision) -> Option<Bytes> {
+    let data = serde_json::to_string(&WatchBookmark { revision }).ok()?;
+    Some(format!("event: bookmark\nid: {revision}\ndata: {data}\n\n").into())
 }
 
 #[cfg(test)]
