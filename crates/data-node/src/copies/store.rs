@@ -140,7 +140,7 @@ pub trait CopyStore: Send + Sync + 'static {
     async fn carry_out(&self, actions: Vec<StoreAction>) -> Carried;
 
     /// Returns the stamp of each key, with `None` for an absent key. Returns `None` if the copy can't be read. Runs concurrently
-    /// with actions. Needed only for conditional writes, which [`Copies::write`](super::Copies::write) never issues.
+    /// with actions, and must see every action that has completed. Needed only for conditional writes, which [`Copies::write`](super::Copies::write) never issues.
     async fn read_stamps(&self, _keys: Vec<Key>) -> Option<Vec<Option<Position>>> {
         None
     }

@@ -213,7 +213,6 @@ impl CopyTask {
             }
             TaskInput::LeaseLost(done) => {
                 self.lease_until_ms = 0;
-                // `step` would first pass on the lease that has just ended.
                 self.feed(Input::LeaseLost);
                 for report in std::mem::take(&mut self.reports) {
                     self.step(Input::Reported { report, outcome: ReportOutcome::Unknown });

@@ -159,6 +159,10 @@ impl Replica {
     pub(super) fn release_held(&mut self) -> Reads {
         let mut reads = Reads::default();
         if self.held.is_empty() {
+            // Drops the stamps of writes whose clients have gone.
+            if let Some(lead) = &mut self.lead {
+                lead.stamps.read_missing(&BTreeSet::new(), &mut self.out);
+            }
             return reads;
         }
         let (stance, known, now_ms) = (self.stance(), self.known_epoch(), self.out.now_ms);
@@ -240,6 +244,9 @@ impl Replica {
         };
         if check == Check::Undecided && write.if_stamp.is_some() {
             undecided.insert(write.key.clone());
+            if store_works {
+                lead.prefetch_stamp(&write.key);
+            }
         }
         check
     }

@@ -1,5 +1,6 @@
 //! Keeps the released interface of `Replica` working: `step`, its types, and the other mutators. Each method
-//! converts its arguments to an `Input` of `Replica::handle`, and the outputs back.
+//! converts its arguments to an `Input` of `Replica::handle`, and the outputs back. The exception is
+//! `Event::Assigned`, which has no equivalent input.
 //!
 //! Some released methods return no effects, and no `Effect` can express a request for confirmation. Such outputs
 //! go back into the replica's buffer, until a later call can return them.

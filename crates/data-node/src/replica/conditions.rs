@@ -94,6 +94,14 @@ impl Stamps {
 }
 
 impl Lead {
+    /// Asks for the stamp of a key whose conditional write is still waiting for its turn. Otherwise later
+    /// writes would take the window's free slots during the read, each time.
+    pub(super) fn prefetch_stamp(&mut self, key: &Key) {
+        if !self.stamps.lookups.contains_key(key) && self.pending.iter().all(|pending| pending.key != *key) {
+            self.stamps.lookups.insert(key.clone(), Lookup::Wanted);
+        }
+    }
+
     /// Checks whether the last write of `key` in this primary's log has the stamp `expected`.
     pub(super) fn check_condition(&mut self, key: &Key, expected: Position) -> Check {
         match self.stamps.lookups.get(key) {

@@ -359,7 +359,7 @@ impl Replica {
         for (node, peer) in lead.peers.iter_mut().filter(|(_, peer)| !peer.down) {
             let (known, is_required) = (&mut peer.confirmations, lead.in_sync.requires(node));
             let is_needed = is_required && reads.waiting.is_some_and(|after| !known.cover(after, now_ms));
-            // A released node confirms the epoch by responding to a forward, and promises nothing.
+            // A node without confirmations confirms the epoch by responding to a forward, and promises nothing.
             if known.is_unsupported {
                 known.needs_forward |= is_needed;
                 continue;

@@ -63,6 +63,32 @@ fn conditional_write_keeps_its_place_and_delays_only_its_key() {
 }
 
 #[test]
+fn conditional_write_keeps_its_place_behind_a_full_window() {
+    let (mut world, n1) = with_key();
+    let fill_window = |world: &mut World| (0..8).for_each(|n| _ = world.put(&n1, &format!("bulk{n}"), "v"));
+    fill_window(&mut world);
+    let conditional = write_if(&mut world, "k", None, position(1, 1));
+    fill_window(&mut world);
+    let read = world.nodes.get_mut(&n1).unwrap().stamp_reads.pop_front();
+    world.step(&n1, read.expect("the stamp is read while the window is full"));
+    world.run(0);
+    assert_eq!(world.reply(conditional).cloned(), written(1, 10));
+}
+
+#[test]
+fn failed_read_for_an_abandoned_write_refuses_no_later_one() {
+    let (mut world, n1) = with_key();
+    let abandoned = write_if(&mut world, "k", None, position(1, 1));
+    let read = world.nodes.get_mut(&n1).unwrap().stamp_reads.pop_front();
+    let Some(Input::StampsRead { op, .. }) = read else { panic!("{read:?}") };
+    world.step(&n1, Input::ClientGone(abandoned));
+    world.step(&n1, Input::StampsRead { op, stamps: None });
+    let later = write_if(&mut world, "k", None, position(1, 1));
+    world.run(0);
+    assert_eq!(world.reply(later).cloned(), written(1, 2));
+}
+
+#[test]
 fn stamp_that_was_read_before_a_write_is_not_used() {
     let (mut world, n1) = with_key();
     let abandoned = write_if(&mut world, "k", Some("abandoned"), position(1, 1));
