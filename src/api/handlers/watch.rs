@@ -270,8 +270,8 @@ impl Watcher {
                         self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
                     }
                     self.timer.as_mut().reset(self.bookmark_at);
-                    if is_due && published == self.prefetch.taken_up_to {
-                        return bookmark(published);
+                    if is_due {
+                        return idle_event(published, self.prefetch.taken_up_to);
                     }
                 }
             }
@@ -279,7 +279,13 @@ impl Watcher {
     }
 }
 
-fn bookmark(revision: Revision) -> Option<Bytes> {
+/// Returns what an idle stream sends: a bookmark of the `revision` that this node has published.
+fn idle_event(revision: Revision, sent: Revision) -> Option<Bytes> {
+    // The client came from a node that is further ahead, and a bookmark would set it back. A comment still
+    // keeps the connection open.
+    if revision != sent {
+        return Some(Bytes::from_static(b":\n\n"));
+    }
     let data = serde_json::to_string(&WatchBookmark { revision }).ok()?;
     Some(format!("event: bookmark\nid: {revision}\ndata: {data}\n\n").into())
 }
@@ -291,6 +297,13 @@ mod tests {
     use super::*;
     use crate::metadata::{COMMAND_VERSION, Command, LogEntry, Settings};
     use crate::state_machine::{Machine, encode};
+
+    #[test]
+    fn idle_watch_that_is_ahead_of_its_node_gets_a_comment() {
+        let bookmark = "event: bookmark\nid: 7\ndata: {\"revision\":7}\n\n";
+        assert_eq!(idle_event(Revision(7), Revision(7)).unwrap(), bookmark);
+        assert_eq!(idle_event(Revision(7), Revision(9)).unwrap(), ":\n\n");
+    }
 
     /// A private copy for each watch would multiply the memory that stalled watchers use.
     #[test]
