@@ -18,8 +18,6 @@
 //! 8. `error` has the one error type. Only this module maps errors to HTTP statuses.
 //!
 //! `compat` adapts the released forms. Nothing imports it.
-//!
-//! Caveat: `handlers/verifications/recorder.rs` is a task of the leader, not a handler. It and `app` import each other.
 
 mod app;
 mod caller;

@@ -171,6 +171,17 @@ impl TableKey for NodeId {
     }
 }
 
+/// The command that stores a name must bound its length, since storage takes keys of at most 1,024 bytes.
+impl TableKey for String {
+    fn encode(&self) -> Vec<u8> {
+        self.as_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::from_utf8(bytes.to_vec()).ok()
+    }
+}
+
 /// A table as storage sees it, with encoded keys and values.
 pub(super) trait StoredTable {
     fn name(&self) -> &'static str;

@@ -65,7 +65,8 @@ async fn measure_round(testbed: Testbed<'_>, round: usize, signal: Signal) -> Re
     let (victim, addr) = &testbed.nodes[round % testbed.nodes.len()];
     // A request that is sent to the failed node measures only the client's timeout.
     testbed.targets.remove(addr);
-    let _load = load::start(testbed.client.clone(), testbed.targets.clone(), Mix::ONLY_WRITES, LIGHT_LOAD);
+    let mut running =
+        load::start(testbed.client.clone(), testbed.targets.clone(), Mix::ONLY_WRITES, LIGHT_LOAD);
     // The random delay spreads the signals over the heartbeat interval of 1 s.
     let delay_ms = rand::rng().random_range(1_000..2_000);
     tokio::time::sleep(Duration::from_millis(delay_ms)).await;
@@ -91,6 +92,7 @@ async fn measure_round(testbed: Testbed<'_>, round: usize, signal: Signal) -> Re
         // A paused process would ignore the SIGTERM at the end of the run.
         testbed.processes.kill(victim.as_str())?;
     }
+    running.check()?;
     testbed.processes.check()?;
     times_ms.with_context(|| format!("a shard of {victim} took no write for {RESUME_TIMEOUT:?}"))
 }
