@@ -16,7 +16,9 @@ fn without_placeholder_names(text: &str) -> String {
 
 /// Returns the code that produces stored texts, with continued string literals and adjacent placeholders joined.
 fn sources_of_apply() -> String {
-    let metadata = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata");
+    // The chaos runner includes this module too.
+    let parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let metadata = parents.map(|parent| parent.join("src/metadata")).find(|dir| dir.is_dir()).unwrap();
     let submodules = std::fs::read_dir(metadata.join("apply")).unwrap().map(|entry| entry.unwrap().path());
     let files = submodules.chain(["apply.rs", "location.rs", "members.rs"].map(|name| metadata.join(name)));
     let code: String = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
