@@ -43,7 +43,7 @@ pub use splits::plan_split_steps;
 
 /// What `crate::unstable` exports.
 pub(crate) mod for_tools {
-    pub use super::decide::{Decision, Lane, decide};
+    pub use crate::coordinator::decide::{Decision, Lane, decide};
 }
 
 #[cfg(test)]

@@ -79,11 +79,11 @@ pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 /// What `crate::unstable` exports.
 pub(crate) mod for_tools {
-    pub use super::apply::apply_log_entry;
-    pub use super::effects::{Effects, Modified};
-    pub use super::entry::{LogEntry, Op};
-    pub use super::rows::RowId;
-    pub use super::view::assignments::full_assignments;
+    pub use crate::metadata::apply::apply_log_entry;
+    pub use crate::metadata::effects::{Effects, Modified};
+    pub use crate::metadata::entry::{LogEntry, Op};
+    pub use crate::metadata::rows::RowId;
+    pub use crate::metadata::view::assignments::full_assignments;
 }
 
 #[cfg(test)]
