@@ -150,10 +150,8 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         self.get(key).is_some()
     }
 
+    /// Copies the shared path to `key` even if it is absent. Checking first would double the cost of a hit.
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        if !self.contains(key) {
-            return None;
-        }
         let mut node = &mut self.root;
         loop {
             match Arc::make_mut(node) {

@@ -236,7 +236,7 @@ impl Metadata {
     /// Iterates over the retiring copies of `shard` in node order.
     pub fn retiring_in(&self, shard: ShardId) -> impl Iterator<Item = &RetiringRow> {
         // No node id is lower than this one.
-        let lowest = NodeId::new("-").ok();
+        let lowest = (self.retiring.len() > 0).then(|| NodeId::new("-").ok()).flatten();
         let rows = lowest.into_iter().flat_map(move |lowest| self.retiring.from(&(shard, lowest)));
         rows.take_while(move |((of, _), _)| *of == shard).map(|(_, row)| &**row)
     }

@@ -115,8 +115,7 @@ impl Tx<'_> {
         self.stamp(&mut changes);
         self.count_statuses();
         for (node, shards) in touched {
-            self.reindex(&node, &shards);
-            if self.state.node(&node).is_some() {
+            if self.reindex(&node, &shards) {
                 changes.push(Modified::Assignments(node));
             }
         }
@@ -127,7 +126,7 @@ impl Tx<'_> {
             Arc::make_mut(&mut self.state.policy).revision = self.revision;
             changes.push(Modified::Policy);
         }
-        let mut stored = self.stored_rows();
+        let mut stored = self.stored_rows(&changes);
         self.keep_events(&mut stored, &mut changes);
         self.forget_ended(&mut stored);
         (stored, changes)
@@ -291,32 +290,33 @@ impl Tx<'_> {
         }
     }
 
-    /// Indexes the node's current roles in `shards`, and raises its `assignments_revision`.
-    fn reindex(&mut self, node: &NodeId, shards: &BTreeSet<ShardId>) {
+    /// Indexes the node's current roles in `shards`, and raises its `assignments_revision`. Returns whether the
+    /// node exists. A batch of assignments calls this for thousands of nodes, so it looks each up only once.
+    fn reindex(&mut self, node: &NodeId, shards: &BTreeSet<ShardId>) -> bool {
         let revision = self.revision;
-        if let Some(row) = self.state.nodes.get_mut(node) {
-            let before = Arc::clone(row);
-            Arc::make_mut(row).assignments_revision = revision;
-            self.before.nodes.entry(node.clone()).or_insert(Some(before));
-        } else {
-            self.state.holdings.remove(node);
-            return;
-        }
         let roles: Vec<_> = shards.iter().map(|shard| (*shard, self.state.role_of(*shard, node))).collect();
-        if !self.state.holdings.contains(node) {
-            let holdings = Holdings { known_since: revision, ..Holdings::default() };
-            self.state.holdings.insert(node.clone(), Arc::new(holdings));
-        }
-        let Some(holdings) = self.state.holdings.get_mut(node) else { return };
-        let holdings = Arc::make_mut(holdings);
+        let Some(row) = self.state.nodes.get_mut(node) else {
+            self.state.holdings.remove(node);
+            return false;
+        };
+        Arc::make_mut(row).assignments_revision = revision;
+        let mut created = None;
+        let holdings = match self.state.holdings.get_mut(node) {
+            Some(holdings) => Arc::make_mut(holdings),
+            None => created.insert(Holdings { known_since: revision, ..Holdings::default() }),
+        };
         for (shard, role) in roles {
             holdings.set(shard, role, revision);
         }
         holdings.trim();
+        if let Some(holdings) = created {
+            self.state.holdings.insert(node.clone(), Arc::new(holdings));
+        }
+        true
     }
 
     /// Returns the keys of the changed rows.
-    fn stored_rows(&self) -> Vec<RowId> {
+    fn stored_rows(&self, changes: &[Modified]) -> Vec<RowId> {
         // Enough for a typical command, including its events and the head.
         let mut stored = Vec::with_capacity(8);
         if self.founded {
@@ -335,7 +335,15 @@ impl Tx<'_> {
             stored.push(RowId::Policy);
         }
         stored.extend(self.rows.iter().chain(&self.unversioned).cloned());
-        stored.extend(self.before.nodes.keys().cloned().map(RowId::Node));
+        // A node whose assignments changed has a new `assignments_revision`.
+        let reassigned = changes.iter().filter_map(|change| match change {
+            Modified::Assignments(node) if !self.before.nodes.contains_key(node) => Some(node),
+            _ => None,
+        });
+        let mut nodes: Vec<&NodeId> = self.before.nodes.keys().chain(reassigned).collect();
+        // Merges two sorted runs.
+        nodes.sort();
+        stored.extend(nodes.into_iter().cloned().map(RowId::Node));
         stored.extend(self.before.shards.keys().copied().map(RowId::Shard));
         let retiring = self.before.retiring.keys().cloned();
         stored.extend(retiring.map(|(shard, node)| RowId::Retiring(shard, node)));
