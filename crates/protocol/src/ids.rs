@@ -9,17 +9,18 @@ mod schema;
 use std::cmp::Ordering;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
 
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smol_str::SmolStr;
 
 /// Maximum length of a node id, in bytes (docs/reference/api.md, "Conventions").
 pub const MAX_NODE_ID_BYTES: usize = 64;
 
 /// The name of a data node or control node: 1 to 64 characters of `A-Z a-z 0-9 . _ -`. Cloning is cheap.
+// Up to 23 bytes are stored inline, so that comparing and copying the keys of a map touches no other memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct NodeId(Arc<str>);
+pub struct NodeId(SmolStr);
 
 /// The order of the strings. Ids are short, so an inlined loop is faster than the call to `memcmp` that `str` makes.
 impl Ord for NodeId {
@@ -64,6 +65,7 @@ impl NodeId {
     }
 
     /// Returns the id as a string slice.
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -101,13 +103,13 @@ impl std::str::FromStr for NodeId {
 
 impl From<NodeId> for String {
     fn from(id: NodeId) -> Self {
-        id.0.as_ref().to_owned()
+        id.as_str().to_owned()
     }
 }
 
 impl From<&NodeId> for String {
     fn from(id: &NodeId) -> Self {
-        id.0.as_ref().to_owned()
+        id.as_str().to_owned()
     }
 }
 
