@@ -55,8 +55,14 @@ pub(crate) fn json_bytes(status: StatusCode, revision: Revision, bytes: Bytes) -
     // Also for the headers that the middleware adds.
     headers.reserve(8);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(CLUSTER_REVISION, HeaderValue::from(revision.0));
+    headers.insert(CLUSTER_REVISION, unindexed(revision.0.into()));
     response
+}
+
+/// Keeps a value that rarely repeats out of HTTP/2's table of headers, where it would evict those that do.
+pub(crate) fn unindexed(mut value: HeaderValue) -> HeaderValue {
+    value.set_sensitive(true);
+    value
 }
 
 /// Adds the ETag of a row at `revision`.
@@ -66,7 +72,7 @@ pub(crate) fn json_bytes(status: StatusCode, revision: Revision, bytes: Bytes) -
 pub(crate) fn tagged(revision: Revision, result: HandlerResult) -> HandlerResult {
     let mut response = result?;
     if let Ok(tag) = HeaderValue::from_str(&format!("\"{revision}\"")) {
-        response.headers_mut().insert(header::ETAG, tag);
+        response.headers_mut().insert(header::ETAG, unindexed(tag));
     }
     Ok(response)
 }

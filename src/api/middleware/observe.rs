@@ -12,7 +12,7 @@ use super::authorization::is_anonymous;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError, PROBLEM_JSON};
 use crate::api::local::foreign_nodes::ClusterIdentity;
-use crate::api::response::{CLUSTER_REVISION, REQUEST_ID};
+use crate::api::response::{CLUSTER_REVISION, REQUEST_ID, unindexed};
 
 const READY_ROUTE: &str = "/readyz";
 const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
@@ -66,7 +66,7 @@ impl Observation {
         {
             headers.insert(CONTROL_NODES, urls);
         }
-        headers.insert(REQUEST_ID, self.request_id);
+        headers.insert(REQUEST_ID, unindexed(self.request_id));
         if let Some(cluster) = self.cluster {
             cluster.add_to(headers);
         }
