@@ -43,8 +43,8 @@ mod tables;
 pub mod view;
 mod wall_clock;
 
-pub(crate) use apply::apply_log_entry;
 pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
+pub(crate) use apply::{Reader, apply_for, apply_log_entry};
 pub use checkpoints::RaiseCheckpoints;
 pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{

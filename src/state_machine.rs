@@ -24,7 +24,7 @@ use ruvector_cluster_raft::{Applied, RestoreError, StateMachine, StoredState};
 use tokio::sync::watch;
 
 use crate::metadata::{
-    COMMAND_VERSION, FIRST_VERSION, LogEntry, Metadata, Modified, RowId, RowsError, apply_log_entry,
+    COMMAND_VERSION, FIRST_VERSION, LogEntry, Metadata, Modified, Reader, RowId, RowsError, apply_for,
     local_home,
 };
 
@@ -118,7 +118,8 @@ impl StateMachine for Machine {
         if let Some(observer) = &self.observer {
             observer(index, time_ms, command);
         }
-        let applied = apply_log_entry(&mut self.state, index, time_ms, &entry);
+        let reader = if asked { Reader::Proposer } else { Reader::Nobody };
+        let applied = apply_for(reader, &mut self.state, index, time_ms, &entry);
         self.changes.note(&self.state, &applied.changes);
         pass_fail_points(&self.state, &applied.changes);
         let outcome = asked.then(|| Box::new(applied.outcome) as ruvector_cluster_raft::Outcome);

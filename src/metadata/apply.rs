@@ -68,17 +68,42 @@ pub const COMMAND_VERSION: u32 = 8;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_log_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
+    apply_for(Reader::Proposer, state, index, time_ms, entry)
+}
+
+/// Who reads the outcome of an entry on this control node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reader {
+    Proposer,
+    /// As on a follower. The outcome may then lack its rows, but the state is the same.
+    Nobody,
+}
+
+/// Like [`apply_log_entry`], for a caller that may not need the outcome.
+pub(crate) fn apply_for(
+    reader: Reader,
+    state: &mut Metadata,
+    index: u64,
+    time_ms: u64,
+    entry: &LogEntry,
+) -> Effects {
     if !cfg!(debug_assertions) {
-        return apply_unchecked(state, index, time_ms, entry);
+        return apply_unchecked(reader, state, index, time_ms, entry);
     }
     let before = state.clone();
-    let applied = apply_unchecked(state, index, time_ms, entry);
+    let applied = apply_unchecked(reader, state, index, time_ms, entry);
     let violations = check_applied(&before, state, &entry.op, &applied);
     assert!(violations.is_empty(), "{violations:?} after {entry:?}");
     applied
 }
 
-fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
+fn apply_unchecked(
+    reader: Reader,
+    state: &mut Metadata,
+    index: u64,
+    time_ms: u64,
+    entry: &LogEntry,
+) -> Effects {
     // A new leader's clock may be behind its predecessor's, but log time never goes back.
     state.head.log_time_ms = state.head.log_time_ms.max(time_ms);
     if let Some(outcome) = entry.key.as_ref().and_then(|key| state.earlier_outcome(key)) {
@@ -86,6 +111,8 @@ fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEn
     }
     let old_layout = Layout::of_version(state.command_version());
     let mut tx = Tx::new(state, Revision(index), &entry.actor);
+    // With a key, the outcome becomes part of the state.
+    tx.is_answer_read = reader == Reader::Proposer || entry.key.is_some();
     tx.adopt(entry.version);
     let result = tx.run(&entry.op);
     let (mut rows, changes) = tx.commit();

@@ -55,6 +55,11 @@ fn child_of<K: Ord, V>(children: &[(K, Arc<Node<K, V>>)], key: &K) -> usize {
     children.partition_point(|(lowest, _)| lowest <= key).saturating_sub(1)
 }
 
+/// Whether `key` is above all keys of `entries`. Most inserts append, since many maps are keyed by revision.
+fn is_above<K: Ord, T>(entries: &[(K, T)], key: &K) -> bool {
+    entries.last().is_some_and(|(last, _)| last < key)
+}
+
 /// Splits `entries` if there are too many. After an append only the new entry is split off, so ascending inserts fill the nodes.
 fn split_off<K: Clone, T>(entries: &mut Vec<(K, T)>, inserted_at: usize) -> Option<(K, Vec<(K, T)>)> {
     if entries.len() <= FANOUT {
@@ -68,16 +73,19 @@ fn split_off<K: Clone, T>(entries: &mut Vec<(K, T)>, inserted_at: usize) -> Opti
 impl<K: Ord + Clone, V: Clone> Node<K, V> {
     fn insert(this: &mut Arc<Self>, key: K, value: V) -> (Option<V>, Split<K, V>) {
         match Arc::make_mut(this) {
-            Self::Leaf(entries) => match entries.binary_search_by(|(k, _)| k.cmp(&key)) {
-                Ok(at) => (Some(std::mem::replace(&mut entries[at].1, value)), None),
-                Err(at) => {
-                    entries.insert(at, (key, value));
-                    let split = split_off(entries, at);
-                    (None, split.map(|(lowest, right)| (lowest, Arc::new(Self::Leaf(right)))))
+            Self::Leaf(entries) => {
+                let search = || entries.binary_search_by(|(k, _)| k.cmp(&key));
+                match if is_above(entries, &key) { Err(entries.len()) } else { search() } {
+                    Ok(at) => (Some(std::mem::replace(&mut entries[at].1, value)), None),
+                    Err(at) => {
+                        entries.insert(at, (key, value));
+                        let split = split_off(entries, at);
+                        (None, split.map(|(lowest, right)| (lowest, Arc::new(Self::Leaf(right)))))
+                    }
                 }
-            },
+            }
             Self::Inner(children) => {
-                let at = child_of(children, &key);
+                let at = if is_above(children, &key) { children.len() - 1 } else { child_of(children, &key) };
                 if key < children[at].0 {
                     children[at].0 = key.clone();
                 }
@@ -106,6 +114,20 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                     Self::merge(children, at);
                 }
                 removed
+            }
+        }
+    }
+
+    /// Removes the lowest entry. It merges no nodes, since later calls empty the small ones.
+    fn pop_first(this: &mut Arc<Self>) -> Option<(K, V)> {
+        match Arc::make_mut(this) {
+            Self::Leaf(entries) => (!entries.is_empty()).then(|| entries.remove(0)),
+            Self::Inner(children) => {
+                let first = Self::pop_first(&mut children.first_mut()?.1);
+                if children[0].1.len() == 0 {
+                    children.remove(0);
+                }
+                first
             }
         }
     }
@@ -190,14 +212,26 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
             return None;
         }
         let removed = Node::remove(&mut self.root, key);
+        self.count_removal();
+        removed
+    }
+
+    /// Removes the entry with the lowest key, without comparing any keys.
+    pub(super) fn pop_first(&mut self) -> Option<(K, V)> {
+        let first = Node::pop_first(&mut self.root)?;
+        self.count_removal();
+        Some(first)
+    }
+
+    /// Updates the length, and removes the levels that have become unnecessary.
+    fn count_removal(&mut self) {
         self.len -= 1;
         loop {
-            let only = match &*self.root {
+            self.root = match &*self.root {
                 Node::Inner(children) if children.len() == 1 => Arc::clone(&children[0].1),
                 Node::Inner(children) if children.is_empty() => Arc::new(Node::Leaf(Vec::new())),
-                Node::Inner(_) | Node::Leaf(_) => return removed,
+                Node::Inner(_) | Node::Leaf(_) => return,
             };
-            self.root = only;
         }
     }
 
@@ -339,6 +373,8 @@ mod tests {
             for (at, (insert, key, value)) in steps.into_iter().enumerate() {
                 if insert {
                     prop_assert_eq!(map.insert(key, value), model.insert(key, value));
+                } else if value % 4 == 0 {
+                    prop_assert_eq!(map.pop_first(), model.pop_first());
                 } else {
                     prop_assert_eq!(map.remove(&key), model.remove(&key));
                 }

@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, RebalancePolicy};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
+use smallvec::SmallVec;
 
 use super::bounds::{MAX_EVENTS_PER_KIND, MAX_HISTORY};
 use super::cow::CowMap;
@@ -138,15 +139,19 @@ impl Edit {
             Self::of("capacity", Some(old.capacity), Some(new.capacity)),
             Self::of("capacity_bytes", old.capacity_bytes, new.capacity_bytes),
         ];
-        let keys: BTreeSet<&String> = old.labels.keys().chain(new.labels.keys()).collect();
-        let label =
-            |key: &String| Self::of(&format!("labels.{key}"), old.labels.get(key), new.labels.get(key));
-        let short = |value: String| match value.floor_char_boundary(MAX_LABEL_BYTES) {
-            end if end < value.len() => format!("{}...", &value[..end]),
-            _ => value,
+        let added = new.labels.keys().filter(|key| !old.labels.contains_key(*key));
+        let edited = old.labels.iter().filter(|(key, value)| new.labels.get(*key) != Some(*value));
+        let mut keys: SmallVec<[&String; MAX_LABELS]> = edited.map(|(key, _)| key).chain(added).collect();
+        keys.sort_unstable();
+        let short = |value: Option<&String>| match value.map_or("", String::as_str) {
+            value if value.len() > MAX_LABEL_BYTES => {
+                format!("{}...", &value[..value.floor_char_boundary(MAX_LABEL_BYTES)])
+            }
+            value => value.to_owned(),
         };
-        let labels = keys.into_iter().filter_map(label).take(MAX_LABELS);
-        let labels = labels.map(|Self(field, old, new)| Self(field, short(old), short(new)));
+        let labels = keys.into_iter().take(MAX_LABELS).map(|key| {
+            Self(["labels.", key].concat(), short(old.labels.get(key)), short(new.labels.get(key)))
+        });
         Self::of_location(old, new).chain(fields.into_iter().flatten()).chain(labels).collect()
     }
 
@@ -168,7 +173,7 @@ type Key = (Revision, u32);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Events {
     older: CowMap<Key, Arc<StoredEvent>>,
-    older_by_kind: CowMap<Arc<str>, CowMap<Key, ()>>,
+    older_by_kind: CowMap<String, CowMap<Key, ()>>,
     recent: CowMap<Key, Arc<StoredEvent>>,
 }
 
@@ -182,11 +187,9 @@ impl Events {
     pub(super) fn trim(&mut self, command_version: u32) -> Vec<Revision> {
         let mut dropped = Vec::new();
         while self.recent.len() > MAX_HISTORY {
-            let Some((&key, _)) = self.recent.first() else { break };
-            let gone = match self.recent.remove(&key) {
-                Some(event) if command_version >= KEEPS_HISTORY => self.keep_by_kind(key, event),
-                Some(_) | None => Some(key),
-            };
+            let Some((key, event)) = self.recent.pop_first() else { break };
+            let gone =
+                if command_version >= KEEPS_HISTORY { self.keep_by_kind(key, event) } else { Some(key) };
             dropped.extend(gone.map(|(revision, _)| revision));
         }
         dropped
@@ -194,15 +197,14 @@ impl Events {
 
     /// Moves an event to the older ones. Returns the key of the event that it evicts, if any.
     fn keep_by_kind(&mut self, key: Key, event: Arc<StoredEvent>) -> Option<Key> {
-        let kind: Arc<str> = event.row.kind.as_str().into();
-        self.older.insert(key, event);
-        if !self.older_by_kind.contains(&kind) {
+        let kind = &event.row.kind;
+        if !self.older_by_kind.contains(kind) {
             self.older_by_kind.insert(kind.clone(), CowMap::default());
         }
-        let of_kind = self.older_by_kind.get_mut(&kind)?;
+        let of_kind = self.older_by_kind.get_mut(kind)?;
         of_kind.insert(key, ());
-        let (&oldest, ()) = of_kind.first().filter(|_| of_kind.len() > MAX_EVENTS_PER_KIND)?;
-        of_kind.remove(&oldest);
+        self.older.insert(key, event);
+        let (oldest, ()) = (of_kind.len() > MAX_EVENTS_PER_KIND).then(|| of_kind.pop_first())??;
         self.older.remove(&oldest);
         Some(oldest)
     }

@@ -82,23 +82,36 @@ impl Tx<'_> {
         patch: &PatchNodeRequest,
     ) -> Result<Answer, Rejection> {
         let before = self.shared_node(id)?;
-        let mut row = NodeRow::clone(&before);
-        check_match(if_match, row.revision)?;
+        check_match(if_match, before.revision)?;
         check_domain("zone", patch.zone.as_deref())?;
         check_domain("rack", patch.rack.as_deref())?;
-        if let Some(labels) = &patch.labels {
-            check_labels(labels)?;
-            row.labels.clone_from(labels);
-        }
-        let domain = |name: &String| Some(name.clone()).filter(|name| !name.is_empty());
-        row.zone = patch.zone.as_ref().map_or(row.zone, domain);
-        row.rack = patch.rack.as_ref().map_or(row.rack, domain);
-        row.capacity = patch.capacity.unwrap_or(row.capacity);
-        self.put_node(row.clone());
-        self.event("node_patched", About { node: Some(id), ..About::default() }, format!("{id} was edited"));
+        patch.labels.iter().try_for_each(check_labels)?;
+        let domain = |new: &Option<String>, old: &Option<String>| match new {
+            Some(name) => Some(name.clone()).filter(|name| !name.is_empty()),
+            None => old.clone(),
+        };
+        let row = NodeRow {
+            id: id.clone(),
+            addr: before.addr.clone(),
+            store_id: before.store_id.clone(),
+            zone: domain(&patch.zone, &before.zone),
+            rack: domain(&patch.rack, &before.rack),
+            labels: patch.labels.as_ref().unwrap_or(&before.labels).clone(),
+            capacity: patch.capacity.unwrap_or(before.capacity),
+            ..*before
+        };
+        self.event(
+            "node_patched",
+            About { node: Some(id), ..About::default() },
+            [id.as_str(), " was edited"].concat(),
+        );
         self.with_changes(Edit::of_node(&before, &row));
-        self.record_location_change(&before, &row);
-        Ok(Answer::Node { node: row })
+        // The event of a new location counts the copies that are too close, so it needs the new row in the state.
+        let moved = ((&before.zone, &before.rack) != (&row.zone, &row.rack)).then(|| row.clone());
+        let answer = if self.is_answer_read { Answer::Node { node: row.clone() } } else { Answer::Done };
+        self.put_node(row);
+        moved.iter().for_each(|row| self.record_location_change(&before, row));
+        Ok(answer)
     }
 
     /// Adds an event if the node's zone or rack changed.

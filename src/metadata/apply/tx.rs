@@ -36,6 +36,8 @@ pub(super) struct Tx<'a> {
     /// The entry's index, which becomes the revision of all changed rows.
     pub(super) revision: Revision,
     pub(super) actor: &'a str,
+    /// If not, a command may answer `Done` instead of copying a row.
+    pub(super) is_answer_read: bool,
     pub(super) before: Before,
     pub(super) events: Vec<StoredEvent>,
     pub(super) founded: bool,
@@ -73,6 +75,7 @@ impl<'a> Tx<'a> {
             state,
             revision,
             actor,
+            is_answer_read: true,
             before,
             events,
             founded,
