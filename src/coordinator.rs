@@ -10,6 +10,7 @@
 
 mod batches;
 mod checkpoints;
+pub(crate) mod collections;
 mod compat;
 mod damage;
 mod decide;

@@ -1,4 +1,4 @@
-//! The replicated state: data nodes, shards, migrations and the rebalance policy. Only `apply` changes it.
+//! The replicated state: data nodes, collections, shards, migrations and the rebalance policy. Only `apply` changes it.
 //!
 //! The state consists of records called *rows*, such as one for each node, shard and migration. The state is also stored on disk
 //! row by row.
@@ -11,6 +11,7 @@ mod apply;
 mod bounds;
 pub mod check;
 mod checkpoints;
+pub(crate) mod collections;
 mod command;
 mod compat;
 mod cow;
@@ -72,6 +73,7 @@ pub use runtime_settings::SettingsCommand;
 pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};
 pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
+pub(crate) use splits::IDS_PER_GENERATION;
 pub use splits::{ActiveSplit, SplitCommand, SplitPolicyChange, SplitStep};
 pub use state::{Founded, Metadata, Restored};
 pub(crate) use stops::CoordinateStops;

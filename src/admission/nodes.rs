@@ -5,8 +5,10 @@ use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
 
 use super::Refusal;
 use crate::health::must_stop;
+use crate::metadata::collections::{CollectionCommand, KNOWS_COLLECTIONS};
 use crate::metadata::{
-    Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Register, Rejection, RejectionCode, Wish, end_the_drain,
+    Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
+    end_the_drain,
 };
 
 /// The maximum number of registered data nodes: ten times the largest cluster that was measured. Each is a row that every control
@@ -35,6 +37,14 @@ pub(crate) fn check_registration(state: &Metadata, request: &FullRegistration) -
         return Err(Refusal::invalid(
             "this cluster splits shards, and this data node can't: run vector-node 0.1.7 or later, or a node that is built on \
              `DataNode` of that version",
+        ));
+    }
+    if (request.collections && !request.splits) || (request.named_only && !request.collections) {
+        return Err(Refusal::invalid("field `named_only` requires `collections`, which requires `splits`"));
+    }
+    if request.named_only && state.command_version() < KNOWS_COLLECTIONS {
+        return Err(Refusal::Conflict(
+            "this data node holds only named collections, which need all control nodes to run 0.1.12 or later".to_owned(),
         ));
     }
     check_host_port(&request.node.addr).map_err(|why| Refusal::invalid(format!("field `addr`: {why}")))
@@ -77,13 +87,14 @@ fn check_node_limit(is_registered: bool, registered: usize) -> Result<(), Refusa
 
 /// `lease_over_of` is the incarnation of a replaced store, if the leader has seen its lease expire.
 pub(crate) fn plan_registration(
+    state: &Metadata,
     node: NodeId,
     request: FullRegistration,
     lease_over_of: Option<Incarnation>,
     if_match: Option<Revision>,
-) -> Command {
+) -> Op {
     let body = request.node;
-    Command::Register(Register {
+    let register = Register {
         node,
         addr: body.addr,
         store_id: body.store_id,
@@ -95,7 +106,12 @@ pub(crate) fn plan_registration(
         accept_data_loss: body.accept_data_loss,
         lease_over_of,
         if_match,
-    })
+    };
+    // In an older version, the leader records the node's support later, from its heartbeats.
+    if request.collections && state.command_version() >= KNOWS_COLLECTIONS {
+        return Op::Collection(CollectionCommand::Register { register, named_only: request.named_only });
+    }
+    Command::Register(register).into()
 }
 
 /// Returns the command that starts maintenance. A node that is draining or drained is rejected.

@@ -5,14 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::hashing::Cut;
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::recovery::bounded_epoch;
+use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::{ResumePlan, cuts_to_restore, plan_resume};
 use crate::health::returns::Returns;
 use crate::health::{must_stop, restore};
 use crate::leader_view::LeaderView;
+use crate::metadata::collections::CollectionCommand;
+use crate::metadata::view;
 use crate::metadata::{
     LogEntry, MAX_BATCH, Metadata, Op, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
     apply_log_entry,
@@ -21,6 +24,8 @@ use crate::text::some;
 
 /// The maximum number of shards or nodes that a response lists.
 pub(crate) const MAX_LISTED: usize = 100;
+
+const PURGE_INSTEAD: &str = ". If they belong to a collection that was purged after the backup, purge it again: drop it with a grace period of 0";
 
 /// The body of `POST /v1/cluster/resume`: the client's `ResumeRequest` plus fields added since.
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
@@ -41,8 +46,12 @@ pub(crate) struct ResumeOptions {
 pub(crate) struct Survey {
     /// Has only the nodes whose reports count.
     leader_view: LeaderView,
-    /// The cuts that the backup lacks. The plan includes their shards.
+    /// Merges the data nodes' records of collections, if that changes anything.
+    records: Option<Op>,
+    /// The cuts that the backup lacks.
     cuts: Vec<Cut>,
+    /// The state with those collections and cuts, which the plan is for.
+    prepared: Metadata,
     pub(crate) plan: ResumePlan,
     /// Why data nodes are rejected, or why their reports don't count.
     pub(crate) refusals: Vec<Finding>,
@@ -52,7 +61,7 @@ impl Survey {
     /// Plans the resume of a suspended cluster. `refusals` come from all control nodes.
     pub(crate) fn new(
         state: &Metadata,
-        mut leader_view: LeaderView,
+        (mut leader_view, collections): (LeaderView, &CollectionReports),
         returns: &Returns,
         mut refusals: Vec<Finding>,
         options: &ResumeOptions,
@@ -74,37 +83,51 @@ impl Survey {
                 leader_view.nodes.remove(&row.id);
             }
         }
-        // The cuts are committed before the resume, so the plan needs a state that has them.
-        let (cuts, mut with_cuts) = (cuts_to_restore(state, &leader_view), state.clone());
-        for (command, index) in restoring(&cuts).zip(state.revision().0 + 1..) {
-            apply_log_entry(&mut with_cuts, index, 0, &LogEntry::new("coordinator", None, command));
-        }
-        let mut plan = plan_resume(&with_cuts, &leader_view, &without);
+        // Collections and cuts are committed before the resume, so the plan needs a state that has them.
+        let records = collections.newest_records(&leader_view).into_iter().map(view::collections::row);
+        let records = Op::Collection(CollectionCommand::Restore(records.collect()));
+        let mut prepared = state.clone();
+        preview(&mut prepared, records.clone());
+        let records = prepared.collections().ne(state.collections()).then_some(records);
+        let cuts = cuts_to_restore(&prepared, &leader_view);
+        restoring(&cuts).for_each(|command| preview(&mut prepared, command));
+        let mut plan = plan_resume(&prepared, &leader_view, &without);
         for node in returns.unregistered(state, restore::refused_nodes(&refusals)) {
             if without.contains(&node) { &mut plan.without } else { &mut plan.missing }.push(node);
         }
         plan.missing.sort();
         refusals.extend(wrong_disks);
-        Self { leader_view, cuts, plan, refusals }
+        Self { leader_view, records, cuts, prepared, plan, refusals }
+    }
+
+    /// Describes each change of a collection since `revision` that the resume takes from the data nodes.
+    pub(crate) fn collection_changes(&self, revision: Revision) -> Vec<String> {
+        let events =
+            self.prepared.stored_events(revision).filter(|event| event.row.kind == "collection_restored");
+        events.map(|event| view::event_details(&self.prepared, event).event.detail).collect()
     }
 
     /// Counts the full copies above the replication factor, which the resume drops.
-    pub(crate) fn count_surplus(&self, state: &Metadata) -> u64 {
+    pub(crate) fn count_surplus(&self) -> u64 {
         let mut copies = BTreeMap::<_, usize>::new();
         let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
         for held in held.filter(|held| !held.filling) {
             *copies.entry(held.id).or_default() += 1;
         }
-        copies.values().map(|count| count.saturating_sub(state.replication_factor()) as u64).sum()
+        copies
+            .iter()
+            .map(|(shard, count)| count.saturating_sub(self.prepared.replication_factor_of(*shard)) as u64)
+            .sum()
     }
 
-    /// Returns the commands that precede the resume. They record the highest reported epoch, and the cuts that the backup lacks.
+    /// Returns the commands that precede the resume. They record the highest reported epoch, and the collections and cuts that
+    /// the backup lacks.
     pub(crate) fn plan_preparation(&self, state: &Metadata) -> Vec<Op> {
         let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
         let epoch = held.map(|held| held.epoch).chain(self.cuts.iter().map(|cut| cut.epoch)).max();
         let epoch = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering());
         let seen = epoch.map(|epoch| Op::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
-        seen.into_iter().chain(restoring(&self.cuts)).collect()
+        seen.into_iter().chain(self.records.clone()).chain(restoring(&self.cuts)).collect()
     }
 }
 
@@ -119,6 +142,10 @@ pub(crate) fn plan_batches(plan: &ResumePlan, options: &ResumeOptions) -> impl I
         choices: choices.to_vec(),
         last: number == count,
     })
+}
+
+fn preview(state: &mut Metadata, command: Op) {
+    apply_log_entry(state, state.revision().0 + 1, 0, &LogEntry::new("coordinator", None, command));
 }
 
 fn restoring(cuts: &[Cut]) -> impl Iterator<Item = Op> {
@@ -140,7 +167,8 @@ pub(crate) fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOpt
         let shards = some(&plan.unheld);
         let detail = format!(
             "no data node has a complete, up-to-date copy of these shards: {shards}. Bring back the nodes that held these \
-             shards, or set `accept_data_loss`"
+             shards, or set `accept_data_loss`{}",
+            if state.has_collections() { PURGE_INSTEAD } else { "" }
         );
         (RejectionCode::LastCopy, must_stop::with_warning(&detail, nodes_to_stop(plan)))
     } else if state.has_unconfirmed_tokens() && !options.keep_tokens {

@@ -13,15 +13,7 @@ pub(crate) fn plan_change(
 ) -> Result<SettingsCommand, Refusal> {
     let PatchSettingsRequest { without_quorum, replication_factor, min_in_sync, memory_watermark, .. } =
         *request;
-    // The command uses 0 for "off".
-    if request.split_bytes == Some(Some(0)) {
-        return Err(Refusal::invalid("field `split_bytes` must be above 0, or null to turn it off"));
-    }
-    let splits = SplitPolicyChange {
-        bytes: request.split_bytes.map(Option::unwrap_or_default),
-        hot: request.split_hot,
-        interval_ms: request.split_interval_ms,
-    };
+    let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
     let has_others = replication_factor.is_some()
         || min_in_sync.is_some()
         || memory_watermark.is_some()
@@ -43,4 +35,17 @@ pub(crate) fn plan_change(
             if_match,
         }),
     }
+}
+
+/// Converts the fields of a request that concern automatic splits.
+pub(super) fn split_change(
+    bytes: Option<Option<u64>>,
+    hot: Option<bool>,
+    interval_ms: Option<u64>,
+) -> Result<SplitPolicyChange, Refusal> {
+    // The command uses 0 for "off".
+    if bytes == Some(Some(0)) {
+        return Err(Refusal::invalid("field `split_bytes` must be above 0, or null to turn it off"));
+    }
+    Ok(SplitPolicyChange { bytes: bytes.map(Option::unwrap_or_default), hot, interval_ms })
 }

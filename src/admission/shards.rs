@@ -4,7 +4,7 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::ShardDetails;
 
 use super::Refusal;
-use crate::coordinator::splits::{node_without_space, unable_nodes};
+use crate::coordinator::splits::{needs_all_nodes, node_without_space, unable_nodes};
 use crate::health::{must_stop, newest_copy};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, Rejection, RejectionCode, ShardRow};
@@ -24,7 +24,7 @@ pub(crate) fn check_split(state: &Metadata, view: &LeaderView, shard: &ShardRow)
         )));
     }
     let unable = unable_nodes(state, view);
-    if !state.requires_splits() && !unable.is_empty() {
+    if needs_all_nodes(state, id) && !state.requires_splits() && !unable.is_empty() {
         let detail = format!(
             "these data nodes have not reported that they can split shards: {}. Upgrade them to 0.1.7 or later. A node that is \
              built on `ShardHandler` can't split. If they or the leader have just started, retry",

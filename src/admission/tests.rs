@@ -22,7 +22,7 @@ fn parse<T: DeserializeOwned>(json: Value) -> T {
     serde_json::from_value(json).unwrap()
 }
 
-fn commit(state: &mut Metadata, command: Command) {
+fn commit(state: &mut Metadata, command: impl Into<crate::metadata::Op>) {
     let entry =
         LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
     apply_log_entry(state, state.revision().0 + 1, 0, &entry).outcome.result.unwrap();
@@ -41,7 +41,8 @@ fn cluster() -> Metadata {
     commit(&mut state, Command::Found { cluster_id: "c".to_owned(), settings });
     for name in ["d1", "d2"] {
         let request = parse(json!({"addr": format!("{name}:1"), "store_id": name}));
-        commit(&mut state, nodes::plan_registration(id(name), request, None, None));
+        let registration = nodes::plan_registration(&state, id(name), request, None, None);
+        commit(&mut state, registration);
     }
     state
 }

@@ -24,6 +24,7 @@ use crate::api::local::foreign_nodes::ForeignNodes;
 use crate::api::local::map_cache::MapCache;
 use crate::api::local::nodes_ahead::NodesAhead;
 use crate::api::local::read_queue::Queue;
+use crate::api::local::settlements::Settlements;
 use crate::api::local::stalls::Stalls;
 use crate::api::local::vector_count::VectorCountCache;
 use crate::api::parameters::{Consistency, Params};
@@ -87,6 +88,7 @@ pub struct App {
     /// Unset if security is disabled.
     pub(crate) security: OnceLock<Arc<Security>>,
     pub(crate) setup: OnceLock<Setup>,
+    pub(crate) settlements: Settlements,
     pub(crate) stalls: Stalls,
     pub(crate) vector_count: VectorCountCache,
 }
@@ -131,6 +133,7 @@ impl App {
             control_nodes: ControlNodes::default(),
             security: OnceLock::new(),
             setup: OnceLock::new(),
+            settlements: Settlements::default(),
             stalls: Stalls::default(),
             vector_count: VectorCountCache::default(),
         })

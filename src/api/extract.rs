@@ -283,10 +283,11 @@ impl<T: DeserializeOwned> Write<T> {
     /// # Errors
     /// 400 naming the field or header, or 412 for a weak ETag.
     pub(crate) fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, HttpError> {
-        let key = idempotency_key(&parts.headers)?.map(|key| RequestKey {
-            key,
-            fingerprint: fingerprint(parts.method.as_str(), parts.uri.path(), body),
-        });
+        let with_query =
+            parts.uri.path_and_query().filter(|_| parts.uri.query().is_some_and(|query| !query.is_empty()));
+        let target = with_query.map_or(parts.uri.path(), |target| target.as_str());
+        let key = idempotency_key(&parts.headers)?
+            .map(|key| RequestKey { key, fingerprint: fingerprint(parts.method.as_str(), target, body) });
         let (if_match, existence) = conditions(&parts.headers)?;
         let mut ignored = Vec::new();
         let body = parse_json(body, &mut ignored)?;

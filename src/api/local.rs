@@ -9,5 +9,6 @@ pub(crate) mod foreign_nodes;
 pub(crate) mod map_cache;
 pub(crate) mod nodes_ahead;
 pub(crate) mod read_queue;
+pub(crate) mod settlements;
 pub(crate) mod stalls;
 pub(crate) mod vector_count;

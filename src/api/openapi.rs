@@ -88,6 +88,9 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
     operation
 }
 
+/// A name, an alias or `@ID`.
+const COLLECTION_PATTERN: &str = "^([A-Za-z0-9._-]{1,64}|@[0-9]{1,9})$";
+
 fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
     let mut all = Vec::new();
     if let Some((collection, _)) = route.path.split_once("/{id}") {
@@ -95,6 +98,7 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
             "/v1/shards" => generator.subschema_for::<ShardId>(),
             "/v1/migrations" => generator.subschema_for::<MigrationId>(),
             "/v1/verifications" => generator.subschema_for::<Revision>(),
+            "/v1/collections" => schemars::json_schema!({ "type": "string", "pattern": COLLECTION_PATTERN }),
             _ => generator.subschema_for::<NodeId>(),
         };
         all.push(json!({ "name": "id", "in": "path", "required": true, "schema": schema }));
@@ -125,6 +129,8 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         | "nodes::delete"
         | "rebalance::set_policy"
         | "migrations::cancel"
+        | "collections::patch"
+        | "collections::delete"
         | "settings::patch" => {
             header("If-Match", r#"^("[0-9]{1,18}"|\*)$"#, "The ETag that the resource must still have");
         }
@@ -139,7 +145,7 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
     let (text, switch) = (json!({ "type": "string" }), json!({ "type": "boolean" }));
     let cursor = json!({ "type": "string", "pattern": match route.path {
         "/v1/events" => r"^[0-9]{1,19}\.[0-9]{1,9}(\.older)?$",
-        "/v1/shards" => "^[0-9]{1,9}$",
+        "/v1/shards" | "/v1/collections" => "^[0-9]{1,9}$",
         "/v1/migrations" => "^[0-9]{1,19}$",
         "/v1/tokens" => ".*",
         _ => "^[A-Za-z0-9._-]{1,64}$",
@@ -149,6 +155,14 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         "splitting" => (switch, "Only shards with a split in progress"),
         "after" => (generator.subschema_for::<Time>().into(), "Only events at or after this time"),
         "before" => (generator.subschema_for::<Time>().into(), "Only events before this time"),
+        "collection" => {
+            (text, "A name, an alias or `@ID`, by default `default`. `*` lists the shards of all collections")
+        }
+        "dropped" => (switch, "Also the dropped collections"),
+        "grace_ms" => (
+            json!({ "type": "integer", "format": "int64", "minimum": 0 }),
+            "How long the collection can be undropped, by default 24 hours",
+        ),
         "consistency" => (
             one_of(["linearizable", "stale"]),
             "`stale` reads this control node's local state and needs no quorum",

@@ -18,11 +18,12 @@ use ruvector_cluster_protocol::wire::security::{
     TokenInfo,
 };
 use ruvector_cluster_protocol::wire::{
-    AddMemberRequest, ClusterView, CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest,
-    FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
-    MigrateRequest, MigrationDetails, NodeHistory, PatchNodeRequest, PatchSettingsRequest, Plan,
-    RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
-    ShardDetails, SplitRequest, TransferRequest, Verification, VerificationRequest, WatchResponse,
+    AddMemberRequest, AliasesRequest, AliasesResponse, ClusterView, Collection, CreateCollectionRequest,
+    CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, FullAssignments, FullHeartbeat,
+    FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member, MigrateRequest, MigrationDetails,
+    NodeHistory, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
+    RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings, ShardDetails,
+    SplitRequest, TransferRequest, UndropRequest, Verification, VerificationRequest, WatchResponse,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -32,9 +33,9 @@ use crate::admission::resume::ResumeOptions;
 use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
-    assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, map, members,
-    migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, settings, shards,
-    splits, status, tokens, vector_count, verifications, watch,
+    assignments, backup, certificates, cluster, collections, dashboard, events, explain, health, hotspots,
+    map, members, migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security,
+    settings, shards, splits, status, tokens, vector_count, verifications, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -75,11 +76,11 @@ pub const ROUTES: &[Route] = routes! {
     /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
     /// Returns the shard and nodes for a key
-    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "consistency"]), () => KeyRoute, shards::route;
+    GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "collection", "consistency"]), () => KeyRoute, shards::route;
     /// Returns the shards and nodes for up to 10,000 keys
-    POST   "/v1/route",                     Routing,  Any,                  READ,    RouteRequest => RouteResponse, shards::route_many;
+    POST   "/v1/route",                     Routing,  Any,                  Only(&["collection", "consistency"]), RouteRequest => RouteResponse, shards::route_many;
     /// Lists shards
-    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "node", "rack", "zone", "status", "splitting", "consistency"]), () => Page<ShardDetails>, shards::list;
+    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "collection", "node", "rack", "zone", "status", "splitting", "consistency"]), () => Page<ShardDetails>, shards::list;
     /// Returns a shard
     GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => ShardDetails, shards::get;
     /// Explains the placement of a shard's copies
@@ -94,6 +95,22 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/verifications",             Operator, Leader(Write),        NOTHING, VerificationRequest => With<202, Verification>, verifications::start;
     /// Returns the progress or the result of a verification
     GET    "/v1/verifications/{id}",        Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => Verification, verifications::get;
+
+    // Collections. `{id}` is a name, an alias or `@ID`.
+    /// Lists collections
+    GET    "/v1/collections",               Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "dropped", "consistency"]), () => Page<Collection>, collections::list;
+    /// Creates a collection
+    POST   "/v1/collections",               Admin,    Leader(Write),        NOTHING, CreateCollectionRequest => With<202, Collection>, collections::create;
+    /// Returns a collection; can wait until it is created and its last change has settled
+    GET    "/v1/collections/{id}",          Routing,  Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => Collection, collections::get;
+    /// Changes a collection's settings or placement rules
+    PATCH  "/v1/collections/{id}",          Admin,    Leader(Write),        NOTHING, PatchCollectionRequest => Collection, collections::patch;
+    /// Drops a collection, and purges it after a grace period
+    DELETE "/v1/collections/{id}",          Admin,    Leader(Write),        Only(&["grace_ms"]), () => Collection, collections::delete;
+    /// Gives a dropped collection a name again
+    POST   "/v1/collections/{id}/undrop",   Admin,    Leader(Write),        NOTHING, UndropRequest => Collection, collections::undrop;
+    /// Creates, switches and removes aliases, atomically
+    POST   "/v1/aliases",                   Admin,    Leader(Write),        NOTHING, AliasesRequest => AliasesResponse, collections::aliases;
 
     // Data nodes, for operators.
     /// Lists data nodes

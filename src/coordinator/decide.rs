@@ -135,10 +135,9 @@ fn planned_changes(
 }
 
 fn automatic_splits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<SplitCommand> {
-    let policy = metadata.split_policy();
     // A split that is about to start doesn't occupy its nodes yet, so they would get a second one.
-    let may_queue =
-        (policy.hot || policy.bytes.is_some()) && plan_split_steps(metadata, leader_view, now).is_empty();
+    let may_queue = metadata.any_split_policy(|policy| policy.is_automatic())
+        && plan_split_steps(metadata, leader_view, now).is_empty();
     if may_queue { plan_automatic_splits(metadata, leader_view, now) } else { Vec::new() }
 }
 
@@ -206,7 +205,6 @@ fn intents(metadata: &Metadata, now_ms: u64) -> Vec<Change> {
 /// Skips a node that has not installed the latest assignment, since it may list a copy that it has deleted since. Also skips a
 /// copy with a higher epoch than its shard's, since that belongs to another, unknown cluster.
 fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
-    let wanted = metadata.replication_factor().min(metadata.num_nodes());
     let mut changes = Vec::new();
     for (node, reported) in &leader_view.nodes {
         if !metadata.node(node).is_some_and(|row| row.incarnation == reported.incarnation && !row.is_down()) {
@@ -226,6 +224,7 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
             {
                 continue;
             }
+            let wanted = metadata.replication_factor_of(*id).min(metadata.num_nodes());
             let is_whole = shard.in_sync.len() >= wanted
                 && shard.full_copies().all(|copy| shard.in_sync.contains(copy) && metadata.is_alive(copy));
             // A single copy whose node has just restarted may be about to be reported lost.

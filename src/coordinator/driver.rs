@@ -213,7 +213,11 @@ impl Coordinator {
         let metadata = shared.state();
         let is_progress = leading.leader_view.may_complete_migration(node, request);
         let (answer, grant) = record_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
-        shared.observed().checkpoints.observe_positions(&metadata, &leading.leader_view, node);
+        let mut observed = shared.observed();
+        observed.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
+        // Under the same lock as the view, so that a resume never sees a node's copies without its records.
+        observed.collections.observe(&metadata, node, request);
+        drop(observed);
         let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
         // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
         let may_suspect = leading.leader_view.liveness.suspicions().has_open_reports();

@@ -123,8 +123,8 @@ impl Case<'_> {
         let is_lost = |copy: &CopyExplained| {
             matches!(copy.code.as_str(), "down" | "unreachable" | "heard_by_others" | "stuck")
         };
-        let is_short =
-            self.row.primary.is_some() && self.row.copies().count() < self.metadata.replication_factor();
+        let is_short = self.row.primary.is_some()
+            && self.row.copies().count() < self.metadata.replication_factor_of(self.row.id);
         !self.explained.next.is_empty() || is_short || self.explained.copies.iter().any(is_lost)
     }
 
@@ -257,7 +257,7 @@ impl Case<'_> {
 
     fn state(&self) -> String {
         let Self { metadata, row, .. } = self;
-        let (shard, wanted) = (row.id, metadata.replication_factor());
+        let (shard, wanted) = (row.id, metadata.replication_factor_of(row.id));
         let Some(primary) = &row.primary else { return format!("Shard {shard} has no copies yet.") };
         let (alive, down): (Vec<_>, Vec<_>) = row.replicas.iter().partition(|node| metadata.is_alive(node));
         let (following, behind): (Vec<_>, Vec<_>) =

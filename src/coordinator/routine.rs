@@ -1,9 +1,10 @@
-//! The routine decisions: steps of splits, and commits of what the leader has observed.
+//! The routine decisions: steps of splits, purges, and commits of what the leader has observed.
 //!
 //! Each decision compares an observation with the replicated state, and is due while they differ. So a failed
 //! proposal needs no retry logic, and a new leader needs no hand-over.
 
 use super::checkpoints::PendingCheckpoints;
+use super::collections::{self, CollectionReports};
 use super::damage::DamageReports;
 use super::security::SecurityDirectory;
 use super::splits::plan_split_steps;
@@ -21,6 +22,7 @@ const MAX_PER_SUBJECT: usize = 16;
 pub struct Observed {
     pub(super) checkpoints: PendingCheckpoints,
     pub(super) damage: DamageReports,
+    pub(super) collections: CollectionReports,
     pub(super) local: LocalFacts,
     /// Counts the routine decisions, so that expensive checks can take turns.
     pub(super) round: usize,
@@ -38,6 +40,11 @@ pub(crate) struct LocalFacts {
 }
 
 impl Observed {
+    /// Forgets what heartbeats have reported, because another leader may have received later ones.
+    pub(super) fn forget_reports(&mut self) {
+        (self.damage, self.collections) = (DamageReports::default(), CollectionReports::default());
+    }
+
     /// Records that `op` was applied. A rejection counts too, since proposing it again would not help.
     pub(super) fn observe_applied(&mut self, op: &Op, now: Now) {
         match op {
@@ -52,8 +59,13 @@ impl Observed {
 
 /// Returns the operations that are due.
 pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now: Now) -> Vec<Op> {
-    let Observed { checkpoints, damage, round, local: LocalFacts { members, clock_offset, security } } =
-        observed;
+    let Observed {
+        checkpoints,
+        damage,
+        collections: reports,
+        round,
+        local: LocalFacts { members, clock_offset, security },
+    } = observed;
     let mut ops = Vec::new();
     // First, since it goes stale if an operator changes the membership meanwhile.
     let members = members.clone().and_then(|seen| RecordMembers::due(state, seen, Vec::new()));
@@ -63,5 +75,8 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
     ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
     ops.extend(damage.due(state, *round).take(MAX_PER_SUBJECT).map(Op::Integrity));
+    ops.extend(
+        collections::due(state, view, reports, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection),
+    );
     ops
 }

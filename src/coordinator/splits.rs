@@ -25,12 +25,17 @@ pub(crate) fn is_dividing(state: &Metadata, shard: ShardId) -> bool {
 }
 
 /// Returns the nodes that have not reported that they can split their copies. A down node counts only before the first split,
-/// which could lock out its copies.
+/// which could lock out its copies. These nodes delay only the splits of `default`, since they hold no other collection.
 pub(crate) fn unable_nodes<'a>(state: &'a Metadata, view: &LeaderView) -> Vec<&'a NodeId> {
     let counted = state
         .nodes()
         .filter(|row| !row.is_down() || (!state.requires_splits() && state.copies_of(&row.id) > 0));
     counted.map(|row| &row.id).filter(|node| view.liveness.splits_of(node).is_none()).collect()
+}
+
+/// Whether the shard's splits wait for [`unable_nodes`].
+pub(crate) fn needs_all_nodes(state: &Metadata, shard: ShardId) -> bool {
+    state.collection_of(shard).is_default()
 }
 
 /// Returns a node of the shard that lacks the disk space for the halves, and a clause with the amounts.
@@ -46,8 +51,9 @@ pub(crate) fn node_without_space<'a>(view: &LeaderView, shard: &'a ShardRow) -> 
 /// Returns the leader's cancellations of each shard's splits, since a split of it last ended otherwise.
 pub(crate) fn failed_splits(state: &Metadata) -> BTreeMap<ShardId, Vec<&EventRow>> {
     let mut failed = BTreeMap::<_, Vec<_>>::new();
-    for event in state.events(Revision(0), usize::MAX).take_while(|_| state.requires_splits()) {
-        let Some(shard) = event.shard else { continue };
+    let may_have_split = state.requires_splits() || state.has_collections();
+    for event in state.events(Revision(0), usize::MAX).take_while(|_| may_have_split) {
+        let Some(shard) = event.shard.filter(|shard| state.shard(*shard).is_some()) else { continue };
         match event.kind.as_str() {
             "split_cancelled" if event.actor == "coordinator" => failed.entry(shard).or_default().push(event),
             "split_cancelled" | "split" => drop(failed.remove(&shard)),
@@ -108,6 +114,7 @@ fn waits_given<'a>(
             .copies()
             .find(|node| !is_ready(view, node, split))
             .map(|node| format!("{node} to build its halves"));
+        let unable = || needs_all_nodes(state, shard.id).then(unable).flatten();
         building.or_else(|| unable().map(|node| format!("{node} to report that it can split")))
     };
     let memory = || {
@@ -185,12 +192,18 @@ pub(crate) fn wanted_splits<'a>(
     view: &LeaderView,
     now: Now,
 ) -> Vec<(&'a ShardRow, String)> {
-    let policy = state.split_policy();
-    let hot = if policy.hot { placement::divisible_hot_shards(state, view, now) } else { Vec::new() };
+    let any_hot = state.any_split_policy(|policy| policy.hot);
+    let hot = if any_hot { placement::divisible_hot_shards(state, view, now) } else { Vec::new() };
     let wanted = state.shards().filter_map(|shard| {
+        let policy = state.split_policy_of(shard.id);
+        if !policy.is_automatic() || state.named_collection_of(shard.id).is_some_and(|row| row.is_dropped) {
+            return None;
+        }
         let held = view.held(shard.primary.as_ref()?, shard.id).filter(|held| held.vectors >= MIN_KEYS)?;
         let (rank, reason) = match policy.bytes.filter(|limit| held.size_bytes > *limit) {
-            _ if hot.contains(&shard.id) => (u64::MAX, "it has more load than any node's share".to_owned()),
+            _ if policy.hot && hot.contains(&shard.id) => {
+                (u64::MAX, "it has more load than any node's share".to_owned())
+            }
             Some(limit) => {
                 (held.size_bytes, format!("it has {} bytes, and split_bytes is {limit}", held.size_bytes))
             }
@@ -206,13 +219,10 @@ pub(crate) fn wanted_splits<'a>(
 
 /// Returns the commands that queue automatic splits. Queues only splits that can start now, so that none is outdated by then.
 pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: Now) -> Vec<SplitCommand> {
-    if state.paused()
-        || state.is_suspended()
-        || state.next_shard_id().is_none()
-        || !unable_nodes(state, view).is_empty()
-    {
+    if state.paused() || state.is_suspended() || state.next_shard_id().is_none() {
         return Vec::new();
     }
+    let are_all_able = unable_nodes(state, view).is_empty();
     let dividing = state.active_splits().filter(|(_, split)| split.phase == SplitPhase::Dividing);
     let mut busy: BTreeSet<&NodeId> =
         dividing.filter_map(|(id, _)| state.shard(id)).flat_map(ShardRow::copies).collect();
@@ -222,6 +232,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             && state.cuts_of(shard.id).len() < MAX_CUTS
             && now.wall_ms.max(state.log_time_ms()) >= state.next_automatic_split_ms(shard.id);
         let can_start = interruption(state, shard).is_none()
+            && (are_all_able || !needs_all_nodes(state, shard.id))
             && view.node_without_memory(state, shard).is_none()
             && shard.copies().all(|node| shard.in_sync.contains(node))
             && node_without_space(view, shard).is_none();

@@ -14,6 +14,7 @@
 //! improve one's wording, add a template to `src/text/stored/templates.rs`, which rewords it only for display.
 
 mod checkpoints;
+mod collections;
 mod commit;
 mod idempotency;
 mod integrity;
@@ -36,6 +37,7 @@ mod wall_clock;
 use ruvector_cluster_protocol::ids::Revision;
 
 use super::check::check_applied;
+use super::collections::CollectionCommand;
 use super::command::{Change, Command};
 use super::effects::Effects;
 use super::entry::{LogEntry, Op};
@@ -64,7 +66,8 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 7: the replication factor can change, and shards can split.
 /// - Version 8: the state has the settings `min_in_sync` and `memory_watermark`. Graceful stops,
 ///   verifications and damage are events. Tables have their own rows.
-pub const COMMAND_VERSION: u32 = 8;
+/// - Version 9: the state has named collections.
+pub const COMMAND_VERSION: u32 = 9;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_log_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
@@ -125,9 +128,11 @@ fn apply_unchecked(
         }
         (Layout::Separate, Layout::Separate) => {}
     }
-    // Rows get their revisions only at the commit. Later operations return no stored rows.
+    // Rows get their revisions only at the commit. Other operations return no stored rows.
     let result = match entry.op {
-        Op::Command(_) => result.map(|answer| as_stored(state, answer)),
+        Op::Command(_) | Op::Collection(CollectionCommand::Register { .. }) => {
+            result.map(|answer| as_stored(state, answer))
+        }
         _ => result,
     };
     let outcome = Outcome { revision: state.head.revision, result };
@@ -204,6 +209,7 @@ impl Tx<'_> {
             Op::Settings(command) => self.change_settings(command),
             Op::Split(command) => self.run_split(command),
             Op::Integrity(change) => self.change_integrity(change).map(done),
+            Op::Collection(command) => self.change_collections(command),
         }
     }
 
@@ -212,7 +218,7 @@ impl Tx<'_> {
         let done = |()| Answer::Done;
         match command {
             Command::Found { cluster_id, settings } => self.found(cluster_id, settings).map(done),
-            Command::Register(register) => self.register(register),
+            Command::Register(register) => self.register_without_support(register),
             Command::PatchNode { node, if_match, patch } => self.patch_node(node, *if_match, patch),
             Command::DeleteNode { node, if_match } => self.delete_node(node, *if_match).map(done),
             Command::SetIntent { node, if_match, wish } => self.set_intent(node, *if_match, *wish),

@@ -57,10 +57,18 @@
 //!
 //! Invariants of splits:
 //!
-//! 16. Each key has one shard: a shard's cuts form a path from a bootstrap shard to it, and both halves of each cut agree on that
+//! 16. Each key has one shard: a shard's cuts form a path from one of its collection's first shards to it, and both halves of each cut agree on that
 //!     path. Ids and epochs rise along it.
 //! 17. A shard's cuts only grow. A cut changes no copy and no in-sync set, and both halves have a higher epoch than the cut.
+//!
+//! Invariants of collections:
+//!
+//! 18. A name or alias belongs to one collection. A dropped collection has no aliases, and only a dropped one has a time for its
+//!     purge. `default` is never dropped, and its row has the cluster's settings.
+//! 19. Each shard belongs to one collection, which exists and has all its first shards. No purged id is a collection's.
+//! 20. A node that holds only named collections has no copy of `default`.
 
+mod collections;
 mod derived;
 mod shard;
 mod splits;
@@ -115,6 +123,8 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
         shard::check_retiring(state, row, &mut findings);
     }
     derived::check_derived(state, &mut findings);
+    collections::check_names(state, &mut findings);
+    collections::check_shards(state, &mut findings);
     findings.0
 }
 
@@ -145,6 +155,9 @@ pub(super) fn check_applied(
                 was.zip(now)
                     .into_iter()
                     .for_each(|(was, now)| step::check_node_step(was, now, &mut findings));
+            }
+            Modified::Collection(_) | Modified::CollectionRemoved(_) => {
+                collections::check_names(after, &mut findings)
             }
             Modified::Founded
             | Modified::NodeRemoved(_)

@@ -1,6 +1,6 @@
 //! The result of applying a log entry.
 
-use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, MigrationId, NodeId, Revision, ShardId};
 
 use super::outcome::Outcome;
 use super::rows::RowId;
@@ -35,4 +35,8 @@ pub enum Modified {
     Policy,
     /// An event was added.
     Event(Revision, u32),
+    /// A collection's row.
+    Collection(CollectionId),
+    /// A collection was purged, with its shards.
+    CollectionRemoved(CollectionId),
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::apply::COMMAND_VERSION;
 use super::checkpoints::RaiseCheckpoints;
+use super::collections::CollectionCommand;
 use super::command::{Change, Command, RequestKey};
 use super::integrity::IntegrityChange;
 use super::members::RecordMembers;
@@ -40,6 +41,8 @@ pub enum Op {
     Split(SplitCommand),
     /// Records damaged data, or starts or ends a verification.
     Integrity(IntegrityChange),
+    /// Changes collections, or records which data nodes support them.
+    Collection(CollectionCommand),
 }
 
 impl Op {

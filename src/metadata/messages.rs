@@ -6,8 +6,12 @@
 //!
 //! Command versions 1 to 7 store sentences instead. Those are frozen, and `text/stored.rs` rewords them.
 
+mod collections;
+
 use ruvector_cluster_protocol::ids::{NodeId, Revision, Thousandths};
 use serde::{Deserialize, Serialize};
+
+pub(super) use collections::{CollectionMessage, CollectionReason};
 
 use super::integrity::UnresolvedRows;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
@@ -25,6 +29,7 @@ pub(super) enum Message {
     RowsLost { rows: u64, ids: String },
     RowsDiffer { rows: u64, ids: String },
     RowsResolved { lost: u64, differing: u64 },
+    Collection(CollectionMessage),
 }
 
 impl Message {
@@ -53,6 +58,7 @@ impl Message {
             Self::RowsResolved { lost, differing } => {
                 ("rows_resolved", format!("rows left: {lost} lost, {differing} differing"))
             }
+            Self::Collection(message) => message.render(),
         }
     }
 }
@@ -65,6 +71,7 @@ pub(super) enum Reason {
     MinInSyncAboveFactor { min_in_sync: u32, factor: u32 },
     MemoryWatermarkOutOfRange { value: Thousandths },
     TooManyVerifications { limit: usize },
+    Collection(CollectionReason),
 }
 
 impl Reason {
@@ -88,6 +95,7 @@ impl Reason {
             Self::TooManyVerifications { limit } => {
                 (Conflict, format!("{limit} verifications are running, which is the limit"))
             }
+            Self::Collection(reason) => reason.render(),
         }
     }
 }

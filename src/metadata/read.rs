@@ -108,7 +108,7 @@ impl Metadata {
         self.head.revision
     }
 
-    /// Returns an upper bound for the last revision that can affect decisions. Changes of labels can't.
+    /// Returns an upper bound for the last revision that can affect decisions. Labels can't, unless a rule names any.
     pub fn decisive_revision(&self) -> Revision {
         self.decisive_revision
     }
@@ -178,12 +178,12 @@ impl Metadata {
         self.shards.get(&id).map(|entry| &*entry.row)
     }
 
-    /// Returns the number of shards, or 0 before bootstrap.
+    /// Returns the number of shards from bootstrap, or 0 before bootstrap.
     pub fn num_shards(&self) -> u32 {
         self.founded().map_or(0, |founded| founded.settings.num_shards)
     }
 
-    /// Returns the wanted number of copies per shard, or 0 before bootstrap.
+    /// Returns the wanted number of copies per shard of `default`, or 0 before bootstrap.
     pub fn replication_factor(&self) -> usize {
         self.replication_setting() as usize
     }
@@ -300,7 +300,7 @@ impl Metadata {
         let alive = shard.in_sync.iter().filter(|node| self.is_alive(node)).count();
         if alive == 0 || shard.lost {
             ShardStatus::Unavailable
-        } else if alive < self.replication_factor() {
+        } else if alive < self.replication_factor_of(shard.id) {
             ShardStatus::Degraded
         } else if shard.migration.is_some() {
             ShardStatus::Migrating
@@ -309,9 +309,16 @@ impl Metadata {
         }
     }
 
-    /// Returns the number of shards per status. Apply maintains the counts, so this takes constant time.
+    /// Returns the number of shards per status. Apply maintains the counts, so this takes constant time. The shards of
+    /// `default` don't count if all data nodes hold only named collections.
     pub fn shard_counts(&self) -> ShardCounts {
-        self.counts
+        let unused = if self.is_default_unused() { u64::from(self.num_shards()) } else { 0 };
+        let ShardCounts { total, unassigned, .. } = self.counts;
+        ShardCounts {
+            total: total.saturating_sub(unused),
+            unassigned: unassigned.saturating_sub(unused),
+            ..self.counts
+        }
     }
 
     /// Iterates in order over at most `limit` events after `since`.

@@ -14,15 +14,17 @@
 //!   until the data nodes have reported which copies they have (`apply/resume.rs`).
 //! - Active migrations are aborted, and splits in progress are dropped.
 //! - Pending deletions of copies are cancelled, because such a copy may now be the last one of its shard.
+//! - No dropped collection has a time for its purge, since it may have been undropped. No id counts as purged.
 //! - The outcomes cached under idempotency keys are dropped, because the restore may have undone the effects of the original
 //!   requests.
 
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, Revision};
-use ruvector_cluster_protocol::wire::{Lineage, Phase, ShardStatus};
+use ruvector_cluster_protocol::wire::{Lineage, Phase};
 
 use super::bounds::MAX_HISTORY;
+use super::collections::CollectionRow;
 use super::events::{EventRow, StoredEvent};
 use super::migration::MigrationRow;
 use super::node::NodeRow;
@@ -30,7 +32,7 @@ use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
 use super::shard::ShardRow;
 use super::splits::SplitRow;
-use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
+use super::state::{Founded, Head, Metadata, PolicyRow, Restored};
 use super::tables::Tables;
 
 /// An upper bound for how far a cluster's counters advance after its backup.
@@ -112,8 +114,7 @@ impl Metadata {
             state.nodes.insert(row.id.clone(), Arc::new(restored_node(row, raise)));
         }
         for row in self.shards() {
-            let row = Arc::new(restored_shard(row, raise));
-            state.shards.insert(row.id, ShardEntry { row, status: ShardStatus::Unavailable });
+            state.add_shard(self.collection_of(row.id), restored_shard(row, raise));
         }
         state.take_migrations(self, raise);
         state.take_events(self, founded, raise);
@@ -209,6 +210,14 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         // These name incarnations, which the restore raises.
         stores: backup.stores.emptied(),
         fenced: backup.fenced.emptied(),
+        capable: backup.capable.emptied(),
+        named_only: backup.named_only.clone(),
+        // Their revisions stay, since the data nodes' records are compared with them.
+        collections: backup
+            .collections
+            .map(|row| Arc::new(CollectionRow { purge_at_ms: None, ..CollectionRow::clone(row) })),
+        last_collection_shard: backup.last_collection_shard.clone(),
+        purged: backup.purged.emptied(),
     }
 }
 

@@ -8,6 +8,7 @@
 //! new variant to a new field: other programs construct the released variants, and a new field would break their code.
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
+use super::collections::{CollectionCommand, KNOWS_COLLECTIONS};
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
@@ -58,6 +59,18 @@ impl Op {
                 | IntegrityChange::Finish { id: _, result: _ }
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
+            Self::Collection(
+                CollectionCommand::Create(_)
+                | CollectionCommand::Update { collection: _, settings: _, placement: _, if_match: _ }
+                | CollectionCommand::SetAliases(_)
+                | CollectionCommand::Drop { collection: _, grace_ms: _, if_match: _ }
+                | CollectionCommand::Undrop { collection: _, name: _ }
+                | CollectionCommand::Purge { id: _, if_revision: _ }
+                | CollectionCommand::PurgeOrphan { id: _ }
+                | CollectionCommand::Restore(_)
+                | CollectionCommand::Register { register: _, named_only: _ }
+                | CollectionCommand::Enable { node: _, incarnation: _ },
+            ) => KNOWS_COLLECTIONS,
         }
     }
 }

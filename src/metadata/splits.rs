@@ -3,8 +3,10 @@
 //! A split is `queued`, then `dividing`, and ends with the *cut*: one command that makes two shards of one, with the same copies
 //! and a higher epoch. A cut is safe at any time. The phases only make it quick, by letting the data nodes prepare it.
 
-use ruvector_cluster_protocol::hashing::{Cut, Cuts, follow_cuts};
-use ruvector_cluster_protocol::ids::{Epoch, Revision, ShardId};
+use std::ops::Range;
+
+use ruvector_cluster_protocol::hashing::{Cut, Cuts, follow_cuts_in};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Revision, ShardId};
 use ruvector_cluster_protocol::wire::SplitPhase;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +15,7 @@ use super::Metadata;
 /// The first command version with splits.
 pub(crate) const KNOWS_SPLITS: u32 = 7;
 /// Each generation has this many shard ids, so that a restored cluster never reuses an id that its backup lacks.
-const IDS_PER_GENERATION: u64 = 1 << 20;
+pub(crate) const IDS_PER_GENERATION: u64 = 1 << 20;
 /// The default of `split_interval_ms`.
 const DEFAULT_INTERVAL_MS: u64 = 600_000;
 
@@ -105,6 +107,23 @@ pub(crate) struct SplitPolicy {
     pub(super) revision: Revision,
 }
 
+impl SplitPolicy {
+    /// Whether the leader splits any shard by itself.
+    pub(crate) fn is_automatic(self) -> bool {
+        self.hot || self.bytes.is_some()
+    }
+
+    /// Returns the policy after `change`.
+    pub(super) fn with(self, change: SplitPolicyChange) -> Self {
+        Self {
+            bytes: change.bytes.or(self.bytes).filter(|bytes| *bytes > 0),
+            hot: change.hot.unwrap_or(self.hot),
+            interval_ms: change.interval_ms.unwrap_or(self.interval_ms),
+            ..self
+        }
+    }
+}
+
 /// A change of the settings for automatic splits. `None` leaves a setting as it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -134,10 +153,19 @@ impl Metadata {
         self.splitting.iter().filter_map(|(shard, ())| Some((*shard, self.split_of(*shard)?)))
     }
 
-    /// Returns the shard of `key`, or `None` before bootstrap.
+    /// Returns the shard of `key` in the collection `default`, or `None` before bootstrap.
     pub fn shard_of_key(&self, key: &str) -> Option<ShardId> {
+        self.shard_of_key_in(CollectionId::DEFAULT, key)
+    }
+
+    /// Returns the shard of `key`, or `None` if there is no such collection.
+    pub(crate) fn shard_of_key_in(&self, collection: CollectionId, key: &str) -> Option<ShardId> {
+        let num_shards = match collection.is_default() {
+            true => self.founded()?.settings.num_shards,
+            false => self.tables.collections.get(&collection)?.num_shards,
+        };
         let split_off = |shard, depth: usize| Some(self.tables.splits.get(&shard)?.cuts.get(depth)?.into);
-        Some(follow_cuts(key, self.founded()?.settings.num_shards, split_off))
+        Some(follow_cuts_in(collection, key, num_shards, split_off))
     }
 
     /// Returns the shards that now have the keys which `shard` had after `cut_count` cuts.
@@ -150,14 +178,15 @@ impl Metadata {
             .collect()
     }
 
-    /// Whether a split was ever queued. From then on, the cluster rejects data nodes that can't split.
+    /// Whether a split of `default` was ever queued. From then on, the cluster rejects data nodes that can't split.
     pub(crate) fn requires_splits(&self) -> bool {
         self.tables.last_shard.row().is_some()
     }
 
     /// Returns a number above the ids of all shards and splits.
     pub(crate) fn shard_id_bound(&self) -> u32 {
-        self.tables.last_shard.row().map_or(self.num_shards(), |last| last.0.saturating_add(1))
+        let last = self.tables.last_shard.row().max(self.tables.last_collection_shard.row());
+        last.map_or(self.num_shards(), |last| last.0.saturating_add(1))
     }
 
     /// Whether an earlier generation may have given out `id`.
@@ -165,17 +194,27 @@ impl Metadata {
         self.founded().is_some_and(|founded| u64::from(id.0) / IDS_PER_GENERATION + 1 < founded.generation)
     }
 
-    /// Returns the id for the next split, unless this generation's ids are used up.
+    /// Returns the id for the next split or collection, unless this generation's ids are used up.
     pub(crate) fn next_shard_id(&self) -> Option<ShardId> {
-        let end = self.founded()?.generation.checked_mul(IDS_PER_GENERATION)?;
+        self.unused_shard_ids().next().map(ShardId)
+    }
+
+    /// Returns the ids that this generation has yet to give out.
+    pub(crate) fn unused_shard_ids(&self) -> Range<u32> {
+        let end = self
+            .founded()
+            .and_then(|founded| founded.generation.checked_mul(IDS_PER_GENERATION))
+            .unwrap_or(0);
         let next = u64::from(self.shard_id_bound()).max(end.saturating_sub(IDS_PER_GENERATION));
-        u32::try_from(next).ok().filter(|_| next < end).map(ShardId)
+        let clamp = |id: u64| u32::try_from(id).unwrap_or(u32::MAX);
+        clamp(next)..clamp(end)
     }
 
     /// Returns the log time before which the leader does not split `shard` by itself.
     pub(crate) fn next_automatic_split_ms(&self, shard: ShardId) -> u64 {
         let ended_ms = self.tables.splits.get(&shard).and_then(|row| row.ended_ms);
-        ended_ms.map_or(0, |ms| self.timeout_start_ms(ms).saturating_add(self.split_policy().interval_ms))
+        ended_ms
+            .map_or(0, |ms| self.timeout_start_ms(ms).saturating_add(self.split_policy_of(shard).interval_ms))
     }
 
     pub(crate) fn split_policy(&self) -> SplitPolicy {

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{
+    CollectionId, Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId,
+};
 use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +49,8 @@ pub struct Metadata {
     pub(super) active: CowMap<MigrationId, ()>,
     /// The shards with a split in progress.
     pub(super) splitting: CowMap<ShardId, ()>,
+    /// The shards of each named collection.
+    pub(super) named_shards: CowMap<(CollectionId, ShardId), ()>,
     pub(super) ended: CowMap<(Revision, MigrationId), ()>,
     pub(super) keys: CowMap<Arc<str>, Revision>,
     pub(super) holdings: CowMap<NodeId, Arc<Holdings>>,
@@ -111,6 +115,21 @@ pub(super) struct PolicyRow {
 pub(super) struct ShardEntry {
     pub(super) row: Arc<ShardRow>,
     pub(super) status: ShardStatus,
+    /// Derived from the shard's cuts and the collections' ids.
+    pub(super) collection: CollectionId,
+}
+
+impl Metadata {
+    /// Adds a shard, and counts it as unassigned.
+    pub(super) fn add_shard(&mut self, collection: CollectionId, row: ShardRow) {
+        if !collection.is_default() {
+            self.named_shards.insert((collection, row.id), ());
+        }
+        self.shards
+            .insert(row.id, ShardEntry { row: Arc::new(row), status: ShardStatus::Unassigned, collection });
+        self.counts.total += 1;
+        self.counts.unassigned += 1;
+    }
 }
 
 /// The cached outcome of a request with an Idempotency-Key, stored under its log index.

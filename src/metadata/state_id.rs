@@ -49,9 +49,14 @@ impl Metadata {
     }
 
     /// Whether this state lacks the cut by which a data node of this cluster has split off `shard`. A cut
-    /// from before a restore doesn't count, since the cluster may have resumed without it.
+    /// from before a restore doesn't count, since the cluster may have resumed without it. Neither does an
+    /// id that a purged collection may have had.
     pub(crate) fn has_lost_split(&self, shard: ShardId) -> bool {
-        self.shard(shard).is_none() && !self.is_id_of_earlier_generation(shard)
+        let may_be_purged = || {
+            self.tables.last_collection_shard.row().is_some_and(|last| shard <= *last)
+                && self.active_splits().all(|(_, split)| split.into != shard)
+        };
+        self.shard(shard).is_none() && !self.is_id_of_earlier_generation(shard) && !may_be_purged()
     }
 }
 

@@ -10,10 +10,11 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position, ShardId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::collections::CollectionRow;
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
 use super::members::MembersRow;
@@ -59,7 +60,7 @@ tables! {
     members: () => Arc<MembersRow> = "members";
     /// Damaged copies and verifications.
     integrity: () => Arc<IntegrityRow> = "integrity";
-    /// The highest shard id that a split has used.
+    /// The highest shard id that a split of `default` has used.
     last_shard: () => ShardId = "last_shard";
     /// The cuts and the split in progress, of each shard that has ever had a split.
     splits: ShardId => Arc<SplitRow> = "split";
@@ -69,6 +70,16 @@ tables! {
     stores: NodeId => (String, Incarnation) = "store";
     /// The incarnation of a node that has declared itself fenced by copies.
     fenced: NodeId => Incarnation = "fenced";
+    /// The named collections, and `default` once it has had an alias or placement rules.
+    collections: CollectionId => Arc<CollectionRow> = "collection";
+    /// The highest shard id that a named collection has used. `last_shard` would lock out nodes that can't split.
+    last_collection_shard: () => ShardId = "last_collection_shard";
+    /// The collections that were purged last, oldest first.
+    purged: () => Arc<Vec<CollectionId>> = "purged";
+    /// The incarnation of a node that supports collections.
+    capable: NodeId => Incarnation = "capable";
+    /// The nodes that hold no copies of `default`.
+    named_only: NodeId => () = "named_only";
 }
 
 impl Tables {
@@ -158,6 +169,16 @@ impl TableKey for ShardId {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self(u32::from_be_bytes(bytes.try_into().ok()?)))
+    }
+}
+
+impl TableKey for CollectionId {
+    fn encode(&self) -> Vec<u8> {
+        ShardId(self.0).encode()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        ShardId::decode(bytes).map(|id| Self(id.0))
     }
 }
 

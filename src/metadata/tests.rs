@@ -2,6 +2,7 @@
 
 mod batched_reports;
 mod bounds;
+mod collections;
 pub(super) mod frozen;
 mod golden;
 mod integrity;

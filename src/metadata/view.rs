@@ -6,12 +6,13 @@
 
 pub(super) mod assignments;
 pub(crate) mod awaited;
+pub(crate) mod collections;
 mod compat;
 mod map;
 mod noted;
 
 use chrono::DateTime;
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
 use ruvector_cluster_protocol::wire::{
     Event, Migration, Node, NodeStatus, Route, RouteNode, Shard, ShardStatus, Time,
@@ -189,10 +190,15 @@ pub fn event(row: &EventRow) -> Event {
     }
 }
 
-/// Returns the shard and nodes for a key, or `None` before bootstrap.
+/// Returns the shard and nodes for a key of `default`, or `None` before bootstrap.
 pub fn route(state: &Metadata, key: &str) -> Option<Route> {
+    route_in(state, CollectionId::DEFAULT, key)
+}
+
+/// Returns the shard and nodes for a key, or `None` if there is no such collection.
+pub(crate) fn route_in(state: &Metadata, collection: CollectionId, key: &str) -> Option<Route> {
     let founded = state.founded()?;
-    let row = state.shard(state.shard_of_key(key)?)?;
+    let row = state.shard(state.shard_of_key_in(collection, key)?)?;
     let at = |id: &NodeId| state.node(id).map(|node| RouteNode { id: id.clone(), addr: node.addr.clone() });
     Some(Route {
         key: key.to_owned(),

@@ -32,8 +32,11 @@ pub(crate) fn hold(
     let from = row.from.as_ref().filter(|_| row.kind == MigrationKind::Remove).filter(works)?;
     let staying = || shard.full_copies().filter(|node| *node != from).filter(works);
     // An operator may go below the replication factor, but not stop writes.
-    let needed =
-        if row.by_operator { metadata.min_in_sync() as usize } else { metadata.replication_factor() };
+    let needed = if row.by_operator {
+        metadata.min_in_sync_of(shard.id) as usize
+    } else {
+        metadata.replication_factor_of(shard.id)
+    };
     if staying().count() < needed {
         return Some(Hold::Needed);
     }

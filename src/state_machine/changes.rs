@@ -108,7 +108,12 @@ fn bytes_of(state: &Metadata, changed: &Modified) -> usize {
         Modified::Migration(id) => state
             .migration(*id)
             .map_or(0, |row| text_bytes(&row.reason) + row.error.as_deref().map_or(0, text_bytes)),
+        Modified::Collection(id) => state.collection(*id).map_or(0, |row| {
+            let texts = row.names().chain([&row.config]).map(|text| text_bytes(text));
+            texts.sum::<usize>() + text_bytes(&row.placement.to_string())
+        }),
         Modified::NodeRemoved(_)
+        | Modified::CollectionRemoved(_)
         | Modified::Policy
         | Modified::Founded
         | Modified::Assignments(_)

@@ -47,7 +47,7 @@
 mod cuts;
 mod ring;
 
-pub use cuts::{Cut, Cuts, MAX_CUTS, follow_cuts};
+pub use cuts::{Cut, Cuts, MAX_CUTS, follow_cuts, follow_cuts_in};
 pub use ring::Ring;
 
 use twox_hash::XxHash64;

@@ -177,11 +177,34 @@ fn kind_without_machine(ip: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// A shard id: an integer from 0 to `num_shards - 1`, or a higher one for a shard that was split off.
+/// A shard id: an integer from 0 to `num_shards - 1`, or a higher one for a shard that was split off or belongs to a named
+/// collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct ShardId(pub u32);
+
+/// A collection's id, which is the id of its first shard. A name that is used again gets a new id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(transparent)]
+pub struct CollectionId(pub u32);
+
+impl CollectionId {
+    /// The id of the collection `default`, which has the shards from bootstrap.
+    pub const DEFAULT: Self = Self(0);
+
+    /// Parses the form `@ID`, which can stand for a collection's name.
+    pub fn from_reference(text: &str) -> Option<Self> {
+        let digits = text.strip_prefix('@').filter(|id| id.bytes().all(|byte| byte.is_ascii_digit()))?;
+        digits.parse().ok().map(Self)
+    }
+
+    /// Whether this is the id of `default`.
+    pub fn is_default(self) -> bool {
+        self == Self::DEFAULT
+    }
+}
 
 /// A migration id, counted from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -238,7 +261,7 @@ macro_rules! display_number {
         }
     )*};
 }
-display_number!(ShardId, MigrationId, Epoch, Revision, Incarnation);
+display_number!(ShardId, CollectionId, MigrationId, Epoch, Revision, Incarnation);
 
 /// A number with at most three decimal places. It is stored as whole thousandths, since replicated state has no floats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -11,6 +11,7 @@
 //! Caveat: the map may be stale. That is harmless, since each request to a data node carries the shard's epoch, and a data node
 //! rejects a request with a stale epoch.
 
+mod collections;
 mod compact;
 mod compat;
 mod freshness;
@@ -18,6 +19,7 @@ mod node_table;
 mod routed;
 mod row;
 mod splits;
+mod table;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -28,8 +30,9 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::ids::{Revision, ShardId};
-use crate::wire::{FullShardMap, WatchEvent};
+use crate::wire::{CollectionEvent, FullShardMap, WatchEvent};
 
+pub use collections::CollectionView;
 pub use compact::{CompactMap, MapVersion};
 use freshness::FreshnessState;
 pub use freshness::{Freshness, Way};
@@ -122,22 +125,29 @@ impl MapCache {
 
     /// Applies `events` in order and advances the map to `revision`. They must be all changes up to that revision. Readers see
     /// only the final result. Returns false if there is no cached map, or if it already has that revision.
+    ///
+    /// A [`WatchEvent`] lacks the changes of collections. To keep those up to date, use [`watch`](crate::watch).
     pub fn apply_all(&self, events: &[WatchEvent], revision: Revision) -> bool {
-        self.apply_with_cuts(events, revision, &[])
+        self.apply_with(events, revision, &[], &[])
     }
 
-    /// Like [`MapCache::apply_all`], for events that add shards. `cuts` has the parent and the id of each, oldest first.
-    pub(crate) fn apply_with_cuts(
+    /// Like [`MapCache::apply_all`], with what a [`WatchEvent`] lacks. `cuts` has the parent and the id of each new shard of
+    /// `default`, oldest first.
+    pub(crate) fn apply_with(
         &self,
         events: &[WatchEvent],
         revision: Revision,
         cuts: &[(ShardId, ShardId)],
+        collections: &[CollectionEvent],
     ) -> bool {
         let _guard = self.update_lock();
         let Some(cached) = self.get().filter(|cached| cached.revision < revision) else { return false };
         let mut map = CompactMap::clone(&cached);
         drop(cached);
         cuts.iter().for_each(|(from, into)| map.add_cut(*from, *into));
+        let cached_revision = map.revision;
+        let newer = collections.iter().filter(|event| event.revision > cached_revision);
+        newer.for_each(|event| map.apply_to_collections(event));
         for event in events {
             if event.revision > map.revision {
                 map.apply(event);

@@ -48,6 +48,9 @@ pub(crate) struct Resumed {
     /// In a dry run before the resume: the number of full copies above the replication factor, which the resume drops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     surplus_copies: Option<u64>,
+    /// What the resume takes from the data nodes' records of collections: a sentence for each collection that differs from the backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    collections: Vec<String>,
 }
 
 /// Chooses each shard's primary from the data nodes' reports, and ends the suspension. Does nothing if the cluster is not
@@ -66,12 +69,14 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
         return ok(Resumed { not_serving, ..response(&state, state.revision(), &ResumePlan::default())? });
     }
     // If the cluster is not suspended, the command is a no-op that only records the idempotency key.
-    let (mut fence, mut plan) = (None, ResumePlan::default());
+    let (mut fence, mut plan, mut collections) = (None, ResumePlan::default(), Vec::new());
     if state.is_suspended() {
         let (leadership, survey) = survey(&app, &state, &options).await?;
+        collections = survey.collection_changes(state.revision());
         if options.dry_run {
             return ok(Resumed {
-                surplus_copies: Some(survey.count_surplus(&state)).filter(|count| *count > 0),
+                surplus_copies: Some(survey.count_surplus()).filter(|count| *count > 0),
+                collections,
                 refusals: survey.refusals,
                 ..response(&state, state.revision(), &survey.plan)?
             });
@@ -89,7 +94,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
         let key = if batch.last { key.take() } else { None };
         (revision, _) = app.propose_fenced(&write.caller, key, fence, Command::Resume(batch)).await?;
     }
-    ok(response(&app.published(), revision, &plan)?)
+    ok(Resumed { collections, ..response(&app.published(), revision, &plan)? })
 }
 
 /// Returns what a resume would do now, and the leadership under which that holds.
@@ -103,7 +108,9 @@ async fn survey(
     let refusals = restore::refusals(reports.into_iter().flatten().flat_map(|report| report.findings));
     let (leadership, leader_view) = app.coordinator.heard().ok_or_else(HttpError::no_leader)?;
     let (leader_view, returns) = (Arc::unwrap_or_clone(leader_view), recovery::returns(app, state));
-    Ok((leadership, Survey::new(state, leader_view, &returns, refusals, options)))
+    // After the view, so that these are at least as new.
+    let collections = app.coordinator.collection_reports();
+    Ok((leadership, Survey::new(state, (leader_view, &collections), &returns, refusals, options)))
 }
 
 fn count_not_serving(app: &App, state: &Metadata) -> Result<u64, HttpError> {
@@ -136,6 +143,7 @@ fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<R
         refusals: Vec::new(),
         not_serving: None,
         surplus_copies: None,
+        collections: Vec::new(),
         must_stop: nodes_to_stop(plan),
     })
 }

@@ -93,6 +93,7 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
 pub(crate) fn shard(state: &Metadata, row: &ShardRow, soft_fields: ShardSoft) -> ShardDetails {
     let mut shard = ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row));
     shard.must_stop = must_stop::for_shard(state, row);
+    shard.collection = Some(state.collection_of(row.id)).filter(|id| !id.is_default());
     let cuts = state.cuts_of(row.id);
     shard.from = cuts.parent_of(row.id);
     shard.into = cuts.iter().filter(|cut| cut.from == row.id).map(|cut| cut.into).collect();

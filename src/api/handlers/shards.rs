@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{ForcePrimaryRequest, RouteRequest, RouteResponse, ShardStatus};
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -13,7 +13,7 @@ use crate::admission::shards::unconfirmed_force;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{JsonBody, Write};
-use crate::api::handlers::rows;
+use crate::api::handlers::{collections, rows};
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Params, node_id, shard_id};
 use crate::api::response::{self, HandlerResult, Page};
@@ -33,12 +33,22 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let state = app.read(&params).await?;
     let leader_view = app.leader_view();
     let after = after.map(ShardId);
+    // `None` selects all collections.
+    let collection =
+        (params.given("collection") != Some("*")).then(|| collection_in(&state, &params)).transpose()?;
+    let is_selected = |id: &ShardId| {
+        let own = state.collection_of(*id);
+        collection.is_none_or(|wanted| wanted == own) && !(own.is_default() && state.is_default_unused())
+    };
     let ids: Box<dyn Iterator<Item = ShardId> + Send + '_> = match &node {
         Some(node) => Box::new(shards_of(&state, node)?),
         None if only_splitting => Box::new(state.active_splits().map(|(id, _)| id)),
-        None => Box::new(state.shards().map(|row| row.id)),
+        None => Box::new(state.shards_from(after.unwrap_or_default()).map(|row| row.id)),
     };
-    let rows = ids.filter(|id| after.is_none_or(|after| *id > after)).filter_map(|id| state.shard(id));
+    let rows = ids
+        .filter(|id| after.is_none_or(|after| *id > after))
+        .filter(is_selected)
+        .filter_map(|id| state.shard(id));
     let rows = rows.filter(|row| status.is_none_or(|status| state.shard_status(row) == status));
     let rows = rows.filter(|row| !only_splitting || state.split_of(row.id).is_some());
     let is_anywhere = params.given("zone").or(params.given("rack")).is_none();
@@ -49,6 +59,13 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
         None => rows::shard(&state, row, view::ShardSoft::default()),
     });
     page.list(state.revision(), "shards", shards, |last| last.shard.id.to_string())
+}
+
+/// Resolves the query parameter `collection`, which defaults to `default`.
+fn collection_in(state: &Metadata, params: &Params) -> Result<CollectionId, HttpError> {
+    params
+        .given("collection")
+        .map_or(Ok(CollectionId::DEFAULT), |name| Ok(collections::resolve(state, name)?.id))
 }
 
 fn shards_of<'s>(
@@ -90,7 +107,11 @@ pub(crate) async fn get(
 }
 
 pub(crate) fn no_shard(state: &Metadata, id: ShardId) -> HttpError {
-    let gaps = if state.requires_splits() { ", possibly with gaps" } else { "" };
+    let gaps = if state.requires_splits() || state.shard_id_bound() > state.num_shards() {
+        ", possibly with gaps"
+    } else {
+        ""
+    };
     HttpError::not_found(format!(
         "shard {id}: the cluster has {}, numbered from 0{gaps}",
         state.shard_counts().total
@@ -125,7 +146,7 @@ pub(crate) async fn force_primary(
 pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
     let key = params.text("key").ok_or_else(|| HttpError::malformed("query parameter `key` is missing"))?;
     let state = app.read(&params).await?;
-    let route = view::route(&state, key).ok_or_else(no_route)?;
+    let route = view::route_in(&state, collection_in(&state, &params)?, key).ok_or_else(no_route)?;
     response::ok(state.revision(), &route)
 }
 
@@ -150,7 +171,8 @@ pub(crate) async fn route_many(
         )));
     }
     let state = app.read(&params).await?;
-    let routes = keys.iter().map(|key| view::route(&state, key).ok_or_else(no_route));
+    let collection = collection_in(&state, &params)?;
+    let routes = keys.iter().map(|key| view::route_in(&state, collection, key).ok_or_else(no_route));
     let routes = routes.collect::<Result<_, _>>()?;
     response::ok(state.revision(), &RouteResponse { revision: state.revision(), routes })
 }

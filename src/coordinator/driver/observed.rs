@@ -1,10 +1,11 @@
-//! The coordinator's methods for what heartbeats say about stored data: checkpoints and damage. The routine
-//! lane commits both (`routine.rs`).
+//! The coordinator's methods for what heartbeats say about stored data: checkpoints, damage and collections. The
+//! routine lane commits them (`routine.rs`).
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{Checkpoints, VerifyRequest};
 
 use super::Coordinator;
+use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::storage_reports::{StorageReport, StorageReports, copies_to_verify};
 use crate::metadata::Metadata;
 
@@ -39,6 +40,13 @@ impl Coordinator {
         self.shared.observed().damage.observe(state, node, report);
         let own = state.running_verifications().filter(|row| copies_to_verify(state, row, node) > 0);
         own.map(|row| VerifyRequest::new(row.id.0, row.shard)).collect()
+    }
+
+    /// Returns what the data nodes' current incarnations report about collections. There is nothing on a follower.
+    pub(crate) fn collection_reports(&self) -> CollectionReports {
+        let mut observed = self.shared.observed();
+        observed.collections.retain_current(&self.shared.state());
+        observed.collections.clone()
     }
 
     /// Returns the data nodes' current reports. There are none on a follower.

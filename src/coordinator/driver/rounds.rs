@@ -29,7 +29,6 @@ use tracing::{debug, info, warn};
 
 use super::background::{BACKGROUND_AFTER, BACKGROUND_EVERY, Background, Planning, ViewUpdate};
 use super::{Leading, Planner, Shared, aside};
-use crate::coordinator::damage::DamageReports;
 use crate::coordinator::decide::{Lane, decide};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::integrity::IntegrityChange;
@@ -89,7 +88,7 @@ impl Driver {
                     _ = leadership.wait_for(|state| state.mine != Some(mine)) => {}
                 }
                 *self.shared.leading() = None;
-                self.shared.observed().damage = DamageReports::default();
+                self.shared.observed().forget_reports();
                 info!(term = mine.term, "this control node is no longer the leader");
             }
         }
@@ -184,7 +183,7 @@ impl Driver {
         }
         let mut leading = self.shared.leading();
         // A heartbeat of the previous term may have stored its report after that term ended.
-        self.shared.observed().damage = DamageReports::default();
+        self.shared.observed().forget_reports();
         leader_view.heard_of = self.shared.heard_of().clone();
         *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
     }

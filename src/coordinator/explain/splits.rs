@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::SplitPhase;
 
 use super::{Case, at};
 use crate::coordinator::splits::{
-    MIN_KEYS, describe_wait, failed_splits, unable_nodes, waits_for, wanted_splits,
+    MIN_KEYS, describe_wait, failed_splits, needs_all_nodes, unable_nodes, waits_for, wanted_splits,
 };
 use crate::metadata::ActiveSplit;
 use crate::text::{bytes, bytes_needed, some};
@@ -53,7 +53,7 @@ impl Case<'_> {
             });
         }
         let held = view.held(row.primary.as_ref()?, row.id)?;
-        let limit = metadata.split_policy().bytes.filter(|limit| held.size_bytes > *limit)?;
+        let limit = metadata.split_policy_of(row.id).bytes.filter(|limit| held.size_bytes > *limit)?;
         let obstacle = if view.has_heard_primary(metadata, row, 0) {
             format!("it has too few keys ({}) for an automatic split, which needs {MIN_KEYS}", held.vectors)
         } else {
@@ -78,7 +78,7 @@ impl Case<'_> {
             "the cluster is suspended".to_owned()
         } else if metadata.paused() {
             "automatic splits are paused until `rebalance resume`".to_owned()
-        } else if !unable.is_empty() {
+        } else if !unable.is_empty() && needs_all_nodes(metadata, row.id) {
             format!("these data nodes have not reported that they can split: {}", some(unable))
         } else if self.now_ms < due_ms {
             format!(

@@ -6,11 +6,12 @@
 //!
 //! - the shard's row;
 //! - the shard's migration, cuts and split;
+//! - the row of the shard's collection;
 //! - the address, incarnation and status of each node that has a copy of the shard.
 //!
 //! The cost of this step is proportional to the number of changes, not to the size of the state. If a node's status or
-//! incarnation changes, the cost is proportional to the number of copies on that node. Only a new replication factor visits
-//! every shard.
+//! incarnation changes, the cost is proportional to the number of copies on that node. A change of a collection visits all
+//! its shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,7 +62,7 @@ fn shown_of_node(row: &NodeRow) -> (&str, u64, bool) {
     (&row.addr, row.incarnation.0, row.is_down())
 }
 
-/// Returns whether the rows are equal except for revisions and labels. No decision depends on labels.
+/// Returns whether the rows are equal except for revisions and labels.
 fn equal_except_labels(a: &NodeRow, b: &NodeRow) -> bool {
     let NodeRow {
         id,
@@ -91,6 +92,7 @@ impl Tx<'_> {
     /// Finishes the command, and returns the rows to store and the changes. Checkpoints are stored but don't count as changes.
     pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
         self.drop_unchanged();
+        self.activate_collections();
         let touched = self.touched();
         let changed = self.founded
             || self.policy_changed
@@ -112,6 +114,11 @@ impl Tx<'_> {
         if self.founded {
             changes.push(Modified::Founded);
         }
+        // Before the shards, so that a watcher knows a new shard's collection.
+        changes.extend(self.collections.iter().map(|id| match self.state.tables.collections.contains(id) {
+            true => Modified::Collection(*id),
+            false => Modified::CollectionRemoved(*id),
+        }));
         self.stamp(&mut changes);
         self.count_statuses();
         for (node, shards) in touched {
@@ -144,7 +151,7 @@ impl Tx<'_> {
         self.before.migrations.retain(|id, before| state.migrations.get(id) != before.as_ref());
     }
 
-    /// Returns whether nothing changed but labels and `rows`. No decision depends on labels.
+    /// Returns whether nothing changed but `rows`, and labels on which no decision depends.
     fn only_labels(&self) -> bool {
         let Before { nodes, shards, retiring, migrations } = &self.before;
         let only_nodes = shards.is_empty() && retiring.is_empty() && migrations.is_empty();
@@ -155,7 +162,10 @@ impl Tx<'_> {
                 .zip(before.as_deref())
                 .is_some_and(|(now, before)| equal_except_labels(now, before))
         };
-        only_nodes && !settings && nodes.iter().all(same)
+        only_nodes
+            && !settings
+            && nodes.iter().all(same)
+            && (nodes.is_empty() || !self.state.has_placement_rules())
     }
 
     /// Returns the nodes whose assignments changed, each with the affected shards.
@@ -175,6 +185,11 @@ impl Tx<'_> {
         }
         for (shard, node) in self.before.retiring.keys() {
             touch(&mut touched, node, *shard);
+        }
+        self.removed_copies.iter().for_each(|(node, shard)| touch(&mut touched, node, *shard));
+        for row in self.collections.iter().flat_map(|id| self.state.shards_in(*id)) {
+            let holders = row.copies().chain(retiring_holders(self.state, row.id));
+            holders.for_each(|node| touch(&mut touched, node, row.id));
         }
         for (node, before) in &self.before.nodes {
             let now = self.state.node(node);
@@ -279,6 +294,7 @@ impl Tx<'_> {
         if self.changes_replication() {
             shards.extend(self.state.shards().map(|row| row.id));
         }
+        shards.extend(self.collections.iter().flat_map(|id| self.state.shards_in(*id)).map(|row| row.id));
         for id in shards {
             let Some(row) = self.state.shard(id) else { continue };
             let status = self.state.shard_status(row);

@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{
-    Intent, PatchNodeRequest, Phase, RebalancePolicy, Role, ShardCounts, ShardStatus,
-};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{Intent, PatchNodeRequest, Phase, RebalancePolicy, Role};
 
 use super::registration::{check_domain, check_labels};
 use super::tx::{About, Tx};
@@ -20,7 +18,7 @@ use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::metadata::settings::Settings;
 use crate::metadata::shard::ShardRow;
-use crate::metadata::state::{Founded, ShardEntry};
+use crate::metadata::state::Founded;
 
 /// Upper bound for the policy's limits on concurrent migrations, in total and per node.
 const MAX_AT_ONCE: u32 = 100_000;
@@ -400,10 +398,10 @@ impl crate::metadata::state::Metadata {
     /// Creates the shards of a newly bootstrapped cluster.
     pub(in crate::metadata) fn add_unassigned_shards(&mut self, founded: &Founded) {
         for id in (0..founded.settings.num_shards).map(ShardId) {
-            let row = Arc::new(ShardRow { revision: founded.revision, ..ShardRow::unassigned(id) });
-            self.shards.insert(id, ShardEntry { row, status: ShardStatus::Unassigned });
+            self.add_shard(
+                CollectionId::DEFAULT,
+                ShardRow { revision: founded.revision, ..ShardRow::unassigned(id) },
+            );
         }
-        let total = u64::from(founded.settings.num_shards);
-        self.counts = ShardCounts { total, unassigned: total, ..ShardCounts::default() };
     }
 }

@@ -21,13 +21,13 @@ use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
 /// Maximum length of a zone, a rack or a label key.
-const MAX_NAME_BYTES: usize = 64;
+pub(super) const MAX_NAME_BYTES: usize = 64;
 
 /// Maximum number of labels per node.
 const MAX_LABELS: usize = 64;
 
 /// Maximum length of a label value.
-const MAX_LABEL_BYTES: usize = 256;
+pub(super) const MAX_LABEL_BYTES: usize = 256;
 
 impl Tx<'_> {
     /// Registers a new data node, or a new incarnation of a known one.

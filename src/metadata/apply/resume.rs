@@ -148,7 +148,7 @@ impl Tx<'_> {
                         return Err(reject(RejectionCode::Invalid, format!("{node} is named twice")));
                     }
                 }
-                if replicas.len() >= self.state.replication_factor() {
+                if replicas.len() >= self.state.replication_factor_of(*shard) {
                     return Err(reject(RejectionCode::Invalid, "more copies than the replication factor"));
                 }
             }

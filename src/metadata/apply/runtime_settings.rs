@@ -1,14 +1,13 @@
 //! Applies an operator's change of the run-time settings, and gives a new cluster its defaults.
 
-use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
-use ruvector_cluster_protocol::wire::{Intent, MigrationKind, WithoutQuorum};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::{MigrationKind, WithoutQuorum};
 
 use super::tx::{About, Tx};
 use super::{check_match, reject};
 use crate::metadata::events::Edit;
 use crate::metadata::messages::{Message, Reason};
 use crate::metadata::migration::MigrationRow;
-use crate::metadata::node::NodeRow;
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::metadata::runtime_settings::{
     KNOWS_SETTINGS, LimitsRow, QuorumRow, ReplicationRow, RuntimeSettingsRow, SettingsCommand,
@@ -48,6 +47,7 @@ impl Tx<'_> {
                 }
                 self.set_split_policy(splits);
                 self.set_limits(limits);
+                self.mirror_default_settings();
             }
         }
         Ok(Answer::Policy { revision: self.state.settings_revision() })
@@ -81,7 +81,7 @@ impl Tx<'_> {
     /// Returns whether `shard` needs its copy on `node` to reach `min_in_sync`. The default of 1 keeps the
     /// rules of earlier command versions.
     pub(super) fn is_needed_for_writes(&self, shard: &ShardRow, node: &NodeId) -> bool {
-        let minimum = self.state.min_in_sync() as usize;
+        let minimum = self.state.min_in_sync_of(shard.id) as usize;
         let live = || shard.in_sync.iter().filter(|member| self.state.is_alive(member));
         minimum > 1 && live().any(|member| member == node) && live().count() <= minimum
     }
@@ -97,12 +97,8 @@ impl Tx<'_> {
             let settings = Settings { replication_factor: factor, ..founded.settings.clone() };
             settings.check().map_err(|why| reject(RejectionCode::Invalid, why))?;
         }
-        let keeps_copies = |node: &&NodeRow| {
-            !node.is_down()
-                && node.capacity.0 > 0
-                && matches!(node.intent, Intent::Schedulable | Intent::Maintenance)
-        };
-        let nodes = self.state.nodes().filter(keeps_copies).count();
+        let rules = self.state.collection(CollectionId::DEFAULT).map(|row| row.placement.clone());
+        let nodes = self.count_eligible(CollectionId::DEFAULT, &rules.unwrap_or_default());
         if is_higher && !self.state.is_suspended() && factor as usize > nodes {
             let detail = format!(
                 "replication_factor {factor} needs {factor} data nodes that are up, not draining or drained, and have a capacity \
@@ -131,10 +127,13 @@ impl Tx<'_> {
     /// leader may have planned it before the change, and queued it afterwards.
     pub(super) fn is_outdated_removal(&self, shard: &ShardRow, migration: &MigrationRow) -> bool {
         let may_be_older = |changed_at| !migration.by_operator || migration.revision < changed_at;
+        let named = self.state.named_collection_of(shard.id);
         migration.kind == MigrationKind::Remove
-            && self.state.replication_changed_at().is_some_and(may_be_older)
+            && named
+                .map_or_else(|| self.state.replication_changed_at(), |row| row.factor_revision)
+                .is_some_and(may_be_older)
             && shard.full_copies().any(|node| Some(node) == migration.from.as_ref())
-            && shard.full_copies().count() <= self.state.replication_factor()
+            && shard.full_copies().count() <= self.state.replication_factor_of(shard.id)
     }
 
     fn set_without_quorum(&mut self, value: WithoutQuorum) {

@@ -11,7 +11,9 @@ use ruvector_cluster_protocol::wire::Intent;
 
 use super::reject;
 use super::tx::{About, Tx};
+use crate::metadata::collections::Rules;
 use crate::metadata::events::Edit;
+use crate::metadata::messages::CollectionReason;
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
@@ -34,7 +36,7 @@ impl Tx<'_> {
             let detail = format!("a node of the founding shard {id} is alive");
             return Err(reject(RejectionCode::Conflict, detail));
         }
-        if replicas.len() >= self.state.replication_factor() {
+        if replicas.len() >= self.state.replication_factor_of(id) {
             return Err(reject(RejectionCode::Invalid, "more copies than the replication factor"));
         }
         let mut in_sync = vec![primary.clone()];
@@ -121,6 +123,13 @@ impl Tx<'_> {
             let detail = format!("{alive} is in sync and alive: nothing needs to be given up");
             return Err(reject(RejectionCode::Conflict, detail));
         }
+        // An operator may override a rule, but the node must be able to serve the shard.
+        let no_rules = Rules::default();
+        if let Some(exclusion) =
+            self.state.exclusion_under(self.state.collection_of(id), &no_rules, &self.node(node)?)
+        {
+            return Err(CollectionReason::Excluded { node: node.clone(), exclusion }.into());
+        }
         if let Some(migration) = self.migration_of(&shard) {
             self.abort(&mut shard, migration, "an operator forced a primary");
         }
@@ -163,7 +172,7 @@ impl Tx<'_> {
         }
         // While the shard lacks a copy, a stray one may be worth keeping. A small cluster can't have more
         // copies than nodes.
-        let wanted = self.state.replication_factor().min(self.state.num_nodes());
+        let wanted = self.state.replication_factor_of(id).min(self.state.num_nodes());
         let whole = shard.full_copies().all(|copy| shard.is_in_sync(copy)) && shard.in_sync.len() >= wanted;
         if shard.founding || shard.lost || !whole {
             let detail = format!("not all wanted copies of shard {id} are in sync");
@@ -188,6 +197,9 @@ impl Tx<'_> {
         }
         if node.capacity.0 == 0 {
             return invalid("has capacity 0");
+        }
+        if let Some(exclusion) = self.state.exclusion(self.state.collection_of(shard.id), node) {
+            return Err(CollectionReason::Excluded { node: id.clone(), exclusion }.into());
         }
         // The pending deletion could remove the new copy.
         if self.state.retiring_row(shard.id, id).is_some() {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::hashing::{Cut, MAX_CUTS};
-use ruvector_cluster_protocol::ids::{Epoch, ShardId};
-use ruvector_cluster_protocol::wire::{ShardStatus, SplitPhase};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, ShardId};
+use ruvector_cluster_protocol::wire::SplitPhase;
 
 use super::tx::{About, Tx, cut as truncated};
 use super::{MAX_BATCH, bounded, reject};
@@ -13,7 +13,6 @@ use crate::metadata::events::Edit;
 use crate::metadata::splits::{
     ActiveSplit, SplitCommand, SplitPolicy, SplitPolicyChange, SplitRow, SplitStep,
 };
-use crate::metadata::state::ShardEntry;
 use crate::metadata::{Answer, Rejection, ShardRow};
 
 impl Tx<'_> {
@@ -72,7 +71,7 @@ impl Tx<'_> {
             .next_shard_id()
             .ok_or_else(|| reject(Invalid, "the cluster has used all its shard ids"))?;
         // The id is used up even if the split is cancelled, since data nodes may have halves under it.
-        self.use_shard_id(into);
+        self.use_shard_id(self.state.collection_of(id), into);
         self.split_event("split_queued", id, reason);
         let reason = truncated(reason.to_owned());
         self.put_active(
@@ -139,7 +138,7 @@ impl Tx<'_> {
                 self.state.shard(cut.into).is_none() && self.state.is_id_of_earlier_generation(cut.into);
             let is_next = is_later && known.len() < MAX_CUTS && is_free;
             if let Some(shard) = self.shard(cut.from).ok().filter(|_| is_next) {
-                self.use_shard_id(cut.into);
+                self.use_shard_id(self.state.collection_of(cut.from), cut.into);
                 self.add_cut(shard, *cut, "the data nodes made this split after the backup");
             }
         }
@@ -149,10 +148,7 @@ impl Tx<'_> {
     /// Stores `shard` as the row of both halves.
     fn add_cut(&mut self, shard: ShardRow, cut: Cut, reason: &str) {
         let Cut { from, into, .. } = cut;
-        let new = ShardEntry { row: Arc::new(ShardRow::unassigned(into)), status: ShardStatus::Unassigned };
-        self.state.shards.insert(into, new);
-        self.state.counts.total += 1;
-        self.state.counts.unassigned += 1;
+        self.state.add_shard(self.state.collection_of(from), ShardRow::unassigned(into));
         if let Some(checkpoint) = self.state.tables.checkpoints.get(&from).copied() {
             self.set_checkpoint(into, checkpoint);
         }
@@ -167,9 +163,13 @@ impl Tx<'_> {
         self.split_event("split_off", into, &format!("created by the split of shard {from}"));
     }
 
-    fn use_shard_id(&mut self, id: ShardId) {
-        let last = self.state.tables.last_shard.row().map_or(id, |last| id.max(*last));
-        let id = self.state.tables.last_shard.put((), last);
+    /// Records that `collection` has used the shard ids up to `id`.
+    pub(super) fn use_shard_id(&mut self, collection: CollectionId, id: ShardId) {
+        let tables = &mut self.state.tables;
+        let counter =
+            if collection.is_default() { &mut tables.last_shard } else { &mut tables.last_collection_shard };
+        let last = counter.row().map_or(id, |last| id.max(*last));
+        let id = counter.put((), last);
         self.changed(id);
     }
 
@@ -196,12 +196,7 @@ impl Tx<'_> {
 
     pub(super) fn set_split_policy(&mut self, change: SplitPolicyChange) {
         let old = self.state.split_policy();
-        let new = SplitPolicy {
-            bytes: change.bytes.or(old.bytes).filter(|bytes| *bytes > 0),
-            hot: change.hot.unwrap_or(old.hot),
-            interval_ms: change.interval_ms.unwrap_or(old.interval_ms),
-            ..old
-        };
+        let new = old.with(change);
         if new != old {
             let new = SplitPolicy { revision: self.revision, ..new };
             self.edit_settings(|settings| settings.splits = Some(new));
@@ -210,9 +205,20 @@ impl Tx<'_> {
             self.with_changes(Edit::of("split_hot", Some(old.hot), Some(new.hot)));
             self.with_changes(Edit::of("split_interval_ms", Some(old.interval_ms), Some(new.interval_ms)));
         }
-        // A cut can't be undone, so correcting a mistyped setting also stops the splits that it started.
+        self.cancel_unwanted_splits(CollectionId::DEFAULT, old, new);
+    }
+
+    /// A cut can't be undone, so correcting a mistyped setting also stops the splits that it started.
+    pub(super) fn cancel_unwanted_splits(
+        &mut self,
+        collection: CollectionId,
+        old: SplitPolicy,
+        new: SplitPolicy,
+    ) {
         if new.bytes.unwrap_or(u64::MAX) > old.bytes.unwrap_or(u64::MAX) || (old.hot && !new.hot) {
-            let automatic = self.state.active_splits().filter(|(_, split)| split.is_automatic);
+            let own =
+                self.state.active_splits().filter(|(id, _)| self.state.collection_of(*id) == collection);
+            let automatic = own.filter(|(_, split)| split.is_automatic);
             for shard in automatic.filter_map(|(id, _)| self.shard(id).ok()).collect::<Vec<_>>() {
                 self.cancel_split(shard, "the settings for splits were changed");
             }

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{
+    CollectionId, Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId,
+};
 
 use super::reject;
 use crate::metadata::events::{Edit, EventRow, KEEPS_HISTORY, StoredEvent};
@@ -56,6 +58,10 @@ pub(super) struct Tx<'a> {
     pub(super) unversioned: BTreeSet<RowId>,
     /// The shards whose cuts or split have changed.
     pub(super) split: BTreeSet<ShardId>,
+    /// The collections whose rows were written or deleted.
+    pub(super) collections: BTreeSet<CollectionId>,
+    /// The copies whose shards were removed.
+    pub(super) removed_copies: Vec<(NodeId, ShardId)>,
 }
 
 /// What an event is about.
@@ -87,6 +93,8 @@ impl<'a> Tx<'a> {
             is_decisive: false,
             unversioned: BTreeSet::new(),
             split: BTreeSet::new(),
+            collections: BTreeSet::new(),
+            removed_copies: Vec::new(),
         }
     }
 
@@ -130,6 +138,7 @@ impl<'a> Tx<'a> {
         let before = self.state.nodes.remove(id);
         self.unversioned.extend(self.state.tables.stores.delete(id));
         self.unversioned.extend(self.state.tables.fenced.delete(id));
+        self.forget_support(id);
         self.before.nodes.entry(id.clone()).or_insert(before);
     }
 
@@ -200,7 +209,8 @@ impl<'a> Tx<'a> {
     }
 
     /// Adds an event to the event log.
-    pub(super) fn emit(&mut self, about: About<'_>, message: Message) {
+    pub(super) fn emit(&mut self, about: About<'_>, message: impl Into<Message>) {
+        let message = message.into();
         let (kind, detail) = message.render();
         self.push_event(kind, about, detail, Some(message));
     }

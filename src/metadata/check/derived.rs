@@ -29,8 +29,8 @@ pub(super) fn check_derived(state: &Metadata, findings: &mut Findings) {
 
 fn check_counts(state: &Metadata, findings: &mut Findings) {
     let split_off = state.tables.splits.iter().filter(|(id, row)| row.cuts.parent_of(**id).is_some()).count();
-    let mut counts =
-        ShardCounts { total: u64::from(state.num_shards()) + split_off as u64, ..ShardCounts::default() };
+    let first: u64 = state.collections().map(|row| u64::from(row.num_shards)).sum();
+    let mut counts = ShardCounts { total: first + split_off as u64, ..ShardCounts::default() };
     for (id, entry) in state.shards.iter() {
         let status = state.shard_status(&entry.row);
         findings.require(status == entry.status, 9, || {

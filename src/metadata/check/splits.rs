@@ -16,7 +16,10 @@ pub(super) fn check_cuts(state: &Metadata, row: &ShardRow, findings: &mut Findin
                 .all(|half| state.shard(*half).is_some() && state.cuts_of(*half).starts_with(&cuts[..=n]))
     });
     let rises = cuts.is_sorted_by(|a, b| a.into < b.into && a.epoch < b.epoch);
-    let holds = is_shared && rises && path[0].0 < state.num_shards() && id.0 < state.shard_id_bound();
+    let first = state
+        .named_collection_of(id)
+        .map_or(0..state.num_shards(), |row| row.id.0..row.id.0 + row.num_shards);
+    let holds = is_shared && rises && first.contains(&path[0].0) && id.0 < state.shard_id_bound();
     findings.require(holds, 16, || format!("shard {id} has the cuts {cuts:?}"));
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 use serde::de::DeserializeOwned;
 
@@ -167,16 +166,7 @@ impl Metadata {
         if let Some(founded) = self.founded.clone() {
             self.add_unassigned_shards(&founded);
         }
-        for row in pending.shards {
-            let id = row.id;
-            let orphan = || RowsError::Orphan { key: format!("s/{id}") };
-            if self.cuts_of(id).parent_of(id).is_some() {
-                self.counts.total += 1;
-                self.shards.insert(id, ShardEntry { row: Arc::new(row), status: ShardStatus::Unassigned });
-            } else {
-                self.shards.get_mut(&id).ok_or_else(orphan)?.row = Arc::new(row);
-            }
-        }
+        self.load_shards(pending.shards)?;
         let mut requests: BTreeMap<Revision, Vec<u8>> = BTreeMap::new();
         for ((index, _), part) in pending.remembered {
             requests.entry(index).or_default().extend(part);
@@ -192,6 +182,24 @@ impl Metadata {
         }
         self.decisive_revision = self.head.revision;
         self.derive();
+        Ok(())
+    }
+
+    /// Adds the stored shards to those from bootstrap.
+    fn load_shards(&mut self, mut rows: Vec<ShardRow>) -> Result<(), RowsError> {
+        for collection in self.named_collections().cloned().collect::<Vec<_>>() {
+            collection.first_shards().for_each(|id| self.add_shard(collection.id, ShardRow::unassigned(id)));
+        }
+        // A split-off shard has a higher id than its parent, whose collection it inherits.
+        rows.sort_unstable_by_key(|row| row.id);
+        for row in rows {
+            let id = row.id;
+            let orphan = || RowsError::Orphan { key: format!("s/{id}") };
+            match self.cuts_of(id).parent_of(id) {
+                Some(parent) => self.add_shard(self.collection_of(parent), row),
+                None => self.shards.get_mut(&id).ok_or_else(orphan)?.row = Arc::new(row),
+            }
+        }
         Ok(())
     }
 
@@ -214,13 +222,13 @@ impl Metadata {
         };
         let mut counts = ShardCounts { total: self.counts.total, ..ShardCounts::default() };
         let mut shards = self.shards.clone();
-        for (id, ShardEntry { row, .. }) in self.shards.iter() {
+        for (id, ShardEntry { row, collection, .. }) in self.shards.iter() {
             for node in row.copies() {
                 row.role_of(node).into_iter().for_each(|role| hold(node, row.id, role));
             }
             let status = self.shard_status(row);
             *counts_of(&mut counts, status) += 1;
-            shards.insert(*id, ShardEntry { row: Arc::clone(row), status });
+            shards.insert(*id, ShardEntry { row: Arc::clone(row), status, collection: *collection });
         }
         for row in self.retiring() {
             hold(&row.node, row.shard, Role::Retiring);

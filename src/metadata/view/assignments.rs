@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::{
 use ruvector_cluster_protocol::wire::{AssignedSplits, FullAssignments, SplitPhase};
 
 use super::super::{Metadata, MigrationRow, ShardRow};
+use super::collections;
 
 /// The history for a delta is no longer retained. The node must fetch its full assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +65,7 @@ pub(super) fn complete(state: &Metadata, assigned: AssignmentsResponse) -> FullA
     };
     let mut full = FullAssignments::from(assigned);
     full.splits = full.assigned.assignments.iter().filter_map(splits).collect();
+    full.collections = collections::assigned(state, full.assigned.assignments.iter().map(|one| one.shard));
     full.state_id = state.state_id();
     full.min_in_sync = Some(state.min_in_sync()).filter(|copies| *copies > 1);
     full

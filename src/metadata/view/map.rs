@@ -7,16 +7,18 @@
 use ruvector_cluster_protocol::hashing::{KEY_HASH, SHARD_HASH};
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
-use ruvector_cluster_protocol::wire::NodeStatus;
+use ruvector_cluster_protocol::wire::{CollectionRecord, NodeStatus};
 use serde::{Serialize, Serializer};
 
-use super::committed_status;
+use super::{collections, committed_status};
+use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Founded, Metadata, NodeRow, ShardRow};
 
 /// Returns a serializable view of the whole map, or `None` before bootstrap.
 pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
     let founded: &Founded = state.founded()?;
-    let split_off = state.shards.from(&ShardId(state.num_shards()));
+    let later = state.shards.from(&ShardId(state.num_shards()));
+    let split_off = later.filter(|(_, entry)| entry.collection.is_default()).map(|(_, entry)| &*entry.row);
     Some(Map {
         generation: founded.generation,
         revision: state.revision(),
@@ -27,13 +29,8 @@ pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
         replication_factor: state.replication_setting(),
         nodes: Nodes(state),
         shards: Shards(state),
-        split_off: split_off
-            .map(|(&id, entry)| SplitOff {
-                id,
-                from: state.cuts_of(id).parent_of(id),
-                shard: Shard::of(&entry.row),
-            })
-            .collect(),
+        split_off: split_off.map(|row| SplitOff::of(state, row)).collect(),
+        collections: state.stored_collections().map(|row| Collection::of(state, row)).collect(),
     })
 }
 
@@ -50,6 +47,28 @@ struct Map<'a> {
     shards: Shards<'a>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     split_off: Vec<SplitOff<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    collections: Vec<Collection<'a>>,
+}
+
+#[derive(Serialize)]
+struct Collection<'a> {
+    record: CollectionRecord,
+    shards: Vec<Shard<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    split_off: Vec<SplitOff<'a>>,
+}
+
+impl<'a> Collection<'a> {
+    fn of(state: &'a Metadata, row: &CollectionRow) -> Self {
+        // The shards of `default` are at the top level, where released clients expect them.
+        let mut rows = (!row.id.is_default()).then(|| state.shards_in(row.id)).into_iter().flatten();
+        Self {
+            record: collections::record(state, row),
+            shards: rows.by_ref().take(row.num_shards as usize).map(Shard::of).collect(),
+            split_off: rows.map(|row| SplitOff::of(state, row)).collect(),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -58,6 +77,12 @@ struct SplitOff<'a> {
     from: Option<ShardId>,
     #[serde(flatten)]
     shard: Shard<'a>,
+}
+
+impl<'a> SplitOff<'a> {
+    fn of(state: &Metadata, row: &'a ShardRow) -> Self {
+        Self { id: row.id, from: state.cuts_of(row.id).parent_of(row.id), shard: Shard::of(row) }
+    }
 }
 
 struct Nodes<'a>(&'a Metadata);

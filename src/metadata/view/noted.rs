@@ -6,15 +6,15 @@ use serde::{Serialize, Serializer};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::{ShardStatus, WatchChange};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
+use ruvector_cluster_protocol::wire::{CollectionChange, ShardStatus, WatchChange};
 
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
 use super::super::state::Holdings;
 use super::super::{Metadata, Modified};
-use super::{MigrationSoft, NodeSoft, ShardSoft, migration, node_holding, shard_in};
+use super::{MigrationSoft, NodeSoft, ShardSoft, collections, migration, node_holding, shard_in};
 
 /// The value of a row just after a change.
 #[derive(Debug)]
@@ -28,6 +28,8 @@ enum Kind {
     NodeRemoved(NodeId),
     Migration(Arc<MigrationRow>),
     Policy(Revision),
+    /// Released clients ignore these, while a `Shard` that their map lacks would make them load it again.
+    Collection(Box<CollectionChange>),
 }
 
 impl Noted {
@@ -36,7 +38,20 @@ impl Noted {
         let kind = match changed {
             Modified::Shard(id) => {
                 let entry = state.shards.get(id)?;
-                Kind::Shard(Arc::clone(&entry.row), entry.status, state.cuts_of(*id).parent_of(*id))
+                let (collection, from) = (entry.collection, state.cuts_of(*id).parent_of(*id));
+                if collection == CollectionId::DEFAULT {
+                    Kind::Shard(Arc::clone(&entry.row), entry.status, from)
+                } else {
+                    let shard = shard_in(&entry.row, entry.status, ShardSoft::default());
+                    Kind::Collection(Box::new(CollectionChange::CollectionShard { collection, shard, from }))
+                }
+            }
+            Modified::Collection(id) => {
+                let record = collections::record(state, state.tables.collections.get(id)?);
+                Kind::Collection(Box::new(CollectionChange::Collection(record)))
+            }
+            Modified::CollectionRemoved(id) => {
+                Kind::Collection(Box::new(CollectionChange::CollectionRemoved { id: *id }))
             }
             Modified::Node(id) => Kind::Node(state.nodes.get(id)?.clone(), state.holdings.get(id).cloned()),
             Modified::NodeRemoved(id) => Kind::NodeRemoved(id.clone()),
@@ -63,11 +78,12 @@ impl Noted {
             Kind::NodeRemoved(id) => WatchChange::NodeRemoved { id: id.clone() },
             Kind::Migration(row) => WatchChange::Migration(migration(row, MigrationSoft::default())),
             Kind::Policy(revision) => WatchChange::Policy { revision: *revision },
+            Kind::Collection(_) => WatchChange::Other,
         }
     }
 }
 
-/// Serializes [`Noted::told`], with the field `from` for a split-off shard.
+/// Serializes [`Noted::told`], with the field `from` for a split-off shard, and with the changes of collections.
 impl Serialize for Noted {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
@@ -76,9 +92,12 @@ impl Serialize for Noted {
             change: WatchChange,
             from: ShardId,
         }
-        if let Kind::Shard(_, _, Some(from)) = self.0 {
-            return SplitOff { change: self.told(), from }.serialize(serializer);
+        match &self.0 {
+            Kind::Shard(_, _, Some(from)) => {
+                SplitOff { change: self.told(), from: *from }.serialize(serializer)
+            }
+            Kind::Collection(change) => change.serialize(serializer),
+            _ => self.told().serialize(serializer),
         }
-        self.told().serialize(serializer)
     }
 }

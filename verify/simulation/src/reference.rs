@@ -69,6 +69,8 @@ impl Reference {
             | Modified::NodeRemoved(_)
             | Modified::Shard(_)
             | Modified::Migration(_)
+            | Modified::Collection(_)
+            | Modified::CollectionRemoved(_)
             | Modified::Policy => true,
             Modified::Founded | Modified::Assignments(_) | Modified::Event(..) => false,
         };

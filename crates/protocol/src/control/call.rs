@@ -162,7 +162,7 @@ fn fresh_key() -> String {
 }
 
 /// Percent-encodes all but unreserved characters (RFC 3986, section 2.3).
-fn encode_query(value: &str) -> String {
+pub(super) fn encode_query(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     for byte in value.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {

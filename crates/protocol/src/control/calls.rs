@@ -1,6 +1,7 @@
 //! Implements the methods of `ControlClient` for individual API routes. The methods cover the requests of data nodes, and the
 //! requests for the shard map.
 
+mod collections;
 mod compat;
 
 use std::time::Duration;
@@ -13,9 +14,9 @@ use super::{Answered, Call, ClusterName, ControlClient, ControlError};
 use crate::ids::{Epoch, ShardId};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
-    ClusterView, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration, FullShardMap,
-    PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails, SplitRequest,
-    WatchResponse,
+    ClusterView, CollectionEvent, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration,
+    FullShardMap, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails,
+    SplitRequest, WatchEvent, WatchResponse,
 };
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
@@ -199,10 +200,29 @@ impl ControlClient {
         wait_ms: u64,
         at: usize,
     ) -> Result<WatchResponse, ControlError> {
+        Ok(self.all_changes(from, wait_ms, at).await?.0)
+    }
+
+    /// Like [`ControlClient::changes`], with the changes of collections in the same events.
+    pub(crate) async fn all_changes(
+        &self,
+        from: Revision,
+        wait_ms: u64,
+        at: usize,
+    ) -> Result<(WatchResponse, Vec<CollectionEvent>), ControlError> {
+        #[derive(serde::Deserialize)]
+        struct Collections {
+            events: Vec<CollectionEvent>,
+        }
         let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
         let call = Call::get("/v1/watch").query("from", from).query("wait_ms", wait_ms);
         let call = call.at(at).within(timeout_ms, timeout_ms.saturating_add(self.inner.options.deadline_ms));
-        Ok(self.send(&call).await?.body)
+        let (raw, by) = self.send_raw(&call).await?;
+        let changes: WatchResponse = self.parse(&raw.body, by)?;
+        if !changes.events.iter().any(WatchEvent::has_other) {
+            return Ok((changes, Vec::new()));
+        }
+        Ok((changes, self.parse::<Collections>(&raw.body, by)?.events))
     }
 
     /// Returns the client's cluster id, requesting it from a control node if necessary. Returns `None` if that fails.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{hash_of_key, jump_hash};
-use crate::ids::{Epoch, ShardId};
+use crate::ids::{CollectionId, Epoch, ShardId};
 
 /// The maximum number of cuts that lead to one shard.
 pub const MAX_CUTS: usize = 32;
@@ -93,8 +93,19 @@ pub fn follow_cuts(
     num_shards: u32,
     split_off: impl Fn(ShardId, usize) -> Option<ShardId>,
 ) -> ShardId {
+    follow_cuts_in(CollectionId::DEFAULT, key, num_shards, split_off)
+}
+
+/// Like [`follow_cuts`], for a key of `collection`, which was created with `num_shards` shards.
+#[inline]
+pub fn follow_cuts_in(
+    collection: CollectionId,
+    key: &str,
+    num_shards: u32,
+    split_off: impl Fn(ShardId, usize) -> Option<ShardId>,
+) -> ShardId {
     let hash = hash_of_key(key);
-    let mut shard = ShardId(jump_hash(hash, num_shards));
+    let mut shard = ShardId(collection.0.saturating_add(jump_hash(hash, num_shards)));
     for depth in 0..MAX_CUTS {
         let Some(into) = split_off(shard, depth) else { break };
         if bit(hash, depth) {

@@ -8,14 +8,14 @@
 
 use std::sync::Arc;
 
+use super::collections::{CollectionView, Collections};
 use super::node_table::NodeTable;
-use super::row::{CopyEntry, Head, MAX_COPIES, Rows};
-use super::splits::Splits;
+use super::table::ShardTable;
 use super::view::{NodeView, ShardView};
 use crate::hashing;
-use crate::ids::{Epoch, NodeId, Revision, ShardId};
-use crate::wire::{FullShardMap, SplitOffShard};
-use crate::wire::{MapNode, MapShard, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
+use crate::ids::{CollectionId, NodeId, Revision, ShardId};
+use crate::wire::{CollectionEvent, CollectionState, DEFAULT_COLLECTION, FullShardMap};
+use crate::wire::{MapNode, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
 
 /// The map is rebuilt when the empty slots in its node table outnumber the registered nodes by more than this.
 const MAX_EMPTY_SLOTS: usize = 1_024;
@@ -30,6 +30,8 @@ pub struct MapVersion {
 }
 
 /// The content of a [`FullShardMap`], in about 32 bytes per shard. Clones share nearly all memory.
+///
+/// Its fields, and the methods that take no shard or collection, describe the collection `default`.
 #[derive(Clone, Debug)]
 pub struct CompactMap {
     /// The cluster's generation, which increases with each restore.
@@ -42,10 +44,8 @@ pub struct CompactMap {
     pub replication_factor: u32,
     named: Arc<Named>,
     node_table: NodeTable,
-    rows: Rows,
-    /// The number of rows of shards from bootstrap. The rows of split-off shards follow them.
-    row_count: usize,
-    splits: Arc<Splits>,
+    default: ShardTable,
+    collections: Arc<Collections>,
     is_loaded: bool,
 }
 
@@ -67,39 +67,32 @@ impl CompactMap {
             replication_factor: 0,
             named: Arc::default(),
             node_table: NodeTable::default(),
-            rows: Rows::new(0),
-            row_count: 0,
-            splits: Arc::default(),
+            default: ShardTable::unassigned(CollectionId::DEFAULT, 0),
+            collections: Arc::default(),
             is_loaded: false,
         }
     }
 
     /// Converts a map from its wire form.
-    pub fn from_full(FullShardMap { map, split_off }: FullShardMap) -> Self {
+    pub fn from_full(FullShardMap { map, split_off, collections }: FullShardMap) -> Self {
         let named = Named { cluster_id: map.cluster_id, key_hash: map.key_hash, shard_hash: map.shard_hash };
-        let mut compact = Self {
+        let mut node_table = NodeTable::new(map.nodes);
+        Self {
             generation: map.generation,
             revision: map.revision,
             num_shards: map.num_shards,
             replication_factor: map.replication_factor,
             named: Arc::new(named),
-            node_table: NodeTable::new(map.nodes),
-            rows: Rows::new(map.shards.len() + split_off.len()),
-            row_count: map.shards.len(),
-            splits: Arc::default(),
+            default: ShardTable::from_wire(CollectionId::DEFAULT, (&map.shards, &split_off), &mut node_table),
+            collections: Arc::new(Collections::from_wire(collections, &mut node_table)),
+            node_table,
             is_loaded: true,
-        };
-        for (shard, row) in split_off.iter().zip(map.shards.len()..) {
-            Arc::make_mut(&mut compact.splits).add(shard.from, shard.id, row);
         }
-        for (shard, at) in map.shards.iter().chain(split_off.iter().map(|off| &off.shard)).zip(0..) {
-            compact.set_row(at, shard.epoch, shard.primary.as_ref(), &shard.replicas, &shard.in_sync);
-        }
-        compact
     }
 
     /// Converts the map to its wire form, with in-sync sets sorted by node id.
     pub fn to_full(&self) -> FullShardMap {
+        let (shards, split_off) = self.default.to_wire(&self.node_table);
         let map = ShardMap {
             generation: self.generation,
             revision: self.revision,
@@ -109,12 +102,9 @@ impl CompactMap {
             num_shards: self.num_shards,
             replication_factor: self.replication_factor,
             nodes: self.nodes().filter_map(|node| Some((node.id.clone(), node.to_map_node()?))).collect(),
-            shards: self.shards().take(self.row_count).map(map_shard).collect(),
+            shards,
         };
-        let split_off = self.splits.split_off.iter().filter_map(|(&id, &(_, from))| {
-            Some(SplitOffShard { id, from, shard: map_shard(self.shard(id)?) })
-        });
-        FullShardMap { map, split_off: split_off.collect() }
+        FullShardMap { map, split_off, collections: self.collections.to_wire(&self.node_table) }
     }
 
     /// Returns the map's generation and revision.
@@ -130,46 +120,81 @@ impl CompactMap {
     /// Returns the shard of `key`.
     #[inline]
     pub fn shard_of_key(&self, key: &str) -> ShardId {
-        hashing::follow_cuts(key, self.num_shards, |shard, depth| self.splits.path(shard).get(depth).copied())
+        self.default.shard_of_key(key, self.num_shards)
     }
 
     /// Returns the current number of shards.
     pub fn shard_count(&self) -> usize {
-        self.row_count + self.splits.split_off.len()
+        self.default.len()
     }
 
     /// Returns the number of cuts that lead to `shard`.
     pub fn cut_count(&self, shard: ShardId) -> usize {
-        self.splits.path(shard).len()
+        self.table_of(shard).splits.path(shard).len()
     }
 
     /// Returns the shards that now have the keys which `shard` had after `cut_count` cuts.
     pub fn parts_of(&self, shard: ShardId, cut_count: usize) -> Vec<ShardId> {
-        let later = self.splits.path(shard).iter().zip(1..=hashing::MAX_CUTS).skip(cut_count);
+        let path = self.table_of(shard).splits.path(shard);
+        let later = path.iter().zip(1..=hashing::MAX_CUTS).skip(cut_count);
         [shard]
             .into_iter()
             .chain(later.flat_map(|(into, cut_count)| self.parts_of(*into, cut_count)))
             .collect()
     }
 
+    /// Returns the table that has `shard`, or that of `default` if none has it.
     #[inline]
-    fn row_of(&self, shard: ShardId) -> Option<usize> {
-        let split_off = || self.splits.split_off.get(&shard).map(|(row, _)| *row);
-        Some(shard.0 as usize).filter(|row| *row < self.row_count).or_else(split_off)
+    fn table_of(&self, shard: ShardId) -> &ShardTable {
+        let named = || self.collections.of_shard(shard).map(|entry| &entry.shards);
+        if self.default.has(shard) { &self.default } else { named().unwrap_or(&self.default) }
+    }
+
+    /// Looks up a collection by its name, an alias or `@ID`. A dropped collection has none of these.
+    pub fn collection(&self, name: &str) -> Option<CollectionView<'_>> {
+        let id = match name {
+            DEFAULT_COLLECTION => CollectionId::DEFAULT,
+            _ => {
+                self.collections.by_name.get(name).copied().or_else(|| CollectionId::from_reference(name))?
+            }
+        };
+        let collection = self.collection_by_id(id)?;
+        collection.record.is_none_or(|record| record.state != CollectionState::Dropped).then_some(collection)
+    }
+
+    /// Looks up a collection, even a dropped one.
+    pub fn collection_by_id(&self, id: CollectionId) -> Option<CollectionView<'_>> {
+        let entry = self.collections.by_id.get(&id);
+        let (table, num_shards) = match entry {
+            _ if id.is_default() => (&self.default, self.num_shards),
+            Some(entry) => (&entry.shards, entry.record.num_shards),
+            None => return None,
+        };
+        let record = entry.map(|entry| &*entry.record);
+        Some(CollectionView { id, record, num_shards, table, nodes: &self.node_table })
+    }
+
+    /// Iterates over all collections in order of id, including `default` and the dropped ones.
+    pub fn collections(&self) -> impl Iterator<Item = CollectionView<'_>> {
+        let named = self.collections.by_id.keys().copied().filter(|id| !id.is_default());
+        [CollectionId::DEFAULT].into_iter().chain(named).filter_map(|id| self.collection_by_id(id))
+    }
+
+    /// Returns the collection of a shard.
+    pub fn collection_of(&self, shard: ShardId) -> Option<CollectionId> {
+        let named = || self.collections.of_shard(shard).map(|entry| entry.record.id);
+        self.default.has(shard).then_some(CollectionId::DEFAULT).or_else(named)
     }
 
     /// Adds a split-off shard with an empty row, unless the map has it.
     pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId) {
-        if self.row_of(into).is_none() {
-            let row = self.shard_count();
-            self.rows.push();
-            Arc::make_mut(&mut self.splits).add(from, into, row);
-        }
+        self.default.add_cut(from, into);
     }
 
     /// Whether this map omits split-off shards of an earlier one. Only a restore can undo a cut.
     pub(super) fn lacks_cuts_of(&self, earlier: &Self) -> bool {
-        self.generation == earlier.generation && self.splits.split_off.len() < earlier.splits.split_off.len()
+        let count = |map: &Self| map.default.splits.split_off.len();
+        self.generation == earlier.generation && count(self) < count(earlier)
     }
 
     /// Whether the event changes a shard that the map lacks.
@@ -177,20 +202,19 @@ impl CompactMap {
         event
             .changes
             .iter()
-            .any(|change| matches!(change, WatchChange::Shard(shard) if self.row_of(shard.id).is_none()))
+            .any(|change| matches!(change, WatchChange::Shard(shard) if !self.default.has(shard.id)))
     }
 
-    /// Looks up a shard.
+    /// Looks up a shard of any collection.
     #[inline]
     pub fn shard(&self, shard: ShardId) -> Option<ShardView<'_>> {
-        let (head, copies) = self.rows.get(self.row_of(shard)?)?;
-        Some(ShardView::new(&self.node_table, shard, head, copies))
+        let named = || self.collections.of_shard(shard)?.shards.shard(&self.node_table, shard);
+        self.default.shard(&self.node_table, shard).or_else(named)
     }
 
     /// Iterates over all shards in order of id.
     pub fn shards(&self) -> impl Iterator<Item = ShardView<'_>> {
-        let ids = (0..).map(ShardId).take(self.row_count).chain(self.splits.split_off.keys().copied());
-        ids.filter_map(|shard| self.shard(shard))
+        self.default.shards(&self.node_table)
     }
 
     /// Looks up a registered data node.
@@ -211,7 +235,8 @@ impl CompactMap {
 
     /// Returns the map's size in bytes, excluding allocator overhead.
     pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.rows.bytes() + self.node_table.bytes() + self.splits.bytes()
+        let named: usize = self.collections.by_id.values().map(|entry| entry.shards.bytes()).sum();
+        size_of::<Self>() + self.default.bytes() + named + self.node_table.bytes()
     }
 
     /// Whether the map came from a control node, rather than being the empty placeholder.
@@ -223,10 +248,7 @@ impl CompactMap {
     pub(super) fn apply(&mut self, event: &WatchEvent) {
         for change in &event.changes {
             match change {
-                WatchChange::Shard(shard) => {
-                    let Some(row) = self.row_of(shard.id) else { continue };
-                    self.set_row(row, shard.epoch, shard.primary.as_ref(), &shard.replicas, &shard.in_sync);
-                }
+                WatchChange::Shard(shard) => self.default.set(&mut self.node_table, shard),
                 WatchChange::Node(node) => self.node_table.set(&node.id, Some(map_node(node))),
                 WatchChange::NodeRemoved { id } => self.node_table.set(id, None),
                 WatchChange::Migration(_) | WatchChange::Policy { .. } | WatchChange::Other => {}
@@ -238,43 +260,15 @@ impl CompactMap {
         }
     }
 
-    fn set_row(
-        &mut self,
-        shard: usize,
-        epoch: Epoch,
-        primary: Option<&NodeId>,
-        replicas: &[NodeId],
-        in_sync: &[NodeId],
-    ) {
-        let full: Vec<&NodeId> = primary.into_iter().chain(replicas).take(MAX_COPIES).collect();
-        let others = in_sync.iter().filter(|id| !full.contains(id)).take(MAX_COPIES - full.len());
-        let mut copies = Vec::with_capacity(full.len());
-        for id in full.iter().copied().chain(others) {
-            copies.push(CopyEntry::new(self.node_table.intern(id), in_sync.contains(id)));
-        }
-        // Neither is above MAX_COPIES.
-        let count = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
-        let (full, has_primary) = (count(full.len()), primary.is_some());
-        let head = Head { epoch, copies: count(copies.len()), full, has_primary };
-        self.rows.set(shard, head, &copies);
+    /// Applies the changes of collections in an event. It leaves the map's revision to [`CompactMap::apply`].
+    pub(super) fn apply_to_collections(&mut self, event: &CollectionEvent) {
+        Arc::make_mut(&mut self.collections).apply(&event.changes, &mut self.node_table);
     }
 
     /// Counts the chunks of rows that are not shared with `other`.
     #[cfg(test)]
     pub(super) fn unshared(&self, other: &Self) -> usize {
-        self.rows.unshared(&other.rows)
-    }
-}
-
-fn map_shard(shard: ShardView<'_>) -> MapShard {
-    let id = |node: NodeView<'_>| node.id.clone();
-    let mut in_sync: Vec<NodeId> = shard.in_sync().map(id).collect();
-    in_sync.sort_unstable();
-    MapShard {
-        epoch: shard.epoch,
-        primary: shard.primary().map(id),
-        replicas: shard.replicas().map(id).collect(),
-        in_sync,
+        self.default.rows.unshared(&other.default.rows)
     }
 }
 

@@ -362,7 +362,7 @@ fn split_off_shards_are_routed_to_and_survive_the_wire_form() {
 fn only_a_later_generation_drops_split_off_shards() {
     let cache = MapCache::new();
     cache.install_full(map(1, 10).into());
-    cache.apply_with_cuts(&[], Revision(11), &[(ShardId(1), ShardId(7))]);
+    cache.apply_with(&[], Revision(11), &[(ShardId(1), ShardId(7))], &[]);
     assert!(!cache.install_full(map(1, 12).into()));
     assert!(cache.install_full(map(2, 12).into()));
 }
@@ -372,7 +372,7 @@ fn only_a_later_generation_drops_split_off_shards() {
 fn released_methods_handle_the_shards_from_bootstrap() {
     let cache = MapCache::new();
     assert!(cache.install(map(1, 10)));
-    cache.apply_with_cuts(&[], Revision(11), &[(ShardId(1), ShardId(7))]);
+    cache.apply_with(&[], Revision(11), &[(ShardId(1), ShardId(7))], &[]);
     assert_eq!(cache.get().unwrap().to_wire(), map(1, 11));
     assert_eq!(CompactMap::from_wire(map(1, 10)).to_full(), map(1, 10).into());
 }

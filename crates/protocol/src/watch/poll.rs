@@ -53,13 +53,13 @@ impl Reader {
         };
         let at = self.control.preferred().wrapping_add(turn);
         let lacks_shard = |event: &WatchEvent| self.cache.load().is_some_and(|map| map.lacks_shard_of(event));
-        match self.control.changes(held.revision, wait_ms, at).await {
+        match self.control.all_changes(held.revision, wait_ms, at).await {
             // A shard was split off. The parsed events don't name its parent.
-            Ok(changes) if changes.events.iter().any(lacks_shard) => {
+            Ok((changes, _)) if changes.events.iter().any(lacks_shard) => {
                 self.read_map().await.map(|()| Found::Changes)
             }
-            Ok(changes) => {
-                self.cache.apply_all(&changes.events, changes.revision);
+            Ok((changes, collections)) => {
+                self.cache.apply_with(&changes.events, changes.revision, &[], &collections);
                 if self.cache.version().is_some_and(|held| held.revision <= changes.revision) {
                     self.cache.note_current(Way::LongPoll);
                 }

@@ -87,7 +87,8 @@ fn take_event(event: &Event, cache: &MapCache) -> Result<(), serde_json::Error> 
             let parsed = serde_json::from_str::<WatchEvent>(&event.data)?;
             let adds_shards = cache.load().is_some_and(|map| map.lacks_shard_of(&parsed));
             let cuts = if adds_shards { cuts_in(&serde_json::from_str(&event.data)?) } else { Vec::new() };
-            cache.apply_with_cuts(std::slice::from_ref(&parsed), parsed.revision, &cuts);
+            let collections = parsed.has_other().then(|| serde_json::from_str(&event.data)).transpose()?;
+            cache.apply_with(std::slice::from_ref(&parsed), parsed.revision, &cuts, collections.as_slice());
             parsed.revision
         }
         "snapshot" => {

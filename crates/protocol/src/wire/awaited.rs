@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Migration, Shard};
-use crate::ids::{Epoch, NodeId, ShardId};
+use crate::ids::{CollectionId, Epoch, NodeId, ShardId};
 
 /// A message that a data node must send before a shard or a migration can make progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +57,9 @@ pub struct ShardDetails {
     /// The fields that watch events also include.
     #[serde(flatten)]
     pub shard: Shard,
+    /// The shard's collection. Absent for `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<CollectionId>,
     /// The reports that the shard is waiting for, including those of its migration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<AwaitedReport>,
@@ -90,6 +93,7 @@ impl ShardDetails {
     pub fn new(shard: Shard, waiting_for: Vec<AwaitedReport>) -> Self {
         Self {
             shard,
+            collection: None,
             waiting_for,
             must_stop: Vec::new(),
             candidates: Vec::new(),

@@ -76,6 +76,7 @@ impl From<Heartbeat> for FullHeartbeat {
             heartbeat;
         Self {
             splits: None,
+            collections: None,
             integrity: None,
             memory: None,
             enforces_min_in_sync: false,

@@ -102,7 +102,7 @@ pub struct PatchSettingsRequest {
 }
 
 /// Distinguishes null from an absent field.
-fn present<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Option<Option<u64>>, D::Error> {
+pub(super) fn present<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(value).map(Some)
 }
 

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AssignmentsResponse, MapShard, RegisterRequest, ShardMap, Time};
+use super::{
+    AssignedCollection, AssignmentsResponse, MapCollection, MapShard, RegisterRequest, ShardMap, Time,
+};
 use crate::hashing::Cuts;
 use crate::ids::{Epoch, NodeId, ShardId};
 
@@ -66,11 +68,14 @@ pub struct FullShardMap {
     /// The shards that were split off, sorted by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub split_off: Vec<SplitOffShard>,
+    /// The named collections, sorted by id. It also has `default`, once that has had an alias or placement rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub collections: Vec<MapCollection>,
 }
 
 impl From<ShardMap> for FullShardMap {
     fn from(map: ShardMap) -> Self {
-        Self { map, split_off: Vec::new() }
+        Self { map, split_off: Vec::new(), collections: Vec::new() }
     }
 }
 
@@ -84,11 +89,12 @@ impl FullShardMap {
         struct Rest {
             #[serde(default)]
             split_off: Vec<SplitOffShard>,
+            #[serde(default)]
+            collections: Vec<MapCollection>,
         }
-        Ok(Self {
-            map: serde_json::from_slice(json)?,
-            split_off: serde_json::from_slice::<Rest>(json)?.split_off,
-        })
+        let map = serde_json::from_slice(json)?;
+        let Rest { split_off, collections } = serde_json::from_slice(json)?;
+        Ok(Self { map, split_off, collections })
     }
 }
 
@@ -117,6 +123,12 @@ pub struct FullRegistration {
     /// Whether the node can split its copies. From its first split on, a cluster rejects nodes that can't.
     #[serde(default)]
     pub splits: bool,
+    /// Whether the node can hold the copies of named collections, and fences their names. It requires `splits`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub collections: bool,
+    /// Whether the node holds no copies of `default`. It requires `collections`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub named_only: bool,
     /// What the node has received from the control nodes. If they lack any of it, they were rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<SeenState>,
@@ -124,7 +136,7 @@ pub struct FullRegistration {
 
 impl From<RegisterRequest> for FullRegistration {
     fn from(node: RegisterRequest) -> Self {
-        Self { node, splits: false, seen: None }
+        Self { node, splits: false, collections: false, named_only: false, seen: None }
     }
 }
 
@@ -158,14 +170,17 @@ pub struct FullAssignments {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_id: Option<String>,
     /// A primary acknowledges writes only while its in-sync set has this many members. Absent if it is 1.
-    /// It applies to all of the node's shards, also in a delta.
+    /// It applies to all of the node's shards of `default`, also in a delta.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
+    /// The collection of each shard in `assignments`. A shard that is not listed belongs to `default`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub collections: Vec<AssignedCollection>,
 }
 
 impl From<AssignmentsResponse> for FullAssignments {
     fn from(assigned: AssignmentsResponse) -> Self {
-        Self { assigned, splits: Vec::new(), state_id: None, min_in_sync: None }
+        Self { assigned, splits: Vec::new(), state_id: None, min_in_sync: None, collections: Vec::new() }
     }
 }
 

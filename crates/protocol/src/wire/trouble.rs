@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{HeartbeatResponse, HeldShard, NodeAddr, WithoutQuorum, lenient};
-use crate::ids::{Incarnation, NodeId, Revision, ShardId};
+use crate::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId};
 
 /// The request body of `POST /v1/nodes/{id}/heartbeat`, with all fields. Later versions may add more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +46,9 @@ pub struct FullHeartbeat {
     /// Present if the node can split its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splits: Option<super::SplitReport>,
+    /// Present if the node can hold the copies of named collections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collections: Option<super::CollectionsReport>,
     /// Present if the node verifies and repairs its copies.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub integrity: Option<super::IntegrityReport>,
@@ -70,6 +73,7 @@ impl FullHeartbeat {
             stored_incarnation: None,
             fenced_by_copies: false,
             splits: None,
+            collections: None,
             integrity: None,
             trouble: Trouble::default(),
         }
@@ -108,6 +112,9 @@ pub struct FullHeartbeatResponse {
     /// The operators' requests to verify copies that this node has not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verify: Vec<super::VerifyRequest>,
+    /// The collections in the heartbeat's `stored` that were purged. The node deletes their files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purged: Vec<CollectionId>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -118,6 +125,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             suspected: Vec::new(),
             pending_revision: None,
             verify: Vec::new(),
+            purged: Vec::new(),
         }
     }
 }

@@ -42,6 +42,13 @@ pub struct WatchEvent {
     pub changes: Vec<WatchChange>,
 }
 
+impl WatchEvent {
+    /// Whether it has a change that [`WatchChange`] can't represent, such as that of a collection.
+    pub(crate) fn has_other(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, WatchChange::Other))
+    }
+}
+
 /// The response of `GET /v1/watch` to a long poll (`Accept: application/json`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{
-    Checkpoints, FullRegistration, RegisterRequest, RegisterResponse, SeenState,
+    AssignedCollection, Checkpoints, FullRegistration, RegisterRequest, RegisterResponse, SeenState,
 };
 use serde::Serialize;
 
@@ -20,7 +20,8 @@ use crate::api::handlers::rows;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::health::newest_copy;
-use crate::metadata::{Answer, RejectionCode, RequestKey};
+use crate::metadata::collections::KNOWS_COLLECTIONS;
+use crate::metadata::{Answer, RejectionCode, RequestKey, view};
 
 /// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
 pub(crate) struct Registration(Write<FullRegistration>);
@@ -30,6 +31,8 @@ pub(crate) struct Registration(Write<FullRegistration>);
 struct LaterFields {
     seen: Option<SeenState>,
     splits: Option<bool>,
+    collections: Option<bool>,
+    named_only: Option<bool>,
 }
 
 impl Extract for Registration {
@@ -37,11 +40,14 @@ impl Extract for Registration {
         let Write { caller, key, if_match, existence, body, mut ignored } =
             Write::<RegisterRequest>::extract(request)?;
         let mut body = FullRegistration::from(body);
-        let is_later = |field: &String| field == "splits" || field == "seen";
+        let is_later =
+            |field: &String| matches!(field.as_str(), "splits" | "seen" | "collections" | "named_only");
         if ignored.iter().any(is_later) {
             ignored.retain(|field| !is_later(field));
             let later = Write::<LaterFields>::extract(request)?.body;
             (body.seen, body.splits) = (later.seen, later.splits.unwrap_or_default());
+            body.collections = later.collections.unwrap_or_default();
+            body.named_only = later.named_only.unwrap_or_default();
         }
         Ok(Self(Write { caller, key, if_match, existence, body, ignored }))
     }
@@ -54,6 +60,9 @@ pub(crate) struct Registered {
     response: RegisterResponse,
     /// What the node must have on disk, unless its disk was rolled back.
     checkpoints: Checkpoints,
+    /// The collection of each shard that the node has a role in, as in its assignments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    collections: Vec<AssignedCollection>,
     /// After an accepted data loss: the address of the node's previous process. If that process still runs, cut off from the
     /// control cluster, it acknowledges writes that are lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,6 +79,10 @@ pub(crate) async fn register(
 ) -> HandlerResult {
     let id = node_id(&id)?;
     check_not_ahead(&app, &id, write.body.seen.as_ref()).await?;
+    if write.body.collections && app.state.borrow().command_version() < KNOWS_COLLECTIONS {
+        // The version selects the command, and a new leader may not have applied the upgrade yet.
+        Box::pin(app.linearizable_state()).await?;
+    }
     nodes::check_registration(&app.published(), &write.body)?;
     if let Some(existence) = write.existence {
         Box::pin(check_existence(&app, &write.caller, &id, existence, write.key.as_ref())).await?;
@@ -80,7 +93,8 @@ pub(crate) async fn register(
     let (fence, lease_over_of) = lease_over.unzip();
     let must_stop_addr = replaced.and_then(|store| store.must_stop_addr);
     let caller = write.caller.or_node(&id);
-    let command = nodes::plan_registration(id.clone(), write.body, lease_over_of, write.if_match);
+    let command =
+        nodes::plan_registration(&app.published(), id.clone(), write.body, lease_over_of, write.if_match);
     let proposed = app.propose_fenced(&caller, write.key, fence, command).await;
     let (revision, answer) = proposed.map_err(|error| explain_loss(&app, &id, error))?;
     let Answer::Registered { node: row } = answer else {
@@ -111,7 +125,11 @@ pub(crate) async fn register(
         assigned_revision: row.assigned_revision,
     };
     let checkpoints = app.coordinator.checkpoints_of(&row.id);
-    let registered = Registered { response, checkpoints, must_stop_addr, ignored: write.ignored };
+    // The roles in a backup may be outdated, so a suspended cluster names none.
+    let roles = state.roles_of(&row.id).take_while(|_| !state.is_suspended());
+    let collections = view::collections::assigned(&state, roles.map(|(shard, _)| shard));
+    let registered =
+        Registered { response, checkpoints, collections, must_stop_addr, ignored: write.ignored };
     response::tagged(row.revision, response::ok(revision, &registered))
 }
 

@@ -1,0 +1,178 @@
+//! Wire types for collections. A collection is a named set of shards with its own settings, config and placement rules. The
+//! shards from bootstrap are the collection `default`.
+
+mod nodes;
+mod requests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{MapShard, Shard, SplitOffShard, Time};
+use crate::ids::{CollectionId, NodeId, Revision, ShardId};
+
+pub use nodes::*;
+pub use requests::*;
+
+/// The name of the collection that every cluster has.
+pub const DEFAULT_COLLECTION: &str = "default";
+
+/// A collection's config. Control nodes store it, and only data nodes interpret it.
+pub type CollectionConfig = serde_json::Map<String, serde_json::Value>;
+
+/// The state of a collection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum CollectionState {
+    /// Some of its first shards are not initialized yet. A collection never returns to this state.
+    #[default]
+    Creating,
+    /// It was initialized, and is not dropped.
+    Active,
+    /// It has no names and serves no requests, but its data is retained until it is purged.
+    Dropped,
+}
+
+impl CollectionState {
+    /// Returns the name that is used in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Creating => "creating",
+            Self::Active => "active",
+            Self::Dropped => "dropped",
+        }
+    }
+}
+
+/// Which data nodes may hold a collection's copies, by their labels.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(default)]
+pub struct PlacementRules {
+    /// A node must have each of these labels, with one of its values.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub require: BTreeMap<String, BTreeSet<String>>,
+    /// A node must have none of these labels with one of its values.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub exclude: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The replicated fields of a collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CollectionRecord {
+    /// The id, which is also that of its first shard.
+    pub id: CollectionId,
+    /// Its name. A dropped collection shows its last name, which another collection may have by now.
+    pub name: String,
+    /// Its other names, sorted.
+    pub aliases: Vec<String>,
+    /// Its state.
+    pub state: CollectionState,
+    /// The number of shards that it was created with. Splits don't change it.
+    pub num_shards: u32,
+    /// The wanted number of copies per shard.
+    pub replication_factor: u32,
+    /// A shard with fewer in-sync copies refuses writes.
+    pub min_in_sync: u32,
+    /// Shards with more bytes than this are split. If null, no shard is split for its size.
+    pub split_bytes: Option<u64>,
+    /// Whether a shard is split if it has more load than any node's share.
+    pub split_hot: bool,
+    /// How long after its last split a shard is not split automatically.
+    pub split_interval_ms: u64,
+    /// What data nodes need to know to create a copy. It never changes.
+    pub config: CollectionConfig,
+    /// Which data nodes may hold its copies.
+    pub placement: PlacementRules,
+    /// The revision that created it, or 0 for `default`. It never changes, even in a restore.
+    pub created: Revision,
+    /// The revision of the last change to this record. It is also the ETag.
+    pub revision: Revision,
+    /// When a dropped collection is purged. Absent if it has no deadline, as after a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purge_at: Option<Time>,
+}
+
+impl CollectionRecord {
+    /// Whether `name` is its name, one of its aliases or its `@ID`. A dropped collection has no names.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.state != CollectionState::Dropped
+            && (self.name == name
+                || self.aliases.iter().any(|alias| alias == name)
+                || CollectionId::from_reference(name) == Some(self.id))
+    }
+}
+
+/// A collection with all fields of `GET /v1/collections`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Collection {
+    /// The replicated fields.
+    #[serde(flatten)]
+    pub record: CollectionRecord,
+    /// The current number of shards.
+    pub shards: u64,
+    /// The number of vectors. Not replicated, and null until every primary has reported its copy.
+    pub vectors: Option<u64>,
+    /// Why a data node can't create its copies. Not replicated.
+    pub error: Option<String>,
+    /// The primaries that may not have the last change yet. Once this is empty, no new request is served by a name that the
+    /// collection has lost. Not replicated, so a stale read may have null.
+    pub waiting_for: Option<Vec<NodeId>>,
+}
+
+/// A collection in the map.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct MapCollection {
+    /// Its replicated fields.
+    pub record: CollectionRecord,
+    /// Its first shards. The one at index `n` has the id `record.id + n`. Empty for `default`, whose shards are those of the map.
+    pub shards: Vec<MapShard>,
+    /// The shards that were split off, sorted by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub split_off: Vec<SplitOffShard>,
+}
+
+/// A change in a `change` event of `GET /v1/watch` that [`WatchChange`](super::WatchChange) reads as `Other`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(rename_all = "snake_case", tag = "type")]
+pub enum CollectionChange {
+    /// A collection was created or changed. It precedes the changes of its new shards.
+    Collection(CollectionRecord),
+    /// A shard of a named collection changed.
+    CollectionShard {
+        /// The collection's id.
+        collection: CollectionId,
+        /// The shard's new state.
+        #[serde(flatten)]
+        shard: Shard,
+        /// The shard that it was split off from.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        from: Option<ShardId>,
+    },
+    /// A collection was purged, with all its shards.
+    CollectionRemoved {
+        /// The collection's id.
+        id: CollectionId,
+    },
+    /// Any other type of change.
+    #[serde(other)]
+    Other,
+}
+
+/// A `change` event, read for its changes of collections.
+#[derive(Debug, Deserialize)]
+pub(crate) struct CollectionEvent {
+    pub(crate) revision: Revision,
+    pub(crate) changes: Vec<CollectionChange>,
+}

@@ -1,0 +1,60 @@
+//! What data nodes and control nodes exchange about collections.
+
+use serde::{Deserialize, Serialize};
+
+use super::CollectionRecord;
+use crate::ids::{CollectionId, ShardId};
+
+/// The collection of some of a node's assigned shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct AssignedCollection {
+    /// The collection's current record.
+    pub record: CollectionRecord,
+    /// Its shards among those of the response, sorted by id.
+    pub shards: Vec<ShardId>,
+}
+
+impl AssignedCollection {
+    /// Creates an entry.
+    pub fn new(record: CollectionRecord, shards: Vec<ShardId>) -> Self {
+        Self { record, shards }
+    }
+}
+
+/// The field `collections` of a heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(default)]
+pub struct CollectionsReport {
+    /// The named collections that the node has files of, sorted by id.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stored: Vec<CollectionId>,
+    /// The collections whose assignments the node can't install, sorted by id.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<CollectionError>,
+    /// All records that the node has stored, for a restored cluster. They are part of each full heartbeat until the node's
+    /// incarnation is first granted a lease.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub records: Vec<CollectionRecord>,
+}
+
+/// Why a data node can't create the copies of a collection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CollectionError {
+    /// The collection's id.
+    pub id: CollectionId,
+    /// The cause, such as an invalid config. The leader retains 256 bytes of it.
+    pub detail: String,
+}
+
+impl CollectionError {
+    /// Creates an entry.
+    pub fn new(id: CollectionId, detail: String) -> Self {
+        Self { id, detail }
+    }
+}

@@ -1,0 +1,130 @@
+//! The requests that create and change collections and their aliases.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Collection, CollectionConfig, PlacementRules};
+use crate::wire::settings::present;
+
+/// The request body of `POST /v1/collections`. An absent setting is taken from the cluster's settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct CreateCollectionRequest {
+    /// 1 to 64 characters of `A-Z a-z 0-9 . _ -`. No other collection may have it as its name or as an alias.
+    pub name: String,
+    /// From 1 to 1,000. Defaults to the number of data nodes that may hold its copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub num_shards: Option<u32>,
+    /// The wanted number of copies per shard, from 1 to 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
+    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// Shards with more bytes than this are split. Null turns that off.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub split_bytes: Option<Option<u64>>,
+    /// Whether a shard is split if it has more load than any node's share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_hot: Option<bool>,
+    /// How long after its last split a shard is not split automatically.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_interval_ms: Option<u64>,
+    /// What the data nodes need to know to create a copy, such as `{"dimensions": 384}`. At most 4 KiB.
+    #[serde(default)]
+    pub config: CollectionConfig,
+    /// Which data nodes may hold its copies. At most 4 KiB.
+    #[serde(default)]
+    pub placement: PlacementRules,
+}
+
+impl CreateCollectionRequest {
+    /// Creates a request with default settings.
+    pub fn new(name: impl Into<String>, config: CollectionConfig) -> Self {
+        Self { name: name.into(), config, ..Self::default() }
+    }
+}
+
+/// The request body of `PATCH /v1/collections/{id}`. Absent fields are left unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct PatchCollectionRequest {
+    /// The wanted number of copies per shard, from 1 to 7. Migrations then add or remove copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
+    /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_in_sync: Option<u32>,
+    /// Shards with more bytes than this are split. Null turns that off.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub split_bytes: Option<Option<u64>>,
+    /// Whether a shard is split if it has more load than any node's share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_hot: Option<bool>,
+    /// How long after its last split a shard is not split automatically.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_interval_ms: Option<u64>,
+    /// Replaces all placement rules. Migrations then move the copies that violate them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<PlacementRules>,
+}
+
+/// The request body of `POST /v1/collections/{id}/undrop`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct UndropRequest {
+    /// The collection's new name. Defaults to its last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// Creates, switches or removes an alias.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct AliasChange {
+    /// The alias.
+    pub alias: String,
+    /// The name or `@ID` of the collection that the alias must refer to now. Null creates the alias.
+    pub from: Option<String>,
+    /// The name or `@ID` of its new collection. Null removes the alias.
+    pub to: Option<String>,
+}
+
+impl AliasChange {
+    /// Creates a change.
+    pub fn new(alias: &str, from: Option<&str>, to: Option<&str>) -> Self {
+        Self { alias: alias.to_owned(), from: from.map(str::to_owned), to: to.map(str::to_owned) }
+    }
+}
+
+/// The request body of `POST /v1/aliases`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct AliasesRequest {
+    /// The changes, at most one per alias. Either all of them take effect, or none.
+    pub changes: Vec<AliasChange>,
+}
+
+impl From<Vec<AliasChange>> for AliasesRequest {
+    fn from(changes: Vec<AliasChange>) -> Self {
+        Self { changes }
+    }
+}
+
+/// The response of `POST /v1/aliases`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct AliasesResponse {
+    /// The collections that the changes name, sorted by id.
+    pub collections: Vec<Collection>,
+}

@@ -1,0 +1,87 @@
+//! Turns the requests about collections into commands. `apply` checks their names and bounds.
+
+use ruvector_cluster_protocol::ids::{CollectionId, Revision};
+use ruvector_cluster_protocol::wire::{AliasChange, CreateCollectionRequest, PatchCollectionRequest};
+
+use super::Refusal;
+use super::settings::split_change;
+use crate::coordinator::collections::CollectionReports;
+use crate::metadata::Metadata;
+use crate::metadata::collections::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
+use crate::metadata::view::collections::{config_text, rules};
+
+/// How long a dropped collection can be undropped, unless the request says otherwise.
+const DEFAULT_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
+
+pub(crate) fn plan_creation(request: CreateCollectionRequest) -> Result<CollectionCommand, Refusal> {
+    let CreateCollectionRequest { replication_factor, min_in_sync, num_shards, .. } = request;
+    let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
+    Ok(CollectionCommand::Create(NewCollection {
+        num_shards,
+        settings: SettingsChange { replication_factor, min_in_sync, splits },
+        config: config_text(&request.config),
+        placement: rules(&request.placement),
+        name: request.name,
+    }))
+}
+
+pub(crate) fn plan_update(
+    collection: String,
+    request: &PatchCollectionRequest,
+    if_match: Option<Revision>,
+) -> Result<CollectionCommand, Refusal> {
+    if *request == PatchCollectionRequest::default() {
+        return Err(Refusal::invalid(
+            "the request changes nothing: set `replication_factor`, `min_in_sync`, `placement`, `split_bytes`, `split_hot` or \
+             `split_interval_ms`",
+        ));
+    }
+    let PatchCollectionRequest { replication_factor, min_in_sync, .. } = *request;
+    let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
+    let settings = SettingsChange { replication_factor, min_in_sync, splits };
+    Ok(CollectionCommand::Update {
+        collection,
+        settings,
+        placement: request.placement.as_ref().map(rules),
+        if_match,
+    })
+}
+
+/// An orphan has no grace period, since nothing could undrop it. So it is purged only if the request asks for none.
+pub(crate) fn plan_drop(
+    state: &Metadata,
+    reports: &CollectionReports,
+    collection: String,
+    grace_ms: Option<u64>,
+    if_match: Option<Revision>,
+) -> Result<CollectionCommand, Refusal> {
+    let orphan =
+        CollectionId::from_reference(&collection).filter(|id| reports.orphans(state).contains_key(id));
+    match (orphan, grace_ms) {
+        (Some(id), Some(0)) => Ok(CollectionCommand::PurgeOrphan { id }),
+        (Some(id), _) => Err(Refusal::invalid(format!(
+            "only data nodes know the collection @{id}, so it could not be undropped: to delete its files, set `grace_ms` to 0"
+        ))),
+        (None, _) => Ok(CollectionCommand::Drop {
+            collection,
+            grace_ms: grace_ms.unwrap_or(DEFAULT_GRACE_MS),
+            if_match,
+        }),
+    }
+}
+
+pub(crate) fn plan_aliases(changes: &[AliasChange]) -> CollectionCommand {
+    let edit = |change: &AliasChange| AliasEdit {
+        alias: change.alias.clone(),
+        from: change.from.clone(),
+        to: change.to.clone(),
+    };
+    CollectionCommand::SetAliases(changes.iter().map(edit).collect())
+}
+
+/// Refuses the unknown fields of placement rules. Their type accepts them, since it is also part of responses.
+pub(crate) fn check_known_fields(ignored: &[String]) -> Result<(), String> {
+    ignored.first().map_or(Ok(()), |path| {
+        Err(format!("unknown field `{}`, expected `require` or `exclude`", path.replace(".?", "")))
+    })
+}

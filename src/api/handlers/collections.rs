@@ -1,0 +1,209 @@
+//! Endpoints for collections and their aliases.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use http::StatusCode;
+use ruvector_cluster_protocol::ids::{CollectionId, Revision};
+use ruvector_cluster_protocol::wire::{
+    AliasesRequest, AliasesResponse, Collection, CollectionState, CreateCollectionRequest,
+    PatchCollectionRequest, UndropRequest,
+};
+use tokio::time::Instant;
+
+use crate::admission::collections::{
+    check_known_fields, plan_aliases, plan_creation, plan_drop, plan_update,
+};
+use crate::api::app::App;
+use crate::api::error::{ErrorCode, HttpError};
+use crate::api::extract::{NoBody, Write};
+use crate::api::parameters::{Consistency, Params};
+use crate::api::peers::Peers;
+use crate::api::response::{self, HandlerResult, Page};
+use crate::coordinator;
+use crate::health::collections::describe;
+use crate::metadata::collections::{CollectionCommand, CollectionRow};
+use crate::metadata::{Answer, Metadata, Op};
+
+/// A long poll depends on heartbeats, which wake no waiter. So it looks again after a pause that doubles within these bounds.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+
+/// Looks up a collection by a name, an alias or `@ID`.
+pub(super) fn resolve(state: &Metadata, name: &str) -> Result<Arc<CollectionRow>, HttpError> {
+    let unknown = || HttpError::not_found(format!("collection {:?}", &name[..name.floor_char_boundary(80)]));
+    state.resolve_collection(name).ok_or_else(unknown)
+}
+
+/// `GET /v1/collections`.
+pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let page = Page::of(&params)?;
+    let after = page.after_parsed()?.map(CollectionId);
+    // `?dropped` alone means true.
+    let has_dropped = params.text("dropped") == Some("") || params.switch("dropped")?;
+    let state = app.read(&params).await?;
+    let rows =
+        state.collections().filter(|row| Some(row.id) > after && (has_dropped || !row.is_dropped)).collect();
+    let collections = described(&app, &state, rows).await?;
+    page.list(state.revision(), "collections", collections.into_iter(), |last| last.record.id.to_string())
+}
+
+/// `GET /v1/collections/{id}`.
+pub(crate) async fn get(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    params: Params,
+) -> HandlerResult {
+    let (wait, is_stale) = (params.wait()?, params.consistency()? == Consistency::Stale);
+    let (deadline, mut pause) = (Instant::now() + wait, FIRST_PAUSE);
+    let _permit = (!wait.is_zero()).then(|| app.limits.stream_permit()).transpose()?;
+    // Resolved once, so that a wait stays with its collection if the name moves on.
+    let id = resolve(&*app.read(&params).await?, &name)?.id;
+    loop {
+        // A long poll also runs on a follower, but only the leader has the data nodes' reports.
+        let from_leader = if is_stale { None } else { Peers::new(&app).collection(id).await? };
+        let (collection, response) = match from_leader {
+            Some(response) => (serde_json::from_slice(response.body()).ok(), response.map(Body::from)),
+            None => {
+                let state = app.published();
+                let collection = one(&app, &state, resolve(&state, &format!("@{id}"))?).await?;
+                let response = respond(StatusCode::OK, state.revision(), &collection)?;
+                (Some(collection), response)
+            }
+        };
+        if collection.as_ref().is_none_or(ends_wait)
+            || Instant::now() >= deadline
+            || app.shutdown.is_cancelled()
+        {
+            return Ok(response);
+        }
+        tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
+        pause = MAX_PAUSE.min(pause * 2);
+    }
+}
+
+fn ends_wait(collection: &Collection) -> bool {
+    let is_settled = collection.waiting_for.as_ref().is_none_or(Vec::is_empty);
+    collection.error.is_some() || (collection.record.state != CollectionState::Creating && is_settled)
+}
+
+/// `POST /v1/collections`.
+pub(crate) async fn create(
+    State(app): State<Arc<App>>,
+    write: Write<CreateCollectionRequest>,
+) -> HandlerResult {
+    check_known_fields(&write.ignored).map_err(HttpError::malformed)?;
+    let (name, command) = (write.body.name.clone(), Op::Collection(plan_creation(write.body)?));
+    changed(&app, StatusCode::ACCEPTED, &name, app.propose_for(&write.caller, write.key, command).await?)
+        .await
+}
+
+/// `PATCH /v1/collections/{id}`.
+pub(crate) async fn patch(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    write: Write<PatchCollectionRequest>,
+) -> HandlerResult {
+    check_known_fields(&write.ignored).map_err(HttpError::malformed)?;
+    let command = Op::Collection(plan_update(name.clone(), &write.body, write.if_match)?);
+    changed(&app, StatusCode::OK, &name, app.propose_for(&write.caller, write.key, command).await?).await
+}
+
+/// `DELETE /v1/collections/{id}`.
+pub(crate) async fn delete(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    params: Params,
+    write: Write<NoBody>,
+) -> HandlerResult {
+    let (grace_ms, state) = (params.integer("grace_ms")?, app.linearizable_state().await?);
+    let command =
+        plan_drop(&state, &app.coordinator.collection_reports(), name.clone(), grace_ms, write.if_match)?;
+    changed(
+        &app,
+        StatusCode::OK,
+        &name,
+        app.propose_for(&write.caller, write.key, Op::Collection(command)).await?,
+    )
+    .await
+}
+
+/// `POST /v1/collections/{id}/undrop`.
+pub(crate) async fn undrop(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    write: Write<UndropRequest>,
+) -> HandlerResult {
+    if CollectionId::from_reference(&name).is_none() {
+        return Err(HttpError::invalid(
+            "a dropped collection has no name: use its `@ID`, which `GET /v1/collections?dropped` shows",
+        ));
+    }
+    let command =
+        Op::Collection(CollectionCommand::Undrop { collection: name.clone(), name: write.body.name });
+    changed(&app, StatusCode::OK, &name, app.propose_for(&write.caller, write.key, command).await?).await
+}
+
+/// `POST /v1/aliases`.
+pub(crate) async fn aliases(State(app): State<Arc<App>>, write: Write<AliasesRequest>) -> HandlerResult {
+    let changes = write.body.changes;
+    let (revision, _) =
+        app.propose_for(&write.caller, write.key, Op::Collection(plan_aliases(&changes))).await?;
+    let state = app.published();
+    let names = changes.iter().flat_map(|change| change.from.iter().chain(&change.to));
+    let mut rows: Vec<_> = names.filter_map(|name| state.resolve_collection(name)).collect();
+    rows.sort_by_key(|row| row.id);
+    rows.dedup_by_key(|row| row.id);
+    let mut response = AliasesResponse::default();
+    response.collections = described(&app, &state, rows).await?;
+    response::ok(revision, &response)
+}
+
+/// Responds with the current state of the collection that a command has changed. `name` is how the request named it.
+async fn changed(
+    app: &App,
+    status: StatusCode,
+    name: &str,
+    (revision, answer): (Revision, Answer),
+) -> HandlerResult {
+    let id = match answer {
+        Answer::Shard { shard } => CollectionId(shard.id.0),
+        _ => CollectionId::from_reference(name)
+            .ok_or_else(|| HttpError::unexpected("a change of a collection"))?,
+    };
+    let state = app.published();
+    if let Some(row) = state.collection(id) {
+        return respond(status, revision, &one(app, &state, row).await?);
+    }
+    // It is purged already.
+    let mut gone = Collection::default();
+    (gone.record.id, gone.record.name, gone.record.revision) = (id, name.to_owned(), revision);
+    (gone.record.state, gone.waiting_for) = (CollectionState::Dropped, Some(Vec::new()));
+    respond(status, revision, &gone)
+}
+
+fn respond(status: StatusCode, revision: Revision, collection: &Collection) -> HandlerResult {
+    response::tagged(collection.record.revision, response::json(status, revision, collection))
+}
+
+async fn one(app: &App, state: &Arc<Metadata>, row: Arc<CollectionRow>) -> Result<Collection, HttpError> {
+    described(app, state, vec![row]).await?.pop().ok_or_else(|| HttpError::unexpected("a collection"))
+}
+
+/// Adds the soft fields, which are null on a follower. That visits each shard, so it runs on another thread.
+async fn described(
+    app: &App,
+    state: &Arc<Metadata>,
+    rows: Vec<Arc<CollectionRow>>,
+) -> Result<Vec<Collection>, HttpError> {
+    let (state, view, reports) = (Arc::clone(state), app.leader_view(), app.coordinator.collection_reports());
+    let describe_all =
+        move || rows.iter().map(|row| describe(&state, view.as_deref(), &reports, row)).collect();
+    let failed =
+        |error| HttpError::new(ErrorCode::Internal, format!("cannot describe the collections: {error}"));
+    let mut collections: Vec<Collection> = coordinator::aside(describe_all).await.map_err(failed)?;
+    app.settlements.confirm(&mut collections).await;
+    Ok(collections)
+}

@@ -1,0 +1,148 @@
+//! The leader's part in collections. It records which data nodes support them, purges the dropped ones, and knows when a change
+//! has reached every primary.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionsReport, FullHeartbeat};
+
+use crate::leader_view::{LeaderView, Now};
+use crate::metadata::Metadata;
+use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_COLLECTIONS, MAX_COLLECTIONS};
+
+/// The most entries that are retained of each list in a report. A node may also have purged and orphaned collections.
+const MAX_LISTED: usize = 4 * MAX_COLLECTIONS;
+const MAX_ERROR_BYTES: usize = 256;
+
+/// What the data nodes' heartbeats say about collections. Cloning copies a pointer for each node that has any.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CollectionReports {
+    /// Omits empty reports.
+    by_node: BTreeMap<NodeId, (Incarnation, Arc<CollectionsReport>)>,
+    /// The nodes that support collections, although the state doesn't say so.
+    unrecorded: BTreeMap<NodeId, Incarnation>,
+}
+
+impl CollectionReports {
+    /// Records an accepted heartbeat.
+    pub(super) fn observe(&mut self, state: &Metadata, node: &NodeId, heartbeat: &FullHeartbeat) {
+        let Some(new) = heartbeat.collections.as_ref().filter(|_| heartbeat.splits.is_some()) else { return };
+        if state.supports_collections(node) {
+            self.unrecorded.remove(node);
+        } else {
+            self.unrecorded.insert(node.clone(), heartbeat.incarnation);
+        }
+        let old = self.by_node.remove(node).filter(|(incarnation, _)| *incarnation == heartbeat.incarnation);
+        let mut report = CollectionsReport::default();
+        report.stored = new.stored.iter().take(MAX_LISTED).copied().collect();
+        report.errors = new.errors.iter().take(MAX_LISTED).cloned().collect();
+        for error in &mut report.errors {
+            error.detail = error.detail[..error.detail.floor_char_boundary(MAX_ERROR_BYTES)].to_owned();
+        }
+        if state.is_suspended() {
+            // Only full heartbeats have them.
+            let earlier = old.as_ref().filter(|_| new.records.is_empty()).map(|(_, old)| &old.records);
+            report.records = earlier.unwrap_or(&new.records).iter().take(MAX_LISTED).cloned().collect();
+        }
+        if report != CollectionsReport::default() {
+            self.by_node.insert(node.clone(), (heartbeat.incarnation, Arc::new(report)));
+        }
+    }
+
+    /// Drops the reports of deleted nodes and of earlier incarnations.
+    pub(super) fn retain_current(&mut self, state: &Metadata) {
+        let is_current =
+            |node: &NodeId, incarnation| state.node(node).is_some_and(|row| row.incarnation == incarnation);
+        self.by_node.retain(|node, (incarnation, _)| is_current(node, *incarnation));
+        self.unrecorded.retain(|node, incarnation| is_current(node, *incarnation));
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&NodeId, &CollectionsReport)> {
+        self.by_node.iter().map(|(node, (_, report))| (node, &**report))
+    }
+
+    /// Iterates over the live nodes that can't create their copies of a collection, each with the cause.
+    pub(crate) fn errors<'a>(
+        &'a self,
+        state: &'a Metadata,
+        id: CollectionId,
+    ) -> impl Iterator<Item = (&'a NodeId, &'a str)> {
+        let live = self.iter().filter(|(node, _)| state.is_alive(node));
+        live.filter_map(move |(node, report)| {
+            Some((node, report.errors.iter().find(|error| error.id == id)?.detail.as_str()))
+        })
+    }
+
+    /// Returns the *orphans*, with the nodes that have files of them: collections that the cluster has no record of.
+    pub(crate) fn orphans(&self, state: &Metadata) -> BTreeMap<CollectionId, Vec<&NodeId>> {
+        let mut orphans = BTreeMap::<_, Vec<_>>::new();
+        // Until the resume, any of them may be recovered.
+        for (node, report) in self.iter().take_while(|_| !state.is_suspended()) {
+            let unknown =
+                report.stored.iter().filter(|id| state.collection(**id).is_none() && !state.is_purged(**id));
+            unknown.for_each(|id| orphans.entry(*id).or_default().push(node));
+        }
+        orphans
+    }
+
+    /// Returns the newest record of each collection, among the nodes that `view` has heard.
+    pub(crate) fn newest_records(&self, view: &LeaderView) -> Vec<&CollectionRecord> {
+        let heard = self.iter().filter(|(node, _)| view.nodes.contains_key(*node));
+        let mut records: Vec<_> = heard.flat_map(|(_, report)| &report.records).collect();
+        records.sort_by_key(|record| (record.id, std::cmp::Reverse(record.revision)));
+        records.dedup_by_key(|record| record.id);
+        records
+    }
+}
+
+/// Returns the primaries that may not have the collection's row yet, sorted by id.
+///
+/// A primary counts only once it serves at its current epoch. Until then, its predecessor may serve with an older row.
+pub(crate) fn unsettled_primaries(state: &Metadata, view: &LeaderView, row: &CollectionRow) -> Vec<NodeId> {
+    // No request depends on the row of `default` until it has an alias.
+    if row.id.is_default() && !row.has_had_alias {
+        return Vec::new();
+    }
+    let unheard = state.shards_in(row.id).filter(|shard| !view.has_heard_primary(state, shard, 0));
+    let mut primaries: Vec<NodeId> = unheard.filter_map(|shard| shard.primary.clone()).collect();
+    primaries.sort();
+    primaries.dedup();
+    primaries
+}
+
+/// Returns the commands that are due.
+pub(super) fn due(
+    state: &Metadata,
+    view: &LeaderView,
+    reports: &CollectionReports,
+    now: Now,
+) -> Vec<CollectionCommand> {
+    if state.command_version() < KNOWS_COLLECTIONS {
+        return Vec::new();
+    }
+    let is_unrecorded = |(node, incarnation): &(&NodeId, &Incarnation)| {
+        state.node(node).is_some_and(|row| row.incarnation == **incarnation)
+            && !state.supports_collections(node)
+    };
+    let unrecorded = reports.unrecorded.iter().filter(is_unrecorded);
+    let enable = unrecorded.map(|(node, incarnation)| CollectionCommand::Enable {
+        node: node.clone(),
+        incarnation: *incarnation,
+    });
+    let expired = state.named_collections().filter(|row| is_purge_due(state, view, row, now));
+    expired
+        .map(|row| CollectionCommand::Purge { id: row.id, if_revision: row.revision })
+        .chain(enable)
+        .collect()
+}
+
+/// After a purge, nobody can tell whether the drop has settled. So a purge waits for that, but a dead primary delays it only for
+/// one failure timeout.
+fn is_purge_due(state: &Metadata, view: &LeaderView, row: &CollectionRow, now: Now) -> bool {
+    let now_ms = now.wall_ms.max(state.log_time_ms());
+    let Some(late_ms) = row.purge_at_ms.and_then(|at_ms| now_ms.checked_sub(at_ms)) else { return false };
+    let timeout_ms = state.founded().map_or(0, |founded| founded.settings.failure_timeout_ms);
+    let may_serve = row.is_initialized && !state.is_suspended();
+    !may_serve || late_ms >= timeout_ms || unsettled_primaries(state, view, row).is_empty()
+}

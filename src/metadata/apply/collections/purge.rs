@@ -1,0 +1,129 @@
+//! Applies the commands that drop, undrop and purge a collection. A purge is the only command that removes shards.
+//!
+//! A drop and a purge also work while the cluster is suspended. A collection that was purged after the backup has no copies, and
+//! would otherwise block the resume.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
+
+use super::validate::check_range;
+use crate::metadata::apply::check_match;
+use crate::metadata::apply::tx::{About, Tx};
+use crate::metadata::collections::CollectionRow;
+use crate::metadata::messages::{CollectionMessage, CollectionReason};
+use crate::metadata::rows::RowId;
+use crate::metadata::state::counts_of;
+use crate::metadata::{Rejection, ShardRow};
+
+/// A dropped collection stays in the data nodes' memory, so a longer time is likely a mistake.
+const MAX_GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
+/// The number of purged ids that are retained. A node that was away for longer reports an orphan.
+const MAX_PURGED: usize = 1_000;
+
+impl Tx<'_> {
+    pub(super) fn drop_collection(
+        &mut self,
+        name: &str,
+        grace_ms: u64,
+        if_match: Option<Revision>,
+    ) -> Result<CollectionId, Rejection> {
+        let row = self.collection_named(name)?;
+        check_match(if_match, row.revision)?;
+        check_range("grace_ms", grace_ms, 0, MAX_GRACE_MS)?;
+        let (id, name) = (row.id, row.name.clone());
+        if id.is_default() {
+            return Err(CollectionReason::DefaultStays.into());
+        }
+        if !row.aliases.is_empty() {
+            return Err(CollectionReason::HasAliases { name, aliases: row.aliases.clone() }.into());
+        }
+        let purge_at_ms = Some(self.now_ms().saturating_add(grace_ms));
+        self.emit(About::default(), CollectionMessage::Dropped { name, id, grace_ms });
+        self.put_collection(CollectionRow { is_dropped: true, purge_at_ms, ..(*row).clone() });
+        Ok(id)
+    }
+
+    pub(super) fn undrop_collection(
+        &mut self,
+        reference: &str,
+        name: Option<&str>,
+    ) -> Result<CollectionId, Rejection> {
+        self.require_serving()?;
+        let row = self.collection_named(reference)?;
+        if !row.is_dropped {
+            return Err(CollectionReason::NotDropped { name: row.name.clone() }.into());
+        }
+        let (id, name) = (row.id, name.unwrap_or(&row.name).to_owned());
+        self.check_name_is_free(&name)?;
+        self.emit(About::default(), CollectionMessage::Undropped { name: name.clone(), id });
+        self.put_collection(CollectionRow { name, is_dropped: false, purge_at_ms: None, ..(*row).clone() });
+        Ok(id)
+    }
+
+    pub(super) fn purge_collection(
+        &mut self,
+        id: CollectionId,
+        if_revision: Revision,
+    ) -> Result<(), Rejection> {
+        // An undrop or a new deadline may have been committed since the leader decided.
+        let is_due = |row: &Arc<CollectionRow>| {
+            row.revision == if_revision && row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.now_ms())
+        };
+        let row = self.state.collection(id).filter(is_due).ok_or(CollectionReason::NotDue { id })?;
+        for shard in self.state.shards_in(id).cloned().collect::<Vec<_>>() {
+            self.remove_shard(id, shard);
+        }
+        self.rows.extend(self.state.tables.collections.delete(&id));
+        self.collections.insert(id);
+        self.is_decisive = true;
+        self.record_purged(id);
+        self.emit(About::default(), CollectionMessage::Purged { name: row.name.clone(), id });
+        Ok(())
+    }
+
+    fn remove_shard(&mut self, collection: CollectionId, mut shard: ShardRow) {
+        let id = shard.id;
+        self.removed_copies.extend(shard.copies().map(|node| (node.clone(), id)));
+        if let Some(primary) = &shard.primary {
+            self.revoke_primary_role(primary);
+        }
+        if let Some(migration) = self.migration_of(&shard) {
+            self.abort(&mut shard, migration, "the collection was purged");
+        }
+        let retiring: Vec<NodeId> = self.state.retiring_in(id).map(|row| row.node.clone()).collect();
+        retiring.iter().for_each(|node| self.forget_retiring(id, node));
+        let state = &mut *self.state;
+        if let Some(entry) = state.shards.remove(&id) {
+            state.counts.total -= 1;
+            *counts_of(&mut state.counts, entry.status) -= 1;
+        }
+        state.named_shards.remove(&(collection, id));
+        state.splitting.remove(&id);
+        self.rows
+            .extend(state.tables.splits.delete(&id).into_iter().chain(state.tables.checkpoints.delete(&id)));
+        self.rows.insert(RowId::Shard(id));
+    }
+
+    pub(super) fn purge_orphan(&mut self, id: CollectionId) -> Result<(), Rejection> {
+        // Until the resume, the cluster may still recover the collection.
+        self.require_serving()?;
+        // A later collection with this id would have its files deleted.
+        if self.state.collection(id).is_some() || id.0 >= self.state.unused_shard_ids().start {
+            return Err(CollectionReason::NoOrphan { id }.into());
+        }
+        if !self.state.is_purged(id) {
+            self.record_purged(id);
+            self.emit(About::default(), CollectionMessage::OrphanPurged { id });
+        }
+        Ok(())
+    }
+
+    fn record_purged(&mut self, id: CollectionId) {
+        let mut ids = self.state.tables.purged.row().map(|ids| Vec::clone(ids)).unwrap_or_default();
+        ids.push(id);
+        ids.drain(..ids.len().saturating_sub(MAX_PURGED));
+        let row = self.state.tables.purged.put((), Arc::new(ids));
+        self.changed(row);
+    }
+}

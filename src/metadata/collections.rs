@@ -1,0 +1,236 @@
+//! The replicated state of collections: named sets of shards, each with its own settings, config and placement rules.
+//!
+//! All collections share one space of shard ids. A collection reserves consecutive ids for its first shards, and the lowest is
+//! its own id. A split-off shard stays in its collection. So epochs, migrations and cuts know nothing about collections.
+//!
+//! The shards from bootstrap are the collection `default`. Its settings are the cluster's run-time settings, and it has a row
+//! only once it gets an alias or placement rules. That row mirrors those settings.
+//!
+//! A collection is *live* until it is dropped. Only live collections have names. A dropped one keeps its shards until it is
+//! *purged*. Data nodes delete a collection's files only when they are told that it was purged, never because it is unknown.
+
+mod command;
+mod eligibility;
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{CollectionState, DEFAULT_COLLECTION, ShardCounts};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
+pub(crate) use eligibility::{Exclusion, Rules};
+
+use super::shard::ShardRow;
+use super::splits::SplitPolicy;
+use super::state::{Metadata, counts_of};
+
+/// The first command version with collections.
+pub(crate) const KNOWS_COLLECTIONS: u32 = 9;
+/// The maximum number of named collections, including dropped ones.
+pub(crate) const MAX_COLLECTIONS: usize = 256;
+
+/// A collection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CollectionRow {
+    pub(crate) id: CollectionId,
+    /// Stays set when the collection is dropped, for display and for an undrop.
+    pub(crate) name: String,
+    /// Sorted. Empty for a dropped collection.
+    pub(crate) aliases: Vec<String>,
+    /// The number of shards at its creation.
+    pub(crate) num_shards: u32,
+    pub(crate) settings: CollectionSettings,
+    /// A JSON object, as text, since it may have floats.
+    pub(crate) config: String,
+    pub(crate) placement: Rules,
+    /// Whether all its shards have been initialized at some time. Always set for `default`.
+    pub(crate) is_initialized: bool,
+    pub(crate) is_dropped: bool,
+    /// The log time from which a dropped collection may be purged.
+    pub(crate) purge_at_ms: Option<u64>,
+    /// Whether it has ever had an alias. A gateway that is cut off may use an alias forever.
+    pub(crate) has_had_alias: bool,
+    /// The revision at which a named collection's replication factor last changed.
+    pub(crate) factor_revision: Option<Revision>,
+    /// The revision of its creation, or 0 for `default`.
+    pub(crate) created: Revision,
+    /// The revision of the last change. A restore doesn't raise it, so that it can be compared with the data nodes' records.
+    pub(crate) revision: Revision,
+}
+
+/// The settings that each collection has for itself. They mean the same as the cluster's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CollectionSettings {
+    pub(crate) replication_factor: u32,
+    pub(crate) min_in_sync: u32,
+    pub(crate) split_bytes: Option<u64>,
+    pub(crate) split_hot: bool,
+    pub(crate) split_interval_ms: u64,
+}
+
+impl CollectionSettings {
+    pub(crate) fn split_policy(self) -> SplitPolicy {
+        let (bytes, hot, interval_ms) = (self.split_bytes, self.split_hot, self.split_interval_ms);
+        SplitPolicy { bytes, hot, interval_ms, revision: Revision(0) }
+    }
+}
+
+impl CollectionRow {
+    pub(crate) fn state(&self) -> CollectionState {
+        match (self.is_dropped, self.is_initialized) {
+            (true, _) => CollectionState::Dropped,
+            (false, true) => CollectionState::Active,
+            (false, false) => CollectionState::Creating,
+        }
+    }
+
+    /// Iterates over its name and its aliases. A dropped collection has none.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        [&self.name].into_iter().chain(&self.aliases).filter(|_| !self.is_dropped)
+    }
+
+    /// Iterates over the ids of the shards that it was created with.
+    pub(super) fn first_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (self.id.0..self.id.0.saturating_add(self.num_shards)).map(ShardId)
+    }
+}
+
+impl Metadata {
+    /// Looks up a collection, even a dropped one. `default` exists from bootstrap on.
+    pub(crate) fn collection(&self, id: CollectionId) -> Option<Arc<CollectionRow>> {
+        let implicit =
+            || (id.is_default() && self.founded().is_some()).then(|| Arc::new(self.implicit_default()));
+        self.tables.collections.get(&id).cloned().or_else(implicit)
+    }
+
+    fn implicit_default(&self) -> CollectionRow {
+        CollectionRow {
+            id: CollectionId::DEFAULT,
+            name: DEFAULT_COLLECTION.to_owned(),
+            aliases: Vec::new(),
+            num_shards: self.num_shards(),
+            settings: self.default_settings(),
+            config: "{}".to_owned(),
+            placement: Rules::default(),
+            is_initialized: true,
+            is_dropped: false,
+            purge_at_ms: None,
+            has_had_alias: false,
+            factor_revision: None,
+            created: Revision(0),
+            revision: self.settings_revision(),
+        }
+    }
+
+    /// Returns the cluster's settings, which are those of `default`.
+    pub(super) fn default_settings(&self) -> CollectionSettings {
+        let splits = self.split_policy();
+        CollectionSettings {
+            replication_factor: self.replication_setting(),
+            min_in_sync: self.min_in_sync(),
+            split_bytes: splits.bytes,
+            split_hot: splits.hot,
+            split_interval_ms: splits.interval_ms,
+        }
+    }
+
+    /// Iterates over all collections in order of id, including `default` and the dropped ones.
+    pub(crate) fn collections(&self) -> impl Iterator<Item = Arc<CollectionRow>> {
+        self.collection(CollectionId::DEFAULT).into_iter().chain(self.named_collections().cloned())
+    }
+
+    /// Iterates in order of id over all collections except `default`, including the dropped ones.
+    pub(crate) fn named_collections(&self) -> impl Iterator<Item = &Arc<CollectionRow>> {
+        self.stored_collections().filter(|row| !row.id.is_default())
+    }
+
+    /// Iterates in order of id over the collections that have a row.
+    pub(super) fn stored_collections(&self) -> impl Iterator<Item = &Arc<CollectionRow>> {
+        self.tables.collections.iter().map(|(_, row)| row)
+    }
+
+    /// Whether any collection has a row. If not, all shards belong to `default`, which has no aliases and no rules.
+    pub(crate) fn has_collections(&self) -> bool {
+        self.tables.collections.len() > 0
+    }
+
+    /// Looks up a collection by a name, an alias or `@ID`. Only `@ID` finds a dropped one.
+    pub(crate) fn resolve_collection(&self, name: &str) -> Option<Arc<CollectionRow>> {
+        match CollectionId::from_reference(name) {
+            Some(id) => self.collection(id),
+            None => self.collections().find(|row| row.names().any(|own| own == name)),
+        }
+    }
+
+    /// Returns the collection of a shard. An unknown shard counts as one of `default`.
+    pub(crate) fn collection_of(&self, shard: ShardId) -> CollectionId {
+        if shard.0 < self.num_shards() || !self.has_collections() {
+            return CollectionId::DEFAULT;
+        }
+        self.shards.get(&shard).map_or(CollectionId::DEFAULT, |entry| entry.collection)
+    }
+
+    /// Returns the row of the shard's collection, unless that is `default`.
+    pub(crate) fn named_collection_of(&self, shard: ShardId) -> Option<&CollectionRow> {
+        let id = Some(self.collection_of(shard)).filter(|id| !id.is_default())?;
+        self.tables.collections.get(&id).map(|row| &**row)
+    }
+
+    /// Iterates in order of id over a collection's shards. For `default`, this scans all shards.
+    pub(crate) fn shards_in(&self, id: CollectionId) -> Box<dyn Iterator<Item = &ShardRow> + Send + '_> {
+        if id.is_default() {
+            let own = self.shards.iter().filter(|(_, entry)| entry.collection.is_default());
+            return Box::new(own.map(|(_, entry)| &*entry.row));
+        }
+        let own = self.named_shards.from(&(id, ShardId(0))).take_while(move |((of, _), ())| *of == id);
+        Box::new(own.filter_map(|((_, shard), ())| self.shard(*shard)))
+    }
+
+    /// Counts a collection's shards by status. The cost grows with the shards of named collections only.
+    pub(crate) fn shard_counts_in(&self, id: CollectionId) -> ShardCounts {
+        let status = |shard: &ShardId| self.shards.get(shard).map(|entry| entry.status);
+        if id.is_default() {
+            let mut counts = self.counts;
+            for status in self.named_shards.iter().filter_map(|((_, shard), ())| status(shard)) {
+                counts.total -= 1;
+                *counts_of(&mut counts, status) -= 1;
+            }
+            return counts;
+        }
+        let mut counts = ShardCounts::default();
+        for status in self.shards_in(id).filter_map(|row| status(&row.id)) {
+            counts.total += 1;
+            *counts_of(&mut counts, status) += 1;
+        }
+        counts
+    }
+
+    /// Returns the wanted number of copies of a shard.
+    pub(crate) fn replication_factor_of(&self, shard: ShardId) -> usize {
+        let named = self.named_collection_of(shard);
+        named.map_or_else(|| self.replication_setting(), |row| row.settings.replication_factor) as usize
+    }
+
+    /// Returns how many in-sync copies a shard needs to accept writes.
+    pub(crate) fn min_in_sync_of(&self, shard: ShardId) -> u32 {
+        self.named_collection_of(shard).map_or_else(|| self.min_in_sync(), |row| row.settings.min_in_sync)
+    }
+
+    /// Returns when the leader splits a shard by itself.
+    pub(crate) fn split_policy_of(&self, shard: ShardId) -> SplitPolicy {
+        self.named_collection_of(shard).map_or_else(|| self.split_policy(), |row| row.settings.split_policy())
+    }
+
+    /// Whether any collection's split policy satisfies `test`.
+    pub(crate) fn any_split_policy(&self, test: impl Fn(SplitPolicy) -> bool) -> bool {
+        test(self.split_policy()) || self.named_collections().any(|row| test(row.settings.split_policy()))
+    }
+
+    /// Whether `id` is among the collections that were purged last.
+    pub(crate) fn is_purged(&self, id: CollectionId) -> bool {
+        self.tables.purged.row().is_some_and(|ids| ids.contains(&id))
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides which data nodes may hold the copies of a collection. `apply` and the planner both ask here, so they agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::node::NodeRow;
+use crate::metadata::state::Metadata;
+
+/// A collection's placement rules. Each maps a label to some values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Rules {
+    pub(crate) require: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) exclude: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Why a node must not receive a copy of a collection. It displays as a clause that follows the node's name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Exclusion {
+    /// The node's build doesn't support collections.
+    Unsupported,
+    /// The node holds only named collections.
+    NamedOnly,
+    /// The node lacks the label, or has another value.
+    Requires {
+        label: String,
+        values: BTreeSet<String>,
+    },
+    Excludes {
+        label: String,
+        value: String,
+    },
+}
+
+impl fmt::Display for Exclusion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unsupported => f.write_str("does not support collections"),
+            Self::NamedOnly => f.write_str("holds only named collections"),
+            Self::Requires { label, values } => {
+                write!(f, "does not match the rule `require {}`", rule(label, values))
+            }
+            Self::Excludes { label, value } => write!(f, "matches the rule `exclude {label}={value}`"),
+        }
+    }
+}
+
+fn rule(label: &str, values: &BTreeSet<String>) -> String {
+    format!("{label}={}", values.iter().map(String::as_str).collect::<Vec<_>>().join(","))
+}
+
+/// Displays as `require disk=nvme,ssd; exclude tier=cold`, or as nothing if there are no rules.
+impl fmt::Display for Rules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let require = self.require.iter().map(|(label, values)| format!("require {}", rule(label, values)));
+        let exclude = self.exclude.iter().map(|(label, values)| format!("exclude {}", rule(label, values)));
+        f.write_str(&require.chain(exclude).collect::<Vec<_>>().join("; "))
+    }
+}
+
+impl Rules {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.require.is_empty() && self.exclude.is_empty()
+    }
+
+    /// Returns the first rule that excludes a node with these labels.
+    fn exclusion(&self, labels: &BTreeMap<String, String>) -> Option<Exclusion> {
+        let matching =
+            |label: &String, values: &BTreeSet<String>| labels.get(label).filter(|own| values.contains(*own));
+        if let Some((label, values)) =
+            self.require.iter().find(|(label, values)| matching(label, values).is_none())
+        {
+            return Some(Exclusion::Requires { label: label.clone(), values: values.clone() });
+        }
+        self.exclude.iter().find_map(|(label, values)| {
+            Some(Exclusion::Excludes { label: label.clone(), value: matching(label, values)?.clone() })
+        })
+    }
+}
+
+impl Metadata {
+    /// Returns why `node` must not receive a copy of `collection`, whatever its liveness, intent and capacity.
+    pub(crate) fn exclusion(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {
+        let rules = || self.tables.collections.get(&collection)?.placement.exclusion(&node.labels);
+        self.inability(collection, node).or_else(rules)
+    }
+
+    /// Like [`Metadata::exclusion`], with rules that the collection is about to get.
+    pub(in crate::metadata) fn exclusion_under(
+        &self,
+        id: CollectionId,
+        rules: &Rules,
+        node: &NodeRow,
+    ) -> Option<Exclusion> {
+        self.inability(id, node).or_else(|| rules.exclusion(&node.labels))
+    }
+
+    fn inability(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {
+        if collection.is_default() && self.tables.named_only.contains(&node.id) {
+            return Some(Exclusion::NamedOnly);
+        }
+        (self.needs_support(collection) && !self.supports_collections(&node.id))
+            .then_some(Exclusion::Unsupported)
+    }
+
+    /// Whether only nodes that support collections may hold this one. Others can't fence the aliases of `default`.
+    pub(in crate::metadata) fn needs_support(&self, collection: CollectionId) -> bool {
+        !collection.is_default()
+            || self.tables.collections.get(&collection).is_some_and(|row| row.has_had_alias)
+    }
+
+    /// Whether the node's current incarnation supports collections.
+    pub(crate) fn supports_collections(&self, node: &NodeId) -> bool {
+        let declared = self.tables.capable.get(node);
+        declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
+    }
+
+    /// Whether data nodes are registered, and none of them holds `default`. Its shards then stay unassigned, and don't count.
+    pub(crate) fn is_default_unused(&self) -> bool {
+        self.nodes.len() > 0 && self.tables.named_only.len() == self.nodes.len()
+    }
+
+    /// Whether labels can affect the placement of any collection.
+    pub(crate) fn has_placement_rules(&self) -> bool {
+        self.has_collections() && self.stored_collections().any(|row| !row.placement.is_empty())
+    }
+}

@@ -1,0 +1,83 @@
+//! Converts between a collection's row and its record on the wire.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
+use ruvector_cluster_protocol::wire::{
+    AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, PlacementRules,
+};
+
+use super::time;
+use crate::metadata::Metadata;
+use crate::metadata::collections::{CollectionRow, CollectionSettings, Rules};
+
+/// Converts a collection's row.
+pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord {
+    let mut record = CollectionRecord::default();
+    let CollectionSettings { replication_factor, min_in_sync, split_bytes, split_hot, split_interval_ms } =
+        row.settings;
+    (record.id, record.state, record.num_shards) = (row.id, row.state(), row.num_shards);
+    (record.name, record.aliases) = (row.name.clone(), row.aliases.clone());
+    (record.replication_factor, record.min_in_sync) = (replication_factor, min_in_sync);
+    (record.split_bytes, record.split_hot, record.split_interval_ms) =
+        (split_bytes, split_hot, split_interval_ms);
+    // The proposer has encoded it from an object.
+    record.config = serde_json::from_str(&row.config).unwrap_or_default();
+    record.placement.require = row.placement.require.clone();
+    record.placement.exclude = row.placement.exclude.clone();
+    (record.created, record.revision) = (row.created, row.revision);
+    record.purge_at = row.purge_at_ms.map(|ms| time(state.day_ms(ms)));
+    record
+}
+
+/// Converts a record that a data node has stored, for a restore.
+pub(crate) fn row(record: &CollectionRecord) -> CollectionRow {
+    let CollectionRecord {
+        replication_factor, min_in_sync, split_bytes, split_hot, split_interval_ms, ..
+    } = *record;
+    CollectionRow {
+        id: record.id,
+        name: record.name.clone(),
+        aliases: record.aliases.clone(),
+        num_shards: record.num_shards,
+        settings: CollectionSettings {
+            replication_factor,
+            min_in_sync,
+            split_bytes,
+            split_hot,
+            split_interval_ms,
+        },
+        config: config_text(&record.config),
+        placement: rules(&record.placement),
+        // A dropped collection may have data, so its missing copies count as lost.
+        is_initialized: record.state != CollectionState::Creating,
+        is_dropped: record.state == CollectionState::Dropped,
+        purge_at_ms: None,
+        has_had_alias: !record.aliases.is_empty(),
+        factor_revision: None,
+        created: record.created,
+        revision: record.revision,
+    }
+}
+
+/// Encodes a config for the log.
+pub(crate) fn config_text(config: &CollectionConfig) -> String {
+    serde_json::Value::from(config.clone()).to_string()
+}
+
+/// Converts placement rules for the log.
+pub(crate) fn rules(placement: &PlacementRules) -> Rules {
+    Rules { require: placement.require.clone(), exclude: placement.exclude.clone() }
+}
+
+/// Returns the collections of a node's `shards`. Omits `default` unless it has a row.
+pub(crate) fn assigned(state: &Metadata, shards: impl Iterator<Item = ShardId>) -> Vec<AssignedCollection> {
+    let mut by_id = BTreeMap::<CollectionId, Vec<ShardId>>::new();
+    for shard in shards.take_while(|_| state.has_collections()) {
+        by_id.entry(state.collection_of(shard)).or_default().push(shard);
+    }
+    let entry = |(id, shards)| {
+        Some(AssignedCollection::new(record(state, state.tables.collections.get(&id)?), shards))
+    };
+    by_id.into_iter().filter_map(entry).collect()
+}
