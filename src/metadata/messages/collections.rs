@@ -8,6 +8,10 @@ use crate::metadata::collections::Exclusion;
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::text::{counted, duration};
 
+const NAME_SYNTAX: &str =
+    "a collection or an alias has 1 to 64 characters of A-Z a-z 0-9 . _ -, and not only dots";
+const RULE_SYNTAX: &str = "a label has 1 to 64 bytes and needs at least one value of up to 256 bytes, all without control characters";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(in crate::metadata) enum CollectionMessage {
@@ -134,10 +138,7 @@ impl CollectionReason {
     fn sentence(&self) -> String {
         match self {
             Self::Unknown { name } => format!("there is no collection {name:?}"),
-            Self::InvalidName { name } => format!(
-                "{name:?} is not a valid name for a collection or an alias: use 1 to 64 characters of A-Z a-z 0-9 . _ -, \
-                 and not only dots"
-            ),
+            Self::InvalidName { name } => format!("{name:?} is not a valid name: {NAME_SYNTAX}"),
             Self::NameTaken { name, by } if name == by => format!("there is a collection {name} already"),
             Self::NameTaken { name, by } => format!("{name} is an alias of the collection {by}"),
             Self::IsAlias { alias, of } => format!("{alias} is an alias: use the collection's name, {of}"),
@@ -153,10 +154,7 @@ impl CollectionReason {
             Self::TooLarge { field, bytes, limit } => {
                 format!("`{field}` has {bytes} bytes, and the limit is {limit}")
             }
-            Self::InvalidRule { kind, label } => format!(
-                "the rule `{kind}` for the label {label:?} is invalid: a label has 1 to 64 bytes and needs at least one value \
-                 of up to 256 bytes, all without control characters"
-            ),
+            Self::InvalidRule { kind, label } => format!("cannot {kind} the label {label:?}: {RULE_SYNTAX}"),
             Self::NoEligibleNode { example: Some((node, exclusion)) } => {
                 format!("no data node may hold this collection; for example, {node} {exclusion}")
             }
