@@ -38,9 +38,9 @@ class Mirrored(Scripted):
             for name in public(blocking):
                 method, expected = getattr(mirror, name), inspect.signature(getattr(blocking, name))
                 signature = re.sub(r"Union\[(Iterable\[\w+\]), Async\1\]", r"\1", str(inspect.signature(method)))
-                self.assertEqual(signature.replace("AsyncWatch", "Watch"), str(expected), name)
+                self.assertEqual(signature.replace("AsyncWatch", "Watch").replace("AsyncVectors", "Vectors"), str(expected), name)
                 self.assertEqual(method.__name__, name)
-                is_plain = name in ("follow", "freshness", "watch") or expected.return_annotation.startswith("Iterator")
+                is_plain = name in ("follow", "freshness", "watch", "vectors_in") or expected.return_annotation.startswith("Iterator")
                 self.assertEqual(inspect.iscoroutinefunction(method), not is_plain, name)
         self.assertEqual(inspect.signature(AsyncClient), inspect.signature(Client))
 

@@ -78,12 +78,12 @@ class CachedMap(Scripted):
     def test_routes_come_from_one_revision_if_a_cut_arrives_during_the_lookup(self) -> None:
         pending = [CUTS]
 
-        def interrupted(*args: Any) -> int:
+        def interrupted(*args: Any, **more: Any) -> int:
             if pending:
                 self.change(2, pending.pop())
-            return hashing.shard_of_key(*args)
+            return hashing.shard_of_key(*args, **more)
 
-        with mock.patch("ruvector_cluster.held.shard_of_key", interrupted):
+        with mock.patch("ruvector_cluster.key_spaces.shard_of_key", interrupted):
             self.assert_routes(SHARDS[-1])
 
     def test_impossible_cuts_are_rejected(self) -> None:

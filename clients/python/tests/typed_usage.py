@@ -8,8 +8,8 @@ from typing import AsyncIterator, Optional
 from typing_extensions import assert_type
 
 from ruvector_cluster import (
-    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Page, Point, Route, Search, SearchResult, Settings, Shard,
-    SplitPhase, Strategy, WatchEvent, WithoutQuorum,
+    AliasChange, AsyncClient, Client, Collection, CollectionRecord, CollectionState, Hit, MapNode, Migration, MigrationPhase, Node, Page,
+    Placement, Point, Route, Search, SearchResult, Settings, Shard, SplitPhase, Strategy, WatchEvent, WithoutQuorum,
 )
 
 
@@ -26,6 +26,7 @@ def plain_strings_are_taken(client: Client, text: str) -> str:
 def fields_are_literals(client: Client) -> bool:
     assert_type(client.migration(1).phase, MigrationPhase)
     assert_type(client.policy().strategy, Strategy)
+    assert_type(client.collection("docs").state, CollectionState)
     assert_type(client.settings().without_quorum, WithoutQuorum)
     if split := client.shard(1).split:
         assert_type(split.phase, SplitPhase)
@@ -53,6 +54,12 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(await client.vectors.scroll_page(), Page)
         await client.vectors.delete_where(None)  # type: ignore[arg-type]
         await client.vectors.search([1], 1, consistency="eventual")  # type: ignore[arg-type]
+        assert_type(await client.create_collection("docs", {"dimensions": 3}, placement=Placement({"disk": ["ssd"]})), Collection)
+        assert_type(await client.change_aliases([AliasChange("live", to="docs")]), tuple[Collection, ...])
+        assert_type(client.collections(dropped=True), AsyncIterator[Collection])
+        assert_type(await client.vectors_in("live").resolve(), CollectionRecord)
+        assert_type(await client.vectors_in("live").search([1], 1), tuple[Hit, ...])
+        await client.undrop_collection("docs")  # type: ignore[arg-type]
         async for event in watch:
             assert_type(event, WatchEvent)
         await client.migrate("1", "d2")  # type: ignore[arg-type]

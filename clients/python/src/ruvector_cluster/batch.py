@@ -8,19 +8,21 @@ Invariants:
   its shard moves or splits.
 - After a failure no request starts, and reading stops with the current item. The requests in flight finish before the error is raised,
   so its progress is final.
+- A batch succeeds only if one collection has acknowledged all its requests.
 """
 
 from __future__ import annotations
 
 import re
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Callable, Iterable, Iterator, MappingView, NoReturn, Optional
 
 from . import cancellation
-from .data_caller import DataCall, DataCaller
-from .errors import BatchProgress, ClusterError, ConfigError, DataOutcomeUnknown, Refused, Unavailable
+from .binding import Binding
+from .data_caller import DataCall
+from .errors import BatchProgress, ClusterError, CollectionChanged, ConfigError, DataOutcomeUnknown, Refused, Unavailable
 from .model import NodeAddr
 from .router import Router
 from .rows import Row, check_point, checked_id, id_row, point_row, with_listed_vector
@@ -72,10 +74,15 @@ PUT = Operation("/v1/vectors", "points", "written", point_row, check_point)
 DELETE = Operation("/v1/delete", "ids", "deleted", id_row, checked_id)
 
 
+def is_container(items: object) -> bool:
+    """Only built-in containers: a progress bar that wraps a generator is a Collection too, but can be read only once."""
+    return isinstance(items, (list, tuple, set, frozenset, dict, deque, MappingView))
+
+
 class Batch:
     """One call of `put_many`, `put_array` or `delete_many`. Only `abandon` is thread-safe."""
 
-    def __init__(self, operation: Operation, caller: DataCaller, router: Router) -> None:
+    def __init__(self, operation: Operation, caller: Binding, router: Router) -> None:
         self._operation = operation
         self._caller = caller
         self._router = router
@@ -96,8 +103,7 @@ class Batch:
 
     def run(self, items: Iterable[Any]) -> int:
         """Sends all items, and returns their number."""
-        # Only built-in containers: a progress bar that wraps a generator is a Collection too, but can be read only once.
-        if isinstance(items, (list, tuple, set, frozenset, dict, deque, MappingView)):
+        if is_container(items):
             self._check_all(items)
         try:
             for item in items:
@@ -165,7 +171,8 @@ class Batch:
                 self._raise(error, [])
             if not reads_ahead or self._has_failed():
                 self._wait_for_all()
-            for failed in self._failed:
+            # A change of the collection comes first, since it voids the progress that any other error would report.
+            for failed in sorted(self._failed, key=lambda failed: not isinstance(failed.error, CollectionChanged)):
                 assert failed.error is not None
                 self._raise(failed.error, failed.positions)
         except BaseException as error:
@@ -221,6 +228,12 @@ class Batch:
         """Raises the error of a request, with the progress of the whole batch."""
         if not isinstance(error, ClusterError):
             raise error
+        if isinstance(error, CollectionChanged):
+            self._attach(error, None, None)
+            assert error.batch is not None
+            summary = f"some items were {self._operation.verb} in each collection; resume at {self._name(0, None)}"
+            error.batch = replace(error.batch, resume_at=0, summary=summary)
+            raise error
         if isinstance(error, Unavailable) and (self._done or self._unknown):
             # Unavailable would claim that nothing was written.
             unknown = DataOutcomeUnknown(error.waited_s, error.attempts)
@@ -260,14 +273,19 @@ class Batch:
         if not unsent:
             return []
         self._router.wait_for_reload()
-        self._router.cached_routes([])
+        collection = self._caller.collection
+        self._router.cached_routes([], collection)
+        key_space = self._router.held.key_space(collection)
+        if key_space is None:
+            # The collection may be newer than the map. Any data node can tell.
+            return [list(unsent)]
         ids = [self._buffer[index].id for index in unsent]
-        shards = self._router.held.shards_of(ids)
+        shards = key_space.shards_of(ids)
         # A route costs more than a hash, so only one id of each shard is routed.
         samples = dict(zip(shards, ids))
         groups: dict[Optional[NodeAddr], list[int]] = {}
-        routes = self._router.cached_routes(list(samples.values()))
-        group_of = {shard: groups.setdefault(route.primary, []) for shard, route in zip(samples, routes)}
+        primaries = [route.primary for route in self._router.cached_routes(list(samples.values()), collection)] or [None] * len(samples)
+        group_of = {shard: groups.setdefault(primary, []) for shard, primary in zip(samples, primaries)}
         for index, shard in zip(unsent, shards):
             group_of[shard].append(index)
         return groups.values()

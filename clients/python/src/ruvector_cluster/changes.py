@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import Any, Mapping, Union
 
 from .decode import BadShape, decode
-from .model import Migration, Node, Shard, ShardMap
+from .model import CollectionRecord, Migration, Node, Shard, ShardMap
 from .sse import StreamEvent
 
 
 @dataclass(frozen=True)
 class ShardChanged:
-    """A shard changed or was split off; `shard` is its new state. Fields that are not replicated are None."""
+    """A shard of `default` changed or was split off; `shard` is its new state. Fields that are not replicated are None."""
 
     shard: Shard
 
@@ -47,6 +47,27 @@ class PolicyChanged:
 
 
 @dataclass(frozen=True)
+class CollectionRecordChanged:
+    """A collection was created, changed or dropped, or its aliases changed. It precedes the changes of its new shards."""
+
+    record: CollectionRecord
+
+
+@dataclass(frozen=True)
+class CollectionShardChanged:
+    """Like `ShardChanged`, for a shard of the named collection with the id `shard.collection`."""
+
+    shard: Shard
+
+
+@dataclass(frozen=True)
+class CollectionRemoved:
+    """A collection was purged, with all its shards."""
+
+    id: int
+
+
+@dataclass(frozen=True)
 class OtherChange:
     """A type of change that only newer control nodes know. Ignore it."""
 
@@ -54,7 +75,17 @@ class OtherChange:
     data: Mapping[str, Any]
 
 
-Change = Union[ShardChanged, NodeChanged, NodeRemoved, MigrationChanged, PolicyChanged, OtherChange]
+Change = Union[
+    ShardChanged,
+    NodeChanged,
+    NodeRemoved,
+    MigrationChanged,
+    PolicyChanged,
+    CollectionRecordChanged,
+    CollectionShardChanged,
+    CollectionRemoved,
+    OtherChange,
+]
 
 
 @dataclass(frozen=True)
@@ -104,6 +135,11 @@ class _Removed:
 
 
 @dataclass(frozen=True)
+class _Purged:
+    id: int
+
+
+@dataclass(frozen=True)
 class _AtRevision:
     revision: int
 
@@ -149,4 +185,10 @@ def _change(data: Any) -> Change:
         return MigrationChanged(decode(Migration, fields))
     if kind == "policy":
         return PolicyChanged(decode(_AtRevision, fields).revision)
+    if kind == "collection":
+        return CollectionRecordChanged(decode(CollectionRecord, fields))
+    if kind == "collection_shard":
+        return CollectionShardChanged(decode(Shard, fields))
+    if kind == "collection_removed":
+        return CollectionRemoved(decode(_Purged, fields).id)
     return OtherChange(kind, fields)

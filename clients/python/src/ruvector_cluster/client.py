@@ -12,21 +12,21 @@ from typing import Iterable, Optional, Union
 from .access import Access
 from .backup import save_snapshot
 from .caller import Caller, bound
+from .collection_calls import CollectionCalls
 from .data_caller import DataCaller
 from .errors import ClientClosed, ClusterError, ConfigError
 from .forks import notice_fork, register
 from .held import Freshness
 from .model import Route
+from .model.collections import DEFAULT_COLLECTION
 from .origin import parse_seeds
-from .paths import Consistency, consistency_of, number
-from .reads import Reads
+from .paths import Consistency, collection_name, consistency_of, number
 from .router import Router
 from .vectors import Vectors
 from .watch import Watch
-from .writes import Writes
 
 
-class Client(Reads, Writes):
+class Client(CollectionCalls):
     """A client for one cluster. It connects on first use and is thread-safe. Close it after use.
 
     It is also fork-safe: a child gets its own connections and its own `follow` thread.
@@ -64,8 +64,8 @@ class Client(Reads, Writes):
         self._consistency = consistency_of(consistency)
         self._router = Router(self._caller, bound("max_map_age", max_map_age))
         self._data_caller = DataCaller(self._caller, self._router)
-        #: Vector operations, for clusters whose data nodes run `vector-node`.
-        self.vectors = Vectors(self._data_caller, self._router)
+        #: Vector operations on the collection `default`, for clusters whose data nodes run `vector-node`.
+        self.vectors = self.vectors_in(DEFAULT_COLLECTION)
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()
         self._lock = threading.Lock()
         register(self)
@@ -74,7 +74,11 @@ class Client(Reads, Writes):
         """Resets the lock in a forked child."""
         self._lock = threading.Lock()
 
-    def route(self, key: str) -> Route:
+    def vectors_in(self, collection: str) -> Vectors:
+        """Returns the vector operations on the collection with this name, alias or `@ID`. Does no I/O, and needs no closing."""
+        return Vectors(self._caller, self._data_caller, self._router, collection_name(collection))
+
+    def route(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> Route:
         """Returns the shard and the nodes for `key` from the cached map. Does no I/O while the map is fresh.
 
         A map older than `max_map_age` is reloaded with a conditional request, unless `follow` keeps it fresh. If no control node
@@ -84,23 +88,26 @@ class Client(Reads, Writes):
         The map first catches up with the newest revision that this client has seen in a response or a watch. So once a migration has
         been reported as done, the route names the new primary.
 
-        Raises Unavailable, UnknownHash, BadAnswer and ClientClosed, and UnicodeEncodeError if the key can't be encoded as UTF-8.
+        `collection` is a name, an alias or an `@ID`. If the cached map lacks it, the map is reloaded with a linearizable read.
+
+        Raises NoCollection, Unavailable, UnknownHash, BadAnswer and ClientClosed, and UnicodeEncodeError if the key can't be encoded
+        as UTF-8.
         """
-        return self.routes([key])[0]
+        return self.routes([key], collection=collection)[0]
 
-    def routes(self, keys: Iterable[str]) -> list[Route]:
+    def routes(self, keys: Iterable[str], *, collection: str = DEFAULT_COLLECTION) -> list[Route]:
         """Like `route`, for several keys. The routes are in key order, and all come from one revision of the map."""
-        return self._router.routes(list(keys))
+        return self._router.routes(list(keys), collection_name(collection))
 
-    def shard_of(self, key: str) -> int:
+    def shard_of(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> int:
         """Returns the shard of `key`, which changes only in a split. Keeps the map fresh as `route` does.
 
-        Raises as `route` does, but no ClusterError once a map has been loaded.
+        Raises as `route` does, but no ClusterError once a map with the collection has been loaded.
         """
         try:
-            return self.route(key).shard
+            return self.route(key, collection=collection).shard
         except ClusterError:
-            cached = self._router.held.routes([key])
+            cached = self._router.held.routes([key], collection)
             if cached is None:
                 raise
             return cached[0].shard

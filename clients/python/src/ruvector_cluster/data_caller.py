@@ -7,7 +7,10 @@ Requests carry no epoch. A node that has lost the shard then forwards the reques
 and no retry. A response with a newer epoch, and any failure, makes the router reload the map. Requests do carry the node id and the
 cluster id, since another node may have taken over the address.
 
-`GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request.
+The map only chooses the node. A collection's name is sent as the caller gave it, and the data nodes resolve and fence it.
+
+`GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request. For a
+named collection, it also shows which collection the node resolves the name to.
 
 Caveat: data nodes store no idempotency keys. An attempt that timed out may still take effect after the one that succeeded.
 """
@@ -20,13 +23,15 @@ from typing import Callable, Optional, Union
 
 from . import cancellation
 from .caller import Backoff, Caller, Success, success_of
-from .errors import DataOutcomeUnknown, DataUnavailable, DataUntrusted, Refused, Unsupported
+from .errors import CollectionChanged, DataOutcomeUnknown, DataUnavailable, DataUntrusted, NoCollection, Refused, Unsupported
 from .exchange import Answer, ExchangeFailed, Pool, Request
 from .forks import register
-from .judge import Elsewhere, judge, problem_of
+from .judge import Elsewhere, code_of, judge, problem_of
 from .model import NodeAddr, Route
+from .model.collections import DEFAULT_COLLECTION
 from .node_versions import NodeVersions
 from .origin import Origin, parse_origin
+from .paths import collection_path
 from .revisions import number_in
 from .router import Router
 from .unresponsive import Unresponsive
@@ -38,7 +43,7 @@ _NODES_PER_ROUND = 3
 #: node, so the response normally comes at once.
 _SHORT_S = 0.5
 
-_EPOCH = "x-shard-epoch"
+_EPOCH, _COLLECTION_ID = "x-shard-epoch", "x-collection-id"
 
 
 @dataclass(frozen=True)
@@ -46,6 +51,7 @@ class DataCall:
     """One request that is safe to retry."""
 
     method: str
+    #: The path for `default`, which begins with `/v1/`.
     path: str
     #: The request goes to this key's primary, or to any node if None.
     key: Optional[str]
@@ -67,6 +73,18 @@ class DataCall:
     #: Replaces the client's deadline for a slow request, in seconds. One attempt may take all of it. Retries end once the client's
     #: deadline has passed since the first failure.
     deadline_s: Optional[float] = None
+    #: A name, an alias or an `@ID`.
+    collection: str = DEFAULT_COLLECTION
+    #: Whether a slow request must not be retried in another collection than the one that it may have changed.
+    is_bound: bool = False
+
+    @property
+    def is_named(self) -> bool:
+        """The name `default` never moves, so it uses the routes that data nodes of all versions have."""
+        return self.collection != DEFAULT_COLLECTION
+
+    def target(self) -> str:
+        return collection_path(self.collection) + self.path.removeprefix("/v1") if self.is_named else self.path
 
 
 _PROBE = DataCall("GET", "/v1/info", None)
@@ -97,12 +115,14 @@ class DataCaller:
         begun, within_s = time.monotonic(), self._caller.timeout_s
         until = retry_until = begun + (call.deadline_s or self._caller.deadline_s)
         backoff, attempts, may_be_done = Backoff(self._caller.chance), dict[str, str](), False
+        # The collection that a bound request may have changed.
+        bound: Optional[int] = None
         self._router.wait_for_reload()
         while True:
             tried, failures, is_first_round = list[NodeAddr](), list[Elsewhere](), not attempts
             while len(tried) < _NODES_PER_ROUND:
                 # Route each attempt, since a failover may have changed the map during the previous one.
-                routes = self._router.cached_routes([] if call.key is None else [call.key])
+                routes = self._router.cached_routes([] if call.key is None else [call.key], call.collection)
                 route = routes[0] if routes else None
                 node = self._next_node(call, route, tried)
                 if node is None or time.monotonic() >= until:
@@ -111,7 +131,7 @@ class DataCaller:
                 is_short = is_first_round and any(other not in tried for other in self._quick_nodes(call, route))
                 timeout_s = min(within_s, _SHORT_S) if is_short else within_s
                 attempt_until = min(until, time.monotonic() + timeout_s)
-                result = self._attempt(node, call, route, timeout_s, until)
+                result = self._attempt(node, call, route, bound, timeout_s, until)
                 cancellation.check()
                 if isinstance(result, Refused):
                     raise result
@@ -121,7 +141,7 @@ class DataCaller:
                 failures.append(result)
                 attempts[f"{node.id} at {node.addr}"] = result.why
                 if call.is_write and result.may_be_done:
-                    may_be_done = True
+                    may_be_done, bound = True, result.collection if call.is_bound else None
                     on_unknown()
                 if time.monotonic() >= attempt_until and not is_short:
                     # The request may be large, or wait for a failover.
@@ -130,9 +150,7 @@ class DataCaller:
                 self._router.doubt()
             elif not may_be_done and all(result.is_untrusted for result in failures):
                 raise DataUntrusted(time.monotonic() - begun, attempts)
-            for failure in failures:
-                if failure.is_too_old:
-                    raise Unsupported(501, "unsupported", failure.why, title="unsupported")
+            self._check_support(call, failures)
             if not may_be_done:
                 self._router.raise_reload_error()
             wait_s = max((result.retry_after_s for result in failures), default=0.0) + backoff.next_s()
@@ -140,6 +158,21 @@ class DataCaller:
             if time.monotonic() + wait_s >= retry_until:
                 raise (DataOutcomeUnknown if may_be_done else DataUnavailable)(time.monotonic() - begun, attempts)
             self._caller.pause(wait_s)
+
+    def _check_support(self, call: DataCall, failures: list[Elsewhere]) -> None:
+        """Raises Unsupported if a round of attempts has met a data node that is too old, and no other node can take its place."""
+        too_old = [failure for failure in failures if failure.is_too_old]
+        if too_old and call.is_named:
+            # Old nodes may remain beside those that hold a collection. Only a current map tells whether there are such.
+            if len(too_old) < len(failures) or self._has_collection(call.collection):
+                return
+        if too_old:
+            raise Unsupported(501, "unsupported", too_old[0].why, title="unsupported")
+
+    def _has_collection(self, name: str) -> bool:
+        if self._router.held.key_space(name) is None:
+            self._router.refresh()
+        return self._router.held.key_space(name) is not None
 
     def _quick_nodes(self, call: DataCall, route: Optional[Route]) -> list[NodeAddr]:
         """The nodes that should respond at once, so that trying the next one is better than waiting."""
@@ -153,6 +186,9 @@ class DataCaller:
         if call.node is not None:
             named = held.node(call.node)
             return None if named in tried else named
+        if route is None and call.is_named:
+            # A small collection is on few nodes, and any other node would have to forward the request.
+            route = next(iter(held.routes([str(self._caller.chance.random())], call.collection) or ()), None)
         if route is not None and call.is_stale:
             serving = held.in_sync(route.shard)
         elif route is not None and route.primary is not None:
@@ -165,28 +201,66 @@ class DataCaller:
         return self._caller.chance.choice(nodes) if nodes else None
 
     def _attempt(
-        self, node: NodeAddr, call: DataCall, route: Optional[Route], timeout_s: float, until: float
+        self, node: NodeAddr, call: DataCall, route: Optional[Route], bound: Optional[int], timeout_s: float, until: float
     ) -> Union[Success, Refused, Elsewhere]:
         origin = parse_origin(node.addr, "http" if self._caller.credentials() is None else "https")
         if origin is None:
             return Elsewhere("its address is not HOST:PORT")
+        resolved = None
         if call.is_slow or (call.fallback_body is not None and self._versions.has_search_api(node) is None):
-            probed = self._exchange(node, origin, _PROBE, timeout_s, until)
-            if isinstance(probed, Elsewhere):
-                return replace(probed, may_be_done=False)
-            self._versions.note_info_status(node, probed.status)
-            if call.needs_search_api and probed.status == 404:
-                return _too_old(node)
+            probed = self._probe(node, origin, call, timeout_s, until)
+            if not isinstance(probed, Answer):
+                return probed
+            resolved = _collection_of(probed) if call.is_named else None
+            if bound is not None and resolved != bound:
+                return collection_changed(call.collection, bound, resolved)
         if call.is_slow:
             timeout_s = call.deadline_s or max(timeout_s, self._caller.timeout_s, self._caller.deadline_s / 2)
         response = self._exchange_either_body(node, origin, call, timeout_s, until)
-        if isinstance(response, Elsewhere):
-            return response
+        result = response if isinstance(response, Elsewhere) else self._outcome(node, origin, call, route, response)
+        if isinstance(result, Success) and bound is not None and result.collection != bound:
+            return collection_changed(call.collection, bound, result.collection)
+        return replace(result, collection=resolved) if isinstance(result, Elsewhere) else result
+
+    def _probe(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Refused, Elsewhere]:
+        """Returns the probe's response if the request may follow it."""
+        probed = self._exchange(node, origin, replace(_PROBE, collection=call.collection), timeout_s, until)
+        if isinstance(probed, Elsewhere):
+            return replace(probed, may_be_done=False)
+        if probed.status == 404 and code_of(probed) == "no_collection":
+            return problem_of(probed)
+        if not call.is_named:
+            self._versions.note_info_status(node, probed.status)
+        if probed.status == 404 and (call.needs_search_api or call.is_named):
+            return _too_old(node, call)
+        if probed.status != 200 and call.is_named and call.is_bound:
+            failure = judge(probed)
+            return replace(failure, may_be_done=False) if isinstance(failure, Elsewhere) else failure
+        return probed
+
+    def _outcome(
+        self, node: NodeAddr, origin: Origin, call: DataCall, route: Optional[Route], response: Answer
+    ) -> Union[Success, Refused, Elsewhere]:
         if route is not None and number_in(response.headers, _EPOCH) > route.epoch:
             self._router.doubt()
-        if call.needs_search_api and response.status == 404:
-            return _too_old(node)
-        return _outcome(origin, response)
+        collection, cached = _collection_of(response), self._router.held.key_space(call.collection)
+        if collection is not None and (cached is None or cached.id != collection):
+            self._router.doubt()
+        if response.status == 200:
+            try:
+                return replace(success_of(origin, response), collection=collection)
+            except ValueError:
+                return Elsewhere("200 with a body that is not JSON", may_be_done=True)
+        problem = problem_of(response)
+        if isinstance(problem, (NoCollection, Unsupported)) or problem.code == "damaged":
+            return problem
+        # A 404 without an epoch means an unknown path: the node has a different API.
+        is_missing_point = response.status == 404 and _EPOCH in response.headers and not call.needs_search_api
+        if response.status == 204 or is_missing_point:
+            return Success(response.status, origin.url, None, None, collection=collection)
+        if response.status == 404 and (call.needs_search_api or call.is_named):
+            return _too_old(node, call)
+        return judge(response)
 
     def _exchange_either_body(
         self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float
@@ -202,7 +276,8 @@ class DataCaller:
         return self._exchange(node, origin, replace(call, body=call.fallback_body()), timeout_s, until)
 
     def _exchange(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Elsewhere]:
-        request = Request(call.method, call.path, {"Content-Type": "application/json", "X-Node-Id": node.id}, call.body)
+        headers = {"Content-Type": "application/json", "X-Node-Id": node.id}
+        request = Request(call.method, call.target(), headers, call.body, may_resend=not (call.is_bound and call.is_named))
         try:
             response = self._pool.exchange(origin, self._caller.identity.addressed(request), min(until, time.monotonic() + timeout_s))
         except ExchangeFailed as error:
@@ -217,19 +292,16 @@ class DataCaller:
         self._pool.close()
 
 
-def _outcome(origin: Origin, response: Answer) -> Union[Success, Refused, Elsewhere]:
-    # A 404 without an epoch means an unknown path: the node has a different API.
-    if response.status == 204 or (response.status == 404 and _EPOCH in response.headers):
-        return Success(response.status, origin.url, None, None)
-    if response.status != 200:
-        problem = problem_of(response)
-        return problem if problem.code == "damaged" or isinstance(problem, Unsupported) else judge(response)
-    try:
-        return success_of(origin, response)
-    except ValueError:
-        return Elsewhere("200 with a body that is not JSON", may_be_done=True)
+def collection_changed(name: str, old: Optional[int], new: Optional[int]) -> CollectionChanged:
+    detail = f"the name {name!r:.80} moved from collection @{old} to @{new} during the call"
+    return CollectionChanged(409, "collection_changed", detail, title="collection changed")
 
 
-def _too_old(node: NodeAddr) -> Elsewhere:
-    why = f"data node {node.id} at {node.addr} is too old for this call, and supports only plain searches and access by id"
+def _collection_of(response: Answer) -> Optional[int]:
+    return number_in(response.headers, _COLLECTION_ID) if _COLLECTION_ID in response.headers else None
+
+
+def _too_old(node: NodeAddr, call: DataCall) -> Elsewhere:
+    supported = "the collection `default`" if call.is_named else "plain searches and access by id"
+    why = f"data node {node.id} at {node.addr} is too old for this call, and supports only {supported}"
     return Elsewhere(f"{why}: upgrade vector-node on all data nodes", is_too_old=True)

@@ -80,7 +80,7 @@ def _of_dataclass(kind: Any) -> Decoder:
     keeps_extra = any(field.name == "extra" for field in dataclasses.fields(kind))
     rows = [(field.name, field.name.rstrip("_"), _decoder(hints[field.name])) for field in fields]
     known = frozenset(name for _, name, _ in rows)
-    missing = {field.name: _if_missing(field, hints[field.name]) for field in fields}
+    missing = {field.name: _if_missing(field, hints[field.name]) for field in fields if field.default_factory is dataclasses.MISSING}
 
     def read(value: Any) -> Any:
         if not isinstance(value, dict):
@@ -92,7 +92,7 @@ def _of_dataclass(kind: Any) -> Decoder:
                     given[attribute] = decoder(value[name])
                 except BadShape as error:
                     raise error.inside(name) from None
-            else:
+            elif attribute in missing:
                 given[attribute] = missing[attribute]
                 if given[attribute] is dataclasses.MISSING:
                     raise BadShape("is missing").inside(name)

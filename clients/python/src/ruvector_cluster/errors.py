@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Iterable, Mapping, Optional
 
+from .model import Collection
+
 
 @dataclass(frozen=True)
 class BatchProgress:
@@ -112,7 +114,11 @@ class Forbidden(Refused):
 
 
 class NotFound(Refused):
-    """404: no such node, shard, migration or control node."""
+    """404: no such node, shard, collection, migration or control node."""
+
+
+class NoCollection(NotFound):
+    """404 `no_collection`: a vector call or a route names a collection that does not exist, or is dropped."""
 
 
 class Conflict(Refused):
@@ -120,6 +126,13 @@ class Conflict(Refused):
 
     `code` has the reason: `already_migrating`, `stale_epoch`, `too_late`, `holds_shards`, `last_copy`, `quorum_lost`, `conflict` and
     others.
+    """
+
+
+class CollectionChanged(Conflict):
+    """409 `collection_changed`: the name moved to another collection during a call that can't start again by itself.
+
+    Those are scrolls, deletes by filter, and batches from an iterator. Repeat the call from its start to use the new collection.
     """
 
 
@@ -156,6 +169,35 @@ REFUSALS: Mapping[int, type[Refused]] = {
     422: Invalid,
     501: Unsupported,
 }
+
+#: The error codes that have a class of their own.
+REFUSALS_BY_CODE: Mapping[str, type[Refused]] = {"no_collection": NoCollection, "collection_changed": CollectionChanged}
+
+
+class CollectionFailed(ClusterError):
+    """A new collection did not become active: a data node can't create its copies, or it was dropped meanwhile.
+
+    In the first case it keeps its name until you drop it.
+    """
+
+    def __init__(self, collection: Collection) -> None:
+        why = "it was dropped" if collection.state == "dropped" else f"{collection.error}; drop it to use its name again"
+        super().__init__(f"cannot create collection {collection.name!r}: {why}")
+        self.collection = collection
+
+
+class WaitExpired(ClusterError):
+    """A change of collections is committed, but did not complete within `wait_ms`. It continues: don't repeat the call.
+
+    To wait for longer, call `Client.collection` with `wait_ms`.
+    """
+
+    def __init__(self, wait_ms: int, collection: Collection) -> None:
+        state = "is still being created" if collection.state == "creating" else "has not settled"
+        nodes = f", and waits for {', '.join(collection.waiting_for)}" if collection.waiting_for else ""
+        super().__init__(f"the change is committed, but after {wait_ms} ms, collection {collection.name!r} {state}{nodes}")
+        #: The last state of the collection that was waited for.
+        self.collection = collection
 
 
 class Unavailable(ClusterError):

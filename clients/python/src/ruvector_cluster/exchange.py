@@ -51,6 +51,8 @@ class Request:
     target: str
     headers: Mapping[str, str]
     body: Optional[bytes] = None
+    #: Whether a pool may send it again by itself, if a pooled connection fails.
+    may_resend: bool = True
 
 
 @dataclass(frozen=True)
@@ -229,7 +231,7 @@ class Pool:
         except ExchangeFailed:
             # The pooled connection may have been stale. Resending is safe: the request is a read, a put or delete of vectors, or has
             # an idempotency key.
-            if time.monotonic() >= until:
+            if time.monotonic() >= until or not request.may_resend:
                 raise
         try:
             return self._exchange_on(connect(origin, credentials, until, kind=self._kind), request, until)

@@ -95,15 +95,16 @@ def hash_of_key(key: str) -> int:
     return xxh64(key.encode("utf-8"))
 
 
-def shard_of_key(key: str, num_shards: int, cuts: Optional[Mapping[int, Sequence[int]]] = None) -> int:
+def shard_of_key(key: str, num_shards: int, cuts: Optional[Mapping[int, Sequence[int]]] = None, *, collection: int = 0) -> int:
     """Returns the shard of `key`. `cuts` is the result of `ShardMap.cuts`.
 
-    Without `cuts`, the result is the key's shard before any split: an integer from 0 to `num_shards` - 1.
+    Without `cuts`, the result is the key's shard before any split: an integer from 0 to `num_shards` - 1. For a named collection, pass
+    its id as `collection`, which is added to that integer, and its own `num_shards` and `MapCollection.cuts`.
 
     Raises UnicodeEncodeError as `hash_of_key` does, and ValueError if `num_shards` is below 1.
     """
     bits = hash_of_key(key)
-    shard = jump_hash(bits, num_shards)
+    shard = collection + jump_hash(bits, num_shards)
     while cuts and shard in cuts:
         for into in cuts[shard]:
             moves, bits = bits & 1, bits >> 1

@@ -7,14 +7,29 @@ from __future__ import annotations
 
 import threading
 import time
-from dataclasses import dataclass
-from typing import Iterable, Mapping, Optional
+from dataclasses import dataclass, replace
+from typing import Iterable, Optional, Sequence
 
-from .changes import Bookmark, Changes, NodeChanged, NodeRemoved, ShardChanged, Snapshot, WatchEvent
+from .changes import (
+    Bookmark,
+    Changes,
+    CollectionRecordChanged,
+    CollectionRemoved,
+    CollectionShardChanged,
+    NodeChanged,
+    NodeRemoved,
+    ShardChanged,
+    Snapshot,
+    WatchEvent,
+)
 from .errors import BadAnswer, UnknownHash
-from .hashing import KEY_HASH, SHARD_HASH, shard_of_key
+from .hashing import KEY_HASH, SHARD_HASH
 from .identity import is_later_restore
-from .model import MapNode, MapShard, NodeAddr, Route, Shard, ShardMap
+from .key_spaces import KeySpace, by_name
+from .model import CollectionRecord, MapNode, MapShard, NodeAddr, Route, Shard, ShardMap, SplitOffShard
+from .model.collections import DEFAULT_COLLECTION
+
+_UNASSIGNED = MapShard(0, None, (), ())
 
 
 @dataclass(frozen=True)
@@ -30,21 +45,6 @@ class Freshness:
     last_error: Optional[str]
 
 
-@dataclass(frozen=True)
-class _KeySpace:
-    """The division of keys into shards. It is immutable, so that keys can be hashed without the lock."""
-
-    num_shards: int
-    cuts: Mapping[int, tuple[int, ...]]
-
-    def shards_of(self, keys: Iterable[str]) -> list[int]:
-        return [shard_of_key(key, self.num_shards, self.cuts) for key in keys]
-
-    def with_cut(self, from_: int, into: int) -> _KeySpace:
-        # One event may add several shards in any order. A shard's later cuts have higher ids.
-        return _KeySpace(self.num_shards, {**self.cuts, from_: tuple(sorted((*self.cuts.get(from_, ()), into)))})
-
-
 class HeldMap:
     """The cached shard map. Thread-safe; a lookup holds the lock only to read a few rows."""
 
@@ -55,8 +55,11 @@ class HeldMap:
     def _forget(self) -> None:
         self._version: Optional[tuple[int, int]] = None
         self._cluster_id = ""
-        self._key_space = _KeySpace(1, {})
+        self._spaces: dict[int, KeySpace] = {}
+        # Replaced as a whole, so that a name can be resolved, and keys can be hashed, without the lock.
+        self._names: dict[str, KeySpace] = {}
         self._nodes: dict[str, MapNode] = {}
+        # The shards of all collections, which share one space of ids.
         self._rows: dict[int, MapShard] = {}
         self._current_at: Optional[float] = None
         self._last_error: Optional[str] = None
@@ -104,14 +107,16 @@ class HeldMap:
                 f"{said_by} uses the hash functions {whole.key_hash} and {whole.shard_hash}, but this client supports only "
                 f"{KEY_HASH} and {SHARD_HASH}: upgrade the client"
             )
-        if whole.num_shards < 1 or len(whole.shards) != whole.num_shards:
-            raise BadAnswer(said_by, f"the map has num_shards={whole.num_shards}, but its list of shards has length {len(whole.shards)}")
-        rows, key_space = whole.shards_by_id(), _KeySpace(whole.num_shards, whole.cuts())
-        last = whole.num_shards - 1
-        for shard in whole.split_off:
-            if shard.id <= max(last, shard.from_) or shard.from_ not in rows:
-                raise BadAnswer(said_by, f"field `split_off`: shard {shard.id} is out of order, or its parent {shard.from_} is missing")
-            last = shard.id
+        _check_shards(said_by, 0, whole.num_shards, whole.shards, whole.split_off)
+        rows, spaces = whole.shards_by_id(), {0: KeySpace(0, whole.num_shards, whole.cuts())}
+        for collection in whole.collections:
+            record = collection.record
+            if record.id == 0:
+                spaces[0] = replace(spaces[0], record=record)
+            else:
+                _check_shards(said_by, record.id, record.num_shards, collection.shards, collection.split_off)
+                spaces[record.id] = KeySpace(record.id, record.num_shards, collection.cuts(), record)
+                rows.update(collection.shards_by_id())
         version = (whole.generation, whole.revision)
         with self._lock:
             is_of_another = self._version is not None and whole.cluster_id != self._cluster_id
@@ -121,7 +126,8 @@ class HeldMap:
                 raise BadAnswer(said_by, f"the map is from cluster {whole.cluster_id}, but the cached one is from {self._cluster_id}")
             if self._version is not None and version < self._version:
                 return
-            self._version, self._cluster_id, self._key_space = version, whole.cluster_id, key_space
+            self._version, self._cluster_id = version, whole.cluster_id
+            self._spaces, self._names = spaces, by_name(spaces.values())
             self._nodes, self._rows = dict(whole.nodes), rows
             self._note_current()
 
@@ -140,9 +146,14 @@ class HeldMap:
             self._note_current()
 
     def _apply(self, event: Changes) -> None:
+        spaces = self._spaces
         for change in event.changes:
-            if isinstance(change, ShardChanged):
+            if isinstance(change, (ShardChanged, CollectionShardChanged)):
                 self._put_shard(change.shard)
+            elif isinstance(change, CollectionRecordChanged):
+                self._put_record(change.record)
+            elif isinstance(change, CollectionRemoved):
+                self._remove_collection(change.id)
             elif isinstance(change, NodeChanged):
                 node = change.node
                 # The map has only committed statuses, and `suspect` is never committed.
@@ -150,28 +161,46 @@ class HeldMap:
                 self._nodes[node.id] = MapNode(node.addr, node.zone, node.rack, status)
             elif isinstance(change, NodeRemoved):
                 self._nodes.pop(change.id, None)
+        if self._spaces is not spaces:
+            self._names = by_name(self._spaces.values())
 
     def _put_shard(self, shard: Shard) -> None:
         if shard.id not in self._rows:
-            if shard.from_ is None:
+            if shard.from_ is None or shard.collection not in self._spaces:
                 return
-            self._key_space = self._key_space.with_cut(shard.from_, shard.id)
+            self._put_space(self._spaces[shard.collection].with_cut(shard.from_, shard.id))
         self._rows[shard.id] = MapShard(shard.epoch, shard.primary, shard.replicas, shard.in_sync)
 
-    def shards_of(self, keys: Iterable[str]) -> list[int]:
-        """Returns the shard of each key. Call it only after a map has been loaded."""
-        return self._key_space.shards_of(keys)
+    def _put_record(self, record: CollectionRecord) -> None:
+        space = self._spaces.get(record.id)
+        if space is None:
+            space = KeySpace(record.id, record.num_shards, {})
+            self._rows.update(dict.fromkeys(space.shards(), _UNASSIGNED))
+        self._put_space(replace(space, record=record))
 
-    def routes(self, keys: Iterable[str]) -> Optional[list[Route]]:
-        """Returns the routes of `keys` from one revision, or None until a map has been loaded."""
-        keys, key_space = list(keys), self._key_space
-        shards = key_space.shards_of(keys)
+    def _put_space(self, space: KeySpace) -> None:
+        self._spaces = {**self._spaces, space.id: space}
+
+    def _remove_collection(self, id: int) -> None:
+        for shard in self._spaces[id].shards() if id in self._spaces else ():
+            self._rows.pop(shard, None)
+        self._spaces = {other: space for other, space in self._spaces.items() if other != id}
+
+    def key_space(self, collection: str) -> Optional[KeySpace]:
+        """Resolves a name, an alias or an `@ID`. Returns None if the map lacks it."""
+        return self._names.get(collection)
+
+    def routes(self, keys: Iterable[str], collection: str = DEFAULT_COLLECTION) -> Optional[list[Route]]:
+        """Returns the routes of `keys` from one revision, or None if there is no map, or it lacks the collection."""
+        keys, key_space = list(keys), self.key_space(collection)
+        shards = [] if key_space is None else key_space.shards_of(keys)
         with self._lock:
-            if self._version is None:
+            current = self.key_space(collection)
+            if self._version is None or current is None:
                 return None
-            if key_space is not self._key_space and key_space != self._key_space:
-                # A cut arrived meanwhile. That is rare, so the keys may be hashed again under the lock.
-                shards = self._key_space.shards_of(keys)
+            if key_space is not current and key_space != current:
+                # A cut or a switch arrived meanwhile. That is rare, so the keys may be hashed again under the lock.
+                shards = current.shards_of(keys)
             generation, revision = self._version
             rows = {shard: self._rows[shard] for shard in shards}
             names = {name for row in rows.values() for name in (row.primary, *row.replicas) if name is not None}
@@ -204,3 +233,16 @@ class HeldMap:
         """The data nodes that are not down."""
         with self._lock:
             return [NodeAddr(name, node.addr) for name, node in self._nodes.items() if node.status != "down"]
+
+
+def _check_shards(said_by: str, first: int, num_shards: int, shards: Sequence[MapShard], split_off: Sequence[SplitOffShard]) -> None:
+    """Checks that every key of the collection with the id `first` leads to one of its shards. Raises BadAnswer."""
+    if num_shards < 1 or len(shards) != num_shards:
+        subject = f"collection @{first}" if first else "the map"
+        raise BadAnswer(said_by, f"{subject} has num_shards={num_shards}, but its list of shards has length {len(shards)}")
+    last, later = first + num_shards - 1, {shard.id for shard in split_off}
+    for shard in split_off:
+        has_parent = first <= shard.from_ < first + num_shards or shard.from_ in later
+        if shard.id <= max(last, shard.from_) or not has_parent:
+            raise BadAnswer(said_by, f"field `split_off`: shard {shard.id} is out of order, or its parent {shard.from_} is missing")
+        last = shard.id

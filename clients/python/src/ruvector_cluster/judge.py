@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import Any, Mapping, Optional, Union
 
-from .errors import REFUSALS, Refused
+from .errors import REFUSALS, REFUSALS_BY_CODE, Refused
 from .exchange import Answer
 
 #: The longest wait that a `Retry-After` can cause, in seconds, so that one bad response can't stall the client.
@@ -43,6 +43,8 @@ class Elsewhere:
     is_data_node: bool = False
     #: Whether a data node is too old for the request.
     is_too_old: bool = False
+    #: The id of the collection that a data node resolved the request's name to, if that is known.
+    collection: Optional[int] = None
 
 
 def judge(answer: Answer) -> Union[Refused, Elsewhere]:
@@ -74,7 +76,7 @@ def problem_of(answer: Answer) -> Refused:
         # For example, a proxy's error page.
         detail = answer.body[:300].decode("utf-8", "replace")
         document = {"code": "unknown", "detail": detail, "title": http.client.responses.get(answer.status, "")}
-    kind = REFUSALS.get(answer.status, Refused)
+    kind = REFUSALS_BY_CODE.get(document["code"]) or REFUSALS.get(answer.status, Refused)
     leader_url = document.get("leader_url")
     return kind(
         answer.status,

@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Iterator, Mapping, Optional, Sequence
 
+from .binding import Binding
 from .caller import Success
-from .data_caller import DataCall, DataCaller
+from .data_caller import DataCall
 from .decode import Extra, extra_field
 from .errors import BadAnswer, Refused, TooLarge
 from .model import Hit, Page, Point, SearchResult
@@ -48,9 +49,9 @@ def read_call(method: str, path: str, key: Optional[str], body: Optional[bytes],
 
 
 class Lookups:
-    """The reads of one call of `Vectors`. Its methods raise as `DataCaller.call` does, and BadAnswer."""
+    """The reads of one call of `Vectors`. Its methods raise as `Binding.call` does, and BadAnswer."""
 
-    def __init__(self, caller: DataCaller, consistency: str) -> None:
+    def __init__(self, caller: Binding, consistency: str) -> None:
         self._caller = caller
         self._consistency = consistency_of(consistency)
 

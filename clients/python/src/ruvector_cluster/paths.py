@@ -22,6 +22,18 @@ def member_path(member: str) -> str:
     return f"/v1/members/{_part('id', member)}"
 
 
+def collection_path(collection: str) -> str:
+    return f"/v1/collections/{encoded('collection', collection_name(collection)).replace('%40', '@')}"
+
+
+def collection_name(collection: str) -> str:
+    """Validates a name, an alias or an `@ID` just enough to keep it one segment of a path. Raises ConfigError."""
+    # A proxy may remove `..` from a path, and the request would then reach `default`.
+    if not isinstance(collection, str) or not collection.strip("."):
+        raise ConfigError(f"collection is {collection!r}: give a name such as 'docs', an alias, or an id in the form '@7'")
+    return collection
+
+
 def shard_path(shard: int) -> str:
     return f"/v1/shards/{number('shard', shard)}"
 

@@ -10,9 +10,10 @@ from typing import Any, Iterable, Iterator, Literal, Mapping, Optional, Union
 from .caller import Call, Caller, Success
 from .errors import BadAnswer, ConfigError
 from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migration, Node, Policy, Settings, Shard, ShardMap
+from .model.collections import DEFAULT_COLLECTION, Collection
 from .model.enums import EventOrder, ShardStatus
 from .model.verifications import Verification
-from .paths import Consistency, consistency_of, migration_path, node_path, number, shard_path, time_text
+from .paths import Consistency, collection_path, consistency_of, migration_path, node_path, number, shard_path, time_text
 
 #: The length of one long poll, in milliseconds. Control nodes allow 60 s, but shorter polls detect a failed node sooner.
 _WAIT_SLICE_MS = 10_000
@@ -36,18 +37,24 @@ class Reads:
         rack: Optional[str] = None,
         zone: Optional[str] = None,
         splitting: bool = False,
+        collection: Optional[str] = None,
         page_size: int = 1_000,
         consistency: Optional[Consistency] = None,
     ) -> Iterator[Shard]:
         """Lists the shards, optionally only those with a `status`, or with a copy on `node`, in `rack` or in `zone`.
 
-        With `splitting`, lists only those with a split in progress.
+        With `splitting`, lists only those with a split in progress. It lists the shards of `default`, unless `collection` names
+        another collection, or is "*" for all.
 
         Pages of `page_size` shards (1 to 1,000) are fetched as the iterator is consumed.
         """
         query = {"node": node, "status": status, "rack": rack, "zone": zone, "splitting": splitting or None}
+        if collection is not None and collection not in ("*", DEFAULT_COLLECTION):
+            # All pages are of one collection then, and a control node before 0.1.12 can't ignore the name.
+            collection = self._get(collection_path(collection), {}, consistency).read(Collection).reference
+        query["collection"] = None if collection == DEFAULT_COLLECTION else collection
         # A control node before 0.1.7 doesn't know this filter.
-        return (shard for shard in self._pages("shards", Shard, query, page_size, consistency) if shard.split or not splitting)
+        yield from (shard for shard in self._pages("shards", Shard, query, page_size, consistency) if shard.split or not splitting)
 
     def shard(self, id: int, *, consistency: Optional[Consistency] = None) -> Shard:
         """Returns one shard."""
@@ -91,21 +98,21 @@ class Reads:
 
     def migration(self, id: int, *, wait_ms: int = 0, consistency: Optional[Consistency] = None) -> Migration:
         """Returns one migration. With `wait_ms`, first waits up to that long for it to end."""
-        path, until = migration_path(id), _after_ms(wait_ms)
+        path, until = migration_path(id), after_ms(wait_ms)
         while True:
-            slice_ms = _slice_ms(until)
+            slice_ms = next_slice_ms(until)
             query = {"wait_ms": slice_ms or None}
             migration = self._get(path, query, consistency, slice_ms).read(Migration)
-            if migration.is_ended or _slice_ms(until) == 0:
+            if migration.is_ended or next_slice_ms(until) == 0:
                 return migration
 
     def verification(self, id: int, *, wait_ms: int = 0) -> Verification:
         """Returns one verification. With `wait_ms`, first waits up to that long for it to end."""
-        path, until = f"/v1/verifications/{number('id', id)}", _after_ms(wait_ms)
+        path, until = f"/v1/verifications/{number('id', id)}", after_ms(wait_ms)
         while True:
-            slice_ms = _slice_ms(until)
+            slice_ms = next_slice_ms(until)
             verification = self._get(path, {"wait_ms": slice_ms or None}, None, slice_ms).read(Verification)
-            if verification.is_ended or _slice_ms(until) == 0:
+            if verification.is_ended or next_slice_ms(until) == 0:
                 return verification
 
     def health(
@@ -120,13 +127,13 @@ class Reads:
 
         Without a quorum of control nodes, it returns the status `unavailable` instead of raising.
         """
-        until = _after_ms(wait_ms)
+        until = after_ms(wait_ms)
         while True:
-            slice_ms = _slice_ms(until)
+            slice_ms = next_slice_ms(until)
             query = {"wait_for": wait_for, "wait_ms": slice_ms or None}
             health = self._get("/v1/health", query, consistency, slice_ms).read(Health)
             is_met = wait_for is None or _RANK.get(health.status, 2) <= _RANK.get(wait_for, 2)
-            if is_met or _slice_ms(until) == 0:
+            if is_met or next_slice_ms(until) == 0:
                 return health
 
     def cluster(self, *, consistency: Optional[Consistency] = None) -> Cluster:
@@ -204,9 +211,11 @@ def policy_of(said: Success) -> Policy:
     return dataclasses.replace(policy, revision=int(tag)) if tag.isascii() and tag.isdigit() else policy
 
 
-def _after_ms(wait_ms: int) -> float:
+def after_ms(wait_ms: int) -> float:
+    """Returns when a wait that starts now ends. Raises ConfigError."""
     return time.monotonic() + number("wait_ms", wait_ms) / 1_000
 
 
-def _slice_ms(until: float) -> int:
+def next_slice_ms(until: float) -> int:
+    """Returns the length of the next long poll, which is 0 once the wait has ended."""
     return max(0, min(_WAIT_SLICE_MS, round((until - time.monotonic()) * 1_000)))

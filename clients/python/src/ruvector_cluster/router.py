@@ -25,10 +25,11 @@ from . import cancellation
 from .caller import Backoff, Call, Caller
 from .changes import read_poll
 from .decode import BadShape
-from .errors import ClientClosed, ClusterError, NotControlNode, Refused, Unavailable
+from .errors import ClientClosed, ClusterError, NoCollection, NotControlNode, Refused, Unavailable
 from .forks import notice_fork, register
 from .held import Freshness, HeldMap
 from .model import Route, ShardMap
+from .model.collections import DEFAULT_COLLECTION
 from .watch import SILENCE_S, Watch
 
 #: A map that is further behind is reloaded in full, since one long poll returns at most this many revisions.
@@ -88,23 +89,34 @@ class Router:
         self._resume()
         return self.held.freshness()
 
-    def routes(self, keys: list[str]) -> list[Route]:
-        """Returns the routes of `keys` from one revision. Raises as `_keep_fresh` does."""
-        return self._routes(keys, in_background=self._is_cut_off())
+    def routes(self, keys: list[str], collection: str = DEFAULT_COLLECTION) -> list[Route]:
+        """Returns the routes of `keys` from one revision. Raises as `_keep_fresh` does.
 
-    def cached_routes(self, keys: list[str]) -> list[Route]:
-        """Like `routes`, but waits for a control node only if there is no map yet."""
-        return self._routes(keys, in_background=True)
+        If the cached map lacks the collection, it is reloaded linearizably. That raises as `refresh` does, or NoCollection.
+        """
+        self._prepare(in_background=self._is_cut_off())
+        found = self.held.routes(keys, collection)
+        if found is None:
+            self.refresh()
+            found = self.held.routes(keys, collection)
+        if found is None:
+            raise no_collection(collection)
+        return found
 
-    def _routes(self, keys: list[str], *, in_background: bool) -> list[Route]:
+    def cached_routes(self, keys: list[str], collection: str = DEFAULT_COLLECTION) -> list[Route]:
+        """Like `routes`, but waits for a control node only if there is no map yet. Returns no routes if the map lacks the collection."""
+        self._prepare(in_background=True)
+        found = self.held.routes(keys, collection)
+        if found is None:
+            self.doubt()
+        return found or []
+
+    def _prepare(self, *, in_background: bool) -> None:
         self._resume()
         if not in_background or self.held.version() is None:
             self._keep_fresh()
         elif self._is_behind() or not self._is_fresh():
             self._start_reload()
-        found = self.held.routes(keys)
-        assert found is not None, "_keep_fresh returned without a map"
-        return found
 
     def wait_for_reload(self) -> None:
         """Reloads a map that is older than `max_map_age`, and waits briefly for it unless the control nodes are unreachable."""
@@ -146,10 +158,10 @@ class Router:
         """Returns whether the control nodes were unavailable for the last reload, and none has responded since."""
         return self._was_unavailable and self._caller.revisions.answers == self._failed_at_answers
 
-    def route_at_once(self, key: str) -> Optional[Route]:
+    def route_at_once(self, key: str, collection: str = DEFAULT_COLLECTION) -> Optional[Route]:
         """Returns the route of `key`, or None if the lookup would need I/O."""
         self._resume()
-        found = self.held.routes([key]) if self._is_fresh() and not self._is_behind() else None
+        found = self.held.routes([key], collection) if self._is_fresh() and not self._is_behind() else None
         return found[0] if found else None
 
     def doubt(self) -> None:
@@ -297,6 +309,10 @@ class Router:
         for thread in threads:
             if thread is not None:
                 thread.stop()
+
+
+def no_collection(name: str) -> NoCollection:
+    return NoCollection(404, "no_collection", f"no collection has the name {name!r:.80}", title="no collection")
 
 
 class BackgroundReload(threading.Thread):

@@ -1,23 +1,25 @@
 """The methods for `vector-node`'s HTTP API.
 
-`rows` and `queries` encode the arguments, `batch` streams writes, `lookups` reads across shards, and `data_caller` sends requests.
+`rows` and `queries` encode the arguments, `batch` streams writes, `lookups` reads across shards, `binding` keeps a call in one
+collection, and `data_caller` sends requests.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, cast
+from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, cast
 
 from .arrays import Matrix, points_of
-from .batch import DELETE, PUT, Batch, Operation
+from .batch import DELETE, PUT, Batch, Operation, is_container
 from .batch import MAX_BATCH_BYTES as MAX_BATCH_BYTES
 from .batch import MAX_BATCH_ROWS as MAX_BATCH_ROWS
-from .caller import bound
+from .binding import Binding, in_one_collection
+from .caller import Call, Caller, bound
 from .data_caller import DataCall, DataCaller
 from .errors import ConfigError
 from .lookups import Lookups, read_call
-from .model import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
-from .paths import Consistency, encoded, number
+from .model import Collection, CollectionRecord, Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
+from .paths import Consistency, collection_path, encoded, number
 from .queries import fields_of, filter_members, members_of, object_json, queries_of, query_of
 from .router import Router
 from .rows import checked_id, point_row
@@ -26,16 +28,34 @@ _MAX_PAGE_SIZE = 10_000
 
 
 class Vectors:
-    """`Client.vectors`, for clusters whose data nodes run `vector-node`. Calls are retried across migrations, splits and failovers.
+    """The vectors of one collection, for clusters whose data nodes run `vector-node`: `Client.vectors` or `Client.vectors_in`.
 
-    All methods may raise Refused, Unavailable, BadAnswer, UnknownHash, ConfigError and ClientClosed. Writes may also raise
-    DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all but plain searches and `put`, `put_many`,
-    `put_array`, `get`, `delete` and `delete_many`.
+    Calls are retried across migrations, splits and failovers. All methods may raise Refused, Unavailable, BadAnswer, UnknownHash,
+    ConfigError and ClientClosed. Writes may also raise DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all
+    but plain searches and `put`, `put_many`, `put_array`, `get`, `delete` and `delete_many`.
+
+    The data nodes resolve the name for each call, and cause NoCollection if there is no such name. If an alias is switched during a
+    call of several requests, the call starts again in the new collection, or raises CollectionChanged if it can't.
     """
 
-    def __init__(self, caller: DataCaller, router: Router) -> None:
+    def __init__(self, control: Caller, caller: DataCaller, router: Router, collection: str) -> None:
+        self._control = control
         self._caller = caller
         self._router = router
+        self._collection = collection
+
+    def resolve(self) -> CollectionRecord:
+        """Returns the collection that this name or alias refers to, with its `name` and `config`.
+
+        It uses the cached map as `Client.route` does, so it needs no request while that is fresh, and may lag behind a switch by
+        `max_map_age`. `Client.collection` asks the control nodes instead. Raises NoCollection.
+        """
+        self._router.routes([], self._collection)
+        key_space = self._router.held.key_space(self._collection)
+        if key_space is not None and key_space.record is not None:
+            return key_space.record
+        # The map has no record of `default` until that gets an alias or placement rules.
+        return self._control.call(Call("GET", collection_path(self._collection))).read(Collection)
 
     def put(self, id: str, vector: Iterable[SupportsFloat], metadata: Optional[Mapping[str, Any]] = None) -> None:
         """Writes or replaces a vector. Returns once every in-sync copy has it on disk."""
@@ -44,15 +64,18 @@ class Vectors:
             row = point_row(Point(id, cast("Sequence[float]", vector), metadata))
         except ConfigError as error:
             raise ConfigError(f"point {id!r}: {error}") from error
-        self._caller.call(PUT.call([row])).read_part(PUT.verb, int)
+        self._binding().call(PUT.call([row])).read_part(PUT.verb, int)
 
     def put_many(self, points: Iterable[Point]) -> int:
         """Writes any number of points, and returns how many were given. If several have the same id, the last one wins.
 
         Points are sent while `points` is consumed, so memory use is bounded. The call is not atomic. An error names the point, its
         `batch` says what was written, and retrying the call is safe. `deadline` applies to each request.
+
+        If an alias is switched meanwhile, a list or another built-in container is written again, completely, to the new collection.
+        Any other iterable can't be read again, and causes CollectionChanged. Either way, some points may be in the old collection.
         """
-        return self._batch(PUT).run(points)
+        return self._run_batch(PUT, lambda: points, is_repeatable=is_container(points))
 
     def put_array(
         self, ids: Iterable[str], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]] = None
@@ -60,9 +83,11 @@ class Vectors:
         """Writes the rows of a 2-D array, and returns their number. `ids` and `metadata` have one item for each row.
 
         The array may have any numeric type and any layout. It is read in small blocks, so a memory map may be larger than memory.
-        Streams and fails as `put_many` does with a generator: `points[7]` in an error is row 7.
+        Streams and fails as `put_many` does with a generator: `points[7]` in an error is row 7. It starts again after a switch
+        if `ids` and `metadata` are containers or arrays.
         """
-        return self._batch(PUT).run(points_of(ids, vectors, metadata))
+        is_repeatable = all(column is None or is_container(column) or hasattr(column, "__array__") for column in (ids, metadata))
+        return self._run_batch(PUT, lambda: points_of(ids, vectors, metadata), is_repeatable=is_repeatable)
 
     def get(self, id: str, *, consistency: Consistency = "linearizable") -> Optional[Point]:
         """Reads a vector from its shard's primary. Returns None if it does not exist.
@@ -71,7 +96,7 @@ class Vectors:
         not acknowledged yet. The client's own `consistency` option applies only to reads from the control nodes.
         """
         id = checked_id(id)
-        response = self._caller.call(read_call("GET", _path(id), id, None, consistency))
+        response = self._binding().call(read_call("GET", _path(id), id, None, consistency))
         return None if response.status == 404 else response.read(Point)
 
     def get_many(
@@ -82,24 +107,26 @@ class Vectors:
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `get`")
         distinct = list(dict.fromkeys(map(checked_id, ids)))
         fields = fields_of(with_metadata=with_metadata, with_vector=with_vector)
-        return {point.id: point for point in Lookups(self._caller, consistency).get_many(distinct, fields)}
+        points = in_one_collection(self._control, lambda: list(self._lookups(consistency).get_many(distinct, fields)))
+        return {point.id: point for point in points}
 
     def delete(self, id: str) -> None:
         """Deletes a vector. A missing vector is not an error."""
         id = checked_id(id)
-        self._caller.call(DataCall("DELETE", _path(id), id, is_write=True))
+        self._binding().call(DataCall("DELETE", _path(id), id, is_write=True))
 
     def delete_many(self, ids: Iterable[str]) -> int:
         """Deletes any number of vectors, and returns how many ids were given. Streams and fails as `put_many`."""
         if isinstance(ids, str):
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
-        return self._batch(DELETE).run(ids)
+        return self._run_batch(DELETE, lambda: ids, is_repeatable=is_container(ids))
 
     def delete_where(self, filter: Filter, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
         """Deletes the points that match `filter`, and returns their number.
 
         The call may take minutes, so it has its own `deadline`, in seconds. It is not atomic: after any error some points may be
         deleted, and repeating the call is safe. If an attempt fails and a retry succeeds, the result counts only the retry's points.
+        If an alias is switched meanwhile, it raises CollectionChanged instead of continuing in the new collection.
 
         With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.10 then causes Invalid.
         """
@@ -109,7 +136,7 @@ class Vectors:
         return self._delete_matching(members, deadline, dry_run=dry_run)
 
     def delete_all(self, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
-        """Deletes every point in the cluster, and returns their number. Runs and fails as `delete_where`."""
+        """Deletes every point in the collection, and returns their number. Runs and fails as `delete_where`."""
         return self._delete_matching(members_of({"all": True}), deadline, dry_run=dry_run)
 
     def search(
@@ -130,7 +157,7 @@ class Vectors:
         scans instead of using the index. `ef` is the number of candidates of an indexed search: more give better recall, and cost time.
         """
         query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef))
-        return Lookups(self._caller, consistency).search(query)
+        return self._lookups(consistency).search(query)
 
     def search_partial(
         self,
@@ -146,7 +173,7 @@ class Vectors:
     ) -> SearchResult:
         """Like `search`, but does not wait for unavailable shards. The result lists them in `shards_missing`."""
         query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef))
-        return Lookups(self._caller, consistency).search_one(query, is_partial=True)
+        return self._lookups(consistency).search_one(query, is_partial=True)
 
     def search_many(
         self, searches: Iterable[Search], *, partial: bool = False, consistency: Consistency = "linearizable"
@@ -155,11 +182,12 @@ class Vectors:
 
         With `partial`, each is like `search_partial`. `deadline` applies to each request.
         """
-        return Lookups(self._caller, consistency).search_many(queries_of(searches), is_partial=bool(partial))
+        queries = queries_of(searches)
+        return in_one_collection(self._control, lambda: self._lookups(consistency).search_many(queries, is_partial=bool(partial)))
 
     def count(self, filter: Optional[Filter] = None, *, consistency: Consistency = "linearizable") -> int:
         """Returns the number of points, or of those that match `filter`."""
-        return Lookups(self._caller, consistency).count(filter_members(filter))
+        return self._lookups(consistency).count(filter_members(filter))
 
     def scroll(
         self,
@@ -174,10 +202,10 @@ class Vectors:
         """Iterates over all points, or those that match `filter`, in ascending order of id. Requests pages as they are consumed.
 
         A point that exists throughout appears exactly once, also across failovers, migrations and splits. `page_size` is 1 to 10,000.
-        `cursor` is the `next_cursor` of a `scroll_page` to continue from.
+        `cursor` is the `next_cursor` of a `scroll_page` to continue from. It raises CollectionChanged if an alias is switched meanwhile.
         """
         members = _scroll_members(filter, fields_of(with_metadata=with_metadata, with_vector=with_vector), page_size)
-        return Lookups(self._caller, consistency).scroll(members, cursor)
+        return self._lookups(consistency).scroll(members, cursor)
 
     def scroll_page(
         self,
@@ -191,7 +219,7 @@ class Vectors:
     ) -> Page:
         """Returns one page of `scroll`. A short page need not be the last one: continue until `next_cursor` is None."""
         members = _scroll_members(filter, fields_of(with_metadata=with_metadata, with_vector=with_vector), page_size)
-        return Lookups(self._caller, consistency).page(members, cursor)
+        return self._lookups(consistency).page(members, cursor)
 
     def info(self, node: Optional[str] = None) -> NodeInfo:
         """Returns the dimensions, the metric and the state of the index, from the data node with the id `node`, or from any."""
@@ -199,7 +227,7 @@ class Vectors:
             self._router.refresh()
             if self._router.held.node(node) is None:
                 raise ConfigError(f"node is {node!r}, which the cluster does not have: give an id from `Client.nodes`")
-        response = self._caller.call(DataCall("GET", "/v1/info", None, node=node, needs_search_api=True))
+        response = self._binding().call(DataCall("GET", "/v1/info", None, node=node, needs_search_api=True))
         return replace(response.read(NodeInfo), node=response.node)
 
     def _delete_matching(self, members: list[bytes], deadline: float, *, dry_run: bool) -> int:
@@ -207,11 +235,24 @@ class Vectors:
             # Older nodes reject this field beside `filter` or `all`. In the query, they would ignore it and delete.
             members = [*members, *members_of({"dry_run": True})]
         call = DataCall("POST", "/v1/delete", None, object_json(members), is_write=not dry_run, needs_search_api=True, is_slow=True)
-        deleted: int = self._caller.call(replace(call, deadline_s=bound("deadline", deadline))).read_part("deleted", int)
+        call = replace(call, deadline_s=bound("deadline", deadline), is_bound=True)
+        deleted: int = self._binding().call(call).read_part("deleted", int)
         return deleted
 
+    def _run_batch(self, operation: Operation, items: Callable[[], Iterable[Any]], *, is_repeatable: bool) -> int:
+        def run() -> int:
+            return self._batch(operation).run(items())
+
+        return in_one_collection(self._control, run) if is_repeatable else run()
+
     def _batch(self, operation: Operation) -> Batch:
-        return Batch(operation, self._caller, self._router)
+        return Batch(operation, self._binding(), self._router)
+
+    def _lookups(self, consistency: str) -> Lookups:
+        return Lookups(self._binding(), consistency)
+
+    def _binding(self) -> Binding:
+        return Binding(self._caller, self._collection)
 
 
 def _scroll_members(filter: Optional[Filter], fields: list[str], page_size: int) -> list[bytes]:

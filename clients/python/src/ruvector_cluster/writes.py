@@ -18,10 +18,10 @@ from .caller import Call, Caller, Success, checked_key
 from .model import Leader, Member, Migration, Node, Plan, Policy, ResumeReport, Settings, Shard, Strategy, WithoutQuorum
 from .model.verifications import Verification
 from .paths import member_path, migration_path, node_path, number, shard_path
-from .reads import policy_of
+from .reads import Query, policy_of
 
 
-class _Marker(enum.Enum):
+class Marker(enum.Enum):
     """Distinguishes an omitted field from a null."""
 
     OMITTED = enum.auto()
@@ -96,7 +96,7 @@ class Writes:
         replication_factor: Optional[int] = None,
         min_in_sync: Optional[int] = None,
         memory_watermark: Optional[float] = None,
-        split_bytes: Union[int, None, Literal[_Marker.OMITTED]] = _Marker.OMITTED,
+        split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
         split_hot: Optional[bool] = None,
         split_interval_ms: Optional[int] = None,
         if_revision: Optional[int] = None,
@@ -120,8 +120,8 @@ class Writes:
             "split_hot": split_hot,
             "split_interval_ms": split_interval_ms,
         }
-        if split_bytes is not _Marker.OMITTED:
-            body["split_bytes"] = _Marker.NULL if split_bytes is None else split_bytes
+        if split_bytes is not Marker.OMITTED:
+            body["split_bytes"] = Marker.NULL if split_bytes is None else split_bytes
         return self._write("PATCH", "/v1/settings", body, idempotency_key, if_revision).read(Settings)
 
     def pause(self, *, idempotency_key: Optional[str] = None) -> int:
@@ -280,8 +280,9 @@ class Writes:
         body: Mapping[str, Any],
         key: Optional[str],
         if_revision: Optional[int] = None,
+        query: Optional[Query] = None,
     ) -> Success:
         """Sends a write. Arguments that are None are omitted from the body."""
         headers = {} if if_revision is None else {"If-Match": f'"{number("if_revision", if_revision)}"'}
-        given = {name: None if value is _Marker.NULL else value for name, value in body.items() if value is not None}
-        return self._caller.call(Call(method, path, body=given, key=checked_key(key), headers=headers))
+        given = {name: None if value is Marker.NULL else value for name, value in body.items() if value is not None}
+        return self._caller.call(Call(method, path, query or {}, body=given, key=checked_key(key), headers=headers))

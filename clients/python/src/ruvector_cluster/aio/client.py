@@ -13,6 +13,7 @@ from ..batch import DELETE, PUT, Operation
 from ..client import Client
 from ..held import Freshness
 from ..model import Point, Route
+from ..model.collections import DEFAULT_COLLECTION
 from ..paths import Consistency
 from ..vectors import Vectors
 from .mirror import Mirror, awaited, paged
@@ -28,10 +29,11 @@ _ITEMS_PER_TURN = 16
 
 
 class AsyncVectors(Mirror):
-    """The asyncio form of `Vectors`, available as `AsyncClient.vectors`."""
+    """The asyncio form of `Vectors`, available as `AsyncClient.vectors` and from `AsyncClient.vectors_in`."""
 
     _blocking: Vectors
 
+    resolve = awaited(Vectors.resolve)
     put = awaited(Vectors.put)
     get = awaited(Vectors.get)
     delete = awaited(Vectors.delete)
@@ -80,8 +82,8 @@ class AsyncVectors(Mirror):
 class AsyncClient(Mirror):
     """The asyncio form of `Client`, with the same arguments and errors. Tasks may share it. Close it after use.
 
-    Iterate over lists and `watch` with `async for`. `follow` and `freshness` are synchronous, and all other methods are coroutines. A
-    cancelled call closes its connection and is not retried. A cancelled write may have taken effect.
+    Iterate over lists and `watch` with `async for`. `follow`, `freshness` and `vectors_in` are synchronous, and all other methods are
+    coroutines. A cancelled call closes its connection and is not retried. A cancelled write may have taken effect.
 
     The constructor reads the access file, and needs no running event loop.
     """
@@ -100,17 +102,19 @@ class AsyncClient(Mirror):
             seeds, access=access, timeout=timeout, deadline=deadline, max_map_age=max_map_age, consistency=consistency
         )
         super().__init__(self._client, Workers(MAX_CALLS), Workers(MAX_WAITS))
-        #: Vector operations, for clusters whose data nodes run `vector-node`.
-        self.vectors = AsyncVectors(self._client.vectors, self._calls, self._waits)
+        #: Vector operations on the collection `default`, for clusters whose data nodes run `vector-node`.
+        self.vectors = self.vectors_in(DEFAULT_COLLECTION)
 
     shards = paged(Client.shards)
     nodes = paged(Client.nodes)
     migrations = paged(Client.migrations)
     members = paged(Client.members)
     events = paged(Client.events)
+    collections = paged(Client.collections)
 
     shard = awaited(Client.shard)
     explain = awaited(Client.explain)
+    collection = awaited(Client.collection)
     node = awaited(Client.node)
     map = awaited(Client.map)
     migration = awaited(Client.migration)
@@ -123,6 +127,11 @@ class AsyncClient(Mirror):
     routes = awaited(Client.routes)
     refresh = awaited(Client.refresh)
 
+    create_collection = awaited(Client.create_collection)
+    patch_collection = awaited(Client.patch_collection)
+    drop_collection = awaited(Client.drop_collection)
+    undrop_collection = awaited(Client.undrop_collection)
+    change_aliases = awaited(Client.change_aliases)
     migrate = awaited(Client.migrate)
     cancel_migration = awaited(Client.cancel_migration)
     split_shard = awaited(Client.split_shard)
@@ -147,14 +156,19 @@ class AsyncClient(Mirror):
     remove_member = awaited(Client.remove_member)
     resume_cluster = awaited(Client.resume_cluster)
 
-    async def route(self, key: str) -> Route:
-        """Like `Client.route`. If the cached map is fresh, returns without using a thread or suspending."""
-        return self._client._router.route_at_once(key) or await self._calls.run(lambda: self._client.route(key))
+    def vectors_in(self, collection: str) -> AsyncVectors:
+        """As `Client.vectors_in`."""
+        return AsyncVectors(self._client.vectors_in(collection), self._calls, self._waits)
 
-    async def shard_of(self, key: str) -> int:
+    async def route(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> Route:
+        """Like `Client.route`. If the cached map is fresh, returns without using a thread or suspending."""
+        route = self._client._router.route_at_once(key, collection)
+        return route or await self._calls.run(lambda: self._client.route(key, collection=collection))
+
+    async def shard_of(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> int:
         """As `Client.shard_of`."""
-        route = self._client._router.route_at_once(key)
-        return route.shard if route else await self._calls.run(lambda: self._client.shard_of(key))
+        route = self._client._router.route_at_once(key, collection)
+        return route.shard if route else await self._calls.run(lambda: self._client.shard_of(key, collection=collection))
 
     def follow(self) -> None:
         """As `Client.follow`."""

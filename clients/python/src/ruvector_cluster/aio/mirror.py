@@ -30,10 +30,11 @@ class Mirror:
 
 def awaited(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Mirror, P], Coroutine[Any, Any, T]]:
     """Wraps `method` as a coroutine function."""
+    default_wait_ms = (getattr(method, "__kwdefaults__", None) or {}).get("wait_ms")
 
     @functools.wraps(method)
     async def call(self: Mirror, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        workers = self._waits if kwargs.get("wait_ms") else self._calls
+        workers = self._waits if kwargs.get("wait_ms", default_wait_ms) else self._calls
         return await workers.run(lambda: method(self._blocking, *args, **kwargs))
 
     return call

@@ -7,7 +7,9 @@ Add new fields last, after `extra`, so that positional arguments keep their mean
 """
 
 from .cluster import Cluster, Event, FieldChange, Health, HealthReason, Leader, Member, ResumeReport, Settings, ShardCounts
+from .collections import AliasChange, Collection, CollectionRecord, Placement
 from .enums import (
+    CollectionState,
     CopyRole,
     EventOrder,
     HealthStatus,
@@ -25,15 +27,32 @@ from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingM
 from .nodes import BlockedCopy, Drain, Node
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
-from .shards import AwaitedReport, Candidate, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap, Split, SplitOffShard
+from .shards import (
+    AwaitedReport,
+    Candidate,
+    MapCollection,
+    MapNode,
+    MapShard,
+    Migration,
+    NodeAddr,
+    Route,
+    Shard,
+    ShardMap,
+    Split,
+    SplitOffShard,
+)
 from .verifications import DamagedCopy, Verification
 
 __all__ = [
+    "AliasChange",
     "AwaitedReport",
     "Balance",
     "BlockedCopy",
     "Candidate",
     "Cluster",
+    "Collection",
+    "CollectionRecord",
+    "CollectionState",
     "CopyExplained",
     "CopyRole",
     "DamagedCopy",
@@ -52,6 +71,7 @@ __all__ = [
     "Hotspots",
     "Infeasible",
     "Leader",
+    "MapCollection",
     "MapNode",
     "MapShard",
     "Member",
@@ -69,6 +89,7 @@ __all__ = [
     "Origin",
     "Page",
     "PendingMigration",
+    "Placement",
     "Plan",
     "Point",
     "Policy",

@@ -150,6 +150,11 @@ class ResumeReport:
         """The missing data nodes that may still serve their shards. Stop them before you resume without them."""
         return tuple(self.extra.get("must_stop", ()))
 
+    @property
+    def collections(self) -> tuple[str, ...]:
+        """What the resume takes from the data nodes' records: a sentence for each collection that differs from the backup."""
+        return tuple(self.extra.get("collections", ()))
+
 
 @open_dataclass
 class Settings:

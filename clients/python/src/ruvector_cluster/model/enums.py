@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Generic, Literal, TypeVar
 
+CollectionState = Literal["creating", "active", "dropped"]
 CopyRole = Literal["primary", "replica", "learner", "retiring"]
 EventOrder = Literal["oldest", "newest"]
 HealthStatus = Literal["healthy", "degraded", "unavailable"]

@@ -29,7 +29,7 @@ class Hit:
     """One result of a search."""
 
     id: str
-    #: The distance to the query by the cluster's metric: Euclidean, 1 - cosine, or minus the dot product.
+    #: The distance to the query by the collection's metric: Euclidean, 1 - cosine, or minus the dot product.
     score: float
     extra: Extra = extra_field()
     #: None without `with_metadata=True`, and if the point has none.

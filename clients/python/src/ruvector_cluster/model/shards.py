@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Mapping, Optional
 
 from ..decode import Extra, extra_field
+from .collections import CollectionRecord
 from .enums import MigrationKind, MigrationPhase, NodeStatus, Open, ShardStatus, SplitPhase, open_dataclass
 
 
@@ -81,6 +82,8 @@ class Shard:
     candidates: tuple[Candidate, ...] = field(default=(), compare=False)
     #: Only for an unavailable shard: nodes that may have a newer copy, but have not reported it.
     unreported: tuple[str, ...] = field(default=(), compare=False)
+    #: The id of its collection, which is 0 for `default`.
+    collection: int = 0
 
     @property
     def must_stop(self) -> tuple[str, ...]:
@@ -140,8 +143,27 @@ class SplitOffShard(MapShard):
 
 
 @dataclass(frozen=True)
+class MapCollection:
+    """A collection in the map. The shards of `default` are in the `ShardMap` itself."""
+
+    record: CollectionRecord
+    #: Its first shards. The one at index `n` has the id `record.id + n`.
+    shards: tuple[MapShard, ...]
+    #: The shards that were split off, in order of id.
+    split_off: tuple[SplitOffShard, ...] = ()
+
+    def shards_by_id(self) -> dict[int, MapShard]:
+        """Returns all its shards, including the split-off ones."""
+        return _by_id(self.record.id, self.shards, self.split_off)
+
+    def cuts(self) -> dict[int, tuple[int, ...]]:
+        """Returns the ids that were split off from each shard, oldest first, for `hashing.shard_of_key`."""
+        return _cuts(self.split_off)
+
+
+@dataclass(frozen=True)
 class ShardMap:
-    """`GET /v1/map`: the whole map, as of one (generation, revision)."""
+    """`GET /v1/map`: the whole map, as of one (generation, revision). Its own shards and factor are those of `default`."""
 
     generation: int
     revision: int
@@ -156,17 +178,27 @@ class ShardMap:
     extra: Extra = extra_field()
     #: The shards that were split off, in order of id. Their ids may have gaps.
     split_off: tuple[SplitOffShard, ...] = ()
+    #: The named collections, in order of id. It also has `default`, once that has had an alias or placement rules.
+    collections: tuple[MapCollection, ...] = ()
 
     def shards_by_id(self) -> dict[int, MapShard]:
-        """Returns all shards, including the split-off ones."""
-        return {**dict(enumerate(self.shards)), **{shard.id: shard for shard in self.split_off}}
+        """Returns all shards of `default`, including the split-off ones."""
+        return _by_id(0, self.shards, self.split_off)
 
     def cuts(self) -> dict[int, tuple[int, ...]]:
-        """Returns the ids that were split off from each shard, oldest first, for `hashing.shard_of_key`."""
-        cuts: dict[int, tuple[int, ...]] = {}
-        for shard in self.split_off:
-            cuts[shard.from_] = (*cuts.get(shard.from_, ()), shard.id)
-        return cuts
+        """Returns the ids that were split off from each shard of `default`, oldest first, for `hashing.shard_of_key`."""
+        return _cuts(self.split_off)
+
+
+def _by_id(first: int, shards: tuple[MapShard, ...], split_off: tuple[SplitOffShard, ...]) -> dict[int, MapShard]:
+    return {**dict(enumerate(shards, first)), **{shard.id: shard for shard in split_off}}
+
+
+def _cuts(split_off: tuple[SplitOffShard, ...]) -> dict[int, tuple[int, ...]]:
+    cuts: dict[int, tuple[int, ...]] = {}
+    for shard in split_off:
+        cuts[shard.from_] = (*cuts.get(shard.from_, ()), shard.id)
+    return cuts
 
 
 @open_dataclass

@@ -1,0 +1,196 @@
+"""The methods of `Client` that create, list and change collections and their aliases.
+
+A change that takes a name from a collection has *settled* once every primary of that collection has it. From then on, no new request
+reaches the collection by that name. The methods wait for that, or for a creation, for up to `wait_ms`. `wait_ms=0` doesn't wait.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, Optional, Sequence, Union
+
+from .errors import CollectionFailed, ConfigError, NotFound, WaitExpired
+from .model import AliasChange, Collection, Placement
+from .paths import Consistency, collection_path, number
+from .reads import Reads, after_ms, next_slice_ms
+from .writes import Marker, Writes
+
+#: The default of `wait_ms`. It covers a failover that has to wait for a lease, several times over.
+_WAIT_MS = 60_000
+
+#: The pause between two long polls, in seconds. A poll returns at once while a data node reports an error.
+_PAUSE_S = 0.1
+
+
+class CollectionCalls(Reads, Writes):
+    """Part of `Client`. The methods raise as its other reads and writes do. Control nodes before 0.1.12 cause NotFound."""
+
+    def collections(
+        self, *, dropped: bool = False, page_size: int = 1_000, consistency: Optional[Consistency] = None
+    ) -> Iterator[Collection]:
+        """Lists the collections in order of id, including `default`. With `dropped`, also lists those that await their purge."""
+        return self._pages("collections", Collection, {"dropped": dropped or None}, page_size, consistency)
+
+    def collection(self, name: str, *, wait_ms: int = 0, consistency: Optional[Consistency] = None) -> Collection:
+        """Returns the collection with this name, alias or `@ID`. Only `@ID` finds a dropped one.
+
+        With `wait_ms`, first waits up to that long until it is created and its last change has settled, or it has an `error`.
+        """
+        until = after_ms(wait_ms)
+        while True:
+            slice_ms = next_slice_ms(until)
+            found = self._get(collection_path(name), {"wait_ms": slice_ms or None}, consistency, slice_ms).read(Collection)
+            if found.error is not None or (found.state != "creating" and not found.waiting_for) or next_slice_ms(until) == 0:
+                return found
+            name = found.reference
+
+    def create_collection(
+        self,
+        name: str,
+        config: Optional[Mapping[str, Any]] = None,
+        *,
+        num_shards: Optional[int] = None,
+        replication_factor: Optional[int] = None,
+        min_in_sync: Optional[int] = None,
+        split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
+        split_hot: Optional[bool] = None,
+        split_interval_ms: Optional[int] = None,
+        placement: Optional[Placement] = None,
+        wait_ms: int = _WAIT_MS,
+        idempotency_key: Optional[str] = None,
+    ) -> Collection:
+        """Creates a collection, and waits until it is active. For `vector-node`, `config` is like `{"dimensions": 384}`.
+
+        By default it has one shard for each eligible data node, and the cluster's settings, which `set_settings` describes.
+
+        Raises Conflict if the name is taken, and Invalid if no node satisfies `placement`. Raises CollectionFailed if a data node
+        rejects `config`, and WaitExpired after `wait_ms`. The collection exists in these two cases.
+        """
+        number("wait_ms", wait_ms)
+        body = _settings(replication_factor, min_in_sync, split_bytes, split_hot, split_interval_ms, placement)
+        body.update(name=name, config=config, num_shards=num_shards)
+        created = self._write("POST", "/v1/collections", body, idempotency_key).read(Collection)
+        if not wait_ms:
+            return created
+        created = self._wait(created, lambda one: one.state != "creating" or one.error is not None, wait_ms, after_ms(wait_ms))
+        if created.state in ("creating", "dropped"):
+            raise CollectionFailed(created)
+        return created
+
+    def patch_collection(
+        self,
+        name: str,
+        *,
+        replication_factor: Optional[int] = None,
+        min_in_sync: Optional[int] = None,
+        split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
+        split_hot: Optional[bool] = None,
+        split_interval_ms: Optional[int] = None,
+        placement: Optional[Placement] = None,
+        if_revision: Optional[int] = None,
+        idempotency_key: Optional[str] = None,
+    ) -> Collection:
+        """Changes the given settings of a collection. `name` must not be an alias.
+
+        `placement` replaces all rules, so `Placement()` removes them. Migrations add, remove and move copies after this returns.
+        """
+        body = _settings(replication_factor, min_in_sync, split_bytes, split_hot, split_interval_ms, placement)
+        return self._write("PATCH", collection_path(name), body, idempotency_key, if_revision).read(Collection)
+
+    def drop_collection(
+        self,
+        name: str,
+        *,
+        grace_ms: Optional[int] = None,
+        wait_ms: int = _WAIT_MS,
+        if_revision: Optional[int] = None,
+        idempotency_key: Optional[str] = None,
+    ) -> Collection:
+        """Drops a collection, and waits until that has settled. `name` must not be an alias.
+
+        Its data is purged after `grace_ms`, by default 24 h. Until then, `undrop_collection` brings it back. Dropping its `@ID` again
+        changes the deadline. Raises Conflict while it has aliases, and WaitExpired after `wait_ms`.
+        """
+        number("wait_ms", wait_ms)
+        query = {"grace_ms": None if grace_ms is None else number("grace_ms", grace_ms)}
+        dropped = self._write("DELETE", collection_path(name), {}, idempotency_key, if_revision, query).read(Collection)
+        if not wait_ms:
+            return dropped
+        # A node that can't create its copies never confirms a change.
+        return self._wait(dropped, lambda one: _is_settled(one) or one.error is not None, wait_ms, after_ms(wait_ms))
+
+    def undrop_collection(self, id: int, *, name: Optional[str] = None, idempotency_key: Optional[str] = None) -> Collection:
+        """Gives a dropped collection a name again, by default its last one. Raises Conflict if that name is taken."""
+        path = collection_path(f"@{number('id', id)}")
+        return self._write("POST", f"{path}/undrop", {"name": name}, idempotency_key).read(Collection)
+
+    def change_aliases(
+        self, changes: Iterable[AliasChange], *, wait_ms: int = _WAIT_MS, idempotency_key: Optional[str] = None
+    ) -> tuple[Collection, ...]:
+        """Creates, switches and removes aliases atomically, waits until that has settled, and returns the affected collections.
+
+        Raises Conflict if an alias does not refer to its `from_`, and WaitExpired after `wait_ms`.
+        """
+        number("wait_ms", wait_ms)
+        response = self._write("POST", "/v1/aliases", {"changes": _alias_changes(changes)}, idempotency_key)
+        affected: tuple[Collection, ...] = response.read_part("collections", tuple[Collection, ...])
+        until = after_ms(wait_ms)
+        return tuple(self._wait(one, _is_settled, wait_ms, until) for one in affected) if wait_ms else affected
+
+    def _wait(self, collection: Collection, is_done: Callable[[Collection], bool], wait_ms: int, until: float) -> Collection:
+        """Polls by id, since the name may move on. Only the leader knows about settlement, so the reads are linearizable."""
+        path, is_first = collection_path(collection.reference), True
+        while not is_done(collection):
+            if next_slice_ms(until) == 0:
+                raise WaitExpired(wait_ms, collection)
+            if not is_first:
+                self._caller.pause(_PAUSE_S)
+            slice_ms, is_first = next_slice_ms(until), False
+            try:
+                collection = self._get(path, {"wait_ms": slice_ms or None}, "linearizable", slice_ms).read(Collection)
+            except NotFound:
+                # It was purged meanwhile.
+                return replace(collection, state="dropped", waiting_for=())
+        return collection
+
+
+def _is_settled(collection: Collection) -> bool:
+    return collection.waiting_for == ()
+
+
+def _settings(
+    replication_factor: Optional[int],
+    min_in_sync: Optional[int],
+    split_bytes: Union[int, None, Literal[Marker.OMITTED]],
+    split_hot: Optional[bool],
+    split_interval_ms: Optional[int],
+    placement: Optional[Placement],
+) -> dict[str, object]:
+    body: dict[str, object] = {
+        "replication_factor": replication_factor,
+        "min_in_sync": min_in_sync,
+        "split_hot": split_hot,
+        "split_interval_ms": split_interval_ms,
+    }
+    if split_bytes is not Marker.OMITTED:
+        body["split_bytes"] = Marker.NULL if split_bytes is None else split_bytes
+    if placement is not None:
+        if not isinstance(placement, Placement):
+            raise ConfigError(f"placement is a {type(placement).__name__}: give Placement(require={{'disk': ['ssd']}})")
+        body["placement"] = {"require": _rules("require", placement.require), "exclude": _rules("exclude", placement.exclude)}
+    return body
+
+
+def _rules(kind: str, rules: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
+    for label, values in rules.items():
+        # A string is a sequence of strings too.
+        if isinstance(values, str) or not isinstance(values, Iterable):
+            raise ConfigError(f"placement.{kind}[{label!r}] is {values!r}: give a list of values, such as [{values!r}]")
+    return {label: list(values) for label, values in rules.items()}
+
+
+def _alias_changes(changes: Iterable[AliasChange]) -> list[dict[str, Optional[str]]]:
+    listed = list(changes) if isinstance(changes, Iterable) else None
+    if listed is None or not all(isinstance(change, AliasChange) for change in listed):
+        raise ConfigError(f"changes is {changes!r:.80}: give a list of AliasChange(alias, from_, to)")
+    return [{"alias": change.alias, "from": change.from_, "to": change.to} for change in listed]

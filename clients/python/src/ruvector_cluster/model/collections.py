@@ -1,0 +1,84 @@
+"""Collections, their placement rules and their aliases."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Mapping, Optional, Sequence
+
+from ..decode import Extra, extra_field
+from .enums import CollectionState, Open, open_dataclass
+
+#: The name of the collection that every cluster has. Its id is 0.
+DEFAULT_COLLECTION = "default"
+
+
+@dataclass(frozen=True)
+class Placement:
+    """Which data nodes may hold a collection's copies: `Placement(require={"disk": ["nvme", "ssd"]})`."""
+
+    #: A node must have each of these labels, with one of its values.
+    require: Mapping[str, Sequence[str]] = field(default_factory=dict, hash=False)
+    #: A node must have none of these labels with one of its values.
+    exclude: Mapping[str, Sequence[str]] = field(default_factory=dict, hash=False)
+
+
+@open_dataclass
+class CollectionRecord:
+    """The replicated fields of a collection. `state`: creating, active or dropped."""
+
+    #: Also the id of its first shard. A name that is used again gets a new id.
+    id: int
+    #: A dropped collection shows its last name, which another collection may have by now.
+    name: str
+    aliases: tuple[str, ...]
+    state: Open[CollectionState]
+    #: The number of shards that it was created with. Splits don't change it.
+    num_shards: int
+    replication_factor: int
+    min_in_sync: int
+    split_bytes: Optional[int]
+    split_hot: bool
+    split_interval_ms: int
+    #: What the data nodes need to create a copy, such as `{"dimensions": 384}`. It never changes. Empty for `default`.
+    config: Mapping[str, Any] = field(hash=False)
+    placement: Placement
+    #: The revision that created it.
+    created: int
+    #: The revision of its last change, for `if_revision`.
+    revision: int
+    #: When a dropped collection is purged. None if it has no deadline, as after a restore.
+    purge_at: Optional[datetime]
+    extra: Extra = extra_field()
+
+    @property
+    def reference(self) -> str:
+        """Its `@ID`, which can stand for its name, and never refers to another collection."""
+        return f"@{self.id}"
+
+
+@open_dataclass
+class Collection(CollectionRecord):
+    """`GET /v1/collections/{id}`."""
+
+    # Repeated, since mypy reads an inherited `Open` field as `str`.
+    state: Open[CollectionState]
+    #: The current number of shards.
+    shards: int = 0
+    #: The number of vectors. Not replicated, and None until every primary has reported its copy.
+    vectors: Optional[int] = None
+    #: Why a data node can't create its copies. Not replicated.
+    error: Optional[str] = None
+    #: The primaries that may not have its last change yet. Empty once that change has settled. Not replicated.
+    waiting_for: Optional[tuple[str, ...]] = None
+
+
+@dataclass(frozen=True)
+class AliasChange:
+    """Creates, switches or removes an alias. `from_` and `to` are each a collection's name or `@ID`."""
+
+    alias: str
+    #: The collection that the alias must refer to now. None creates the alias.
+    from_: Optional[str] = None
+    #: Its new collection. None removes the alias.
+    to: Optional[str] = None
