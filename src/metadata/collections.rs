@@ -15,7 +15,7 @@ mod eligibility;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{CollectionState, DEFAULT_COLLECTION, ShardCounts};
+use ruvector_cluster_protocol::wire::{CollectionState, DEFAULT_COLLECTION, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
@@ -187,6 +187,14 @@ impl Metadata {
         }
         let own = self.named_shards.from(&(id, ShardId(0))).take_while(move |((of, _), ())| *of == id);
         Box::new(own.filter_map(|((_, shard), ())| self.shard(*shard)))
+    }
+
+    /// Iterates in order of id over each shard's status and collection, starting at `id`.
+    pub(crate) fn shard_summaries_from(
+        &self,
+        id: ShardId,
+    ) -> impl Iterator<Item = (ShardId, ShardStatus, CollectionId)> {
+        self.shards.from(&id).map(|(id, entry)| (*id, entry.status, entry.collection))
     }
 
     /// Counts a collection's shards by status. The cost grows with the shards of named collections only.
