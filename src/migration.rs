@@ -361,7 +361,11 @@ fn obstacle(answering: &Answering<'_>, row: &MigrationRow, shard: &ShardRow) -> 
         }
         MigrationKind::Move | MigrationKind::Add => {
             let is_deleting = to.is_some_and(|to| answering.metadata.retiring_row(shard.id, to).is_some());
-            let takes = node.is_some_and(|node| node.intent == Intent::Schedulable && node.capacity.0 > 0);
+            let collection = answering.metadata.collection_of(shard.id);
+            let takes = node.is_some_and(|node| {
+                let is_eligible = answering.metadata.exclusion(collection, node).is_none();
+                node.intent == Intent::Schedulable && node.capacity.0 > 0 && is_eligible
+            });
             (is_deleting || !takes).then_some("the target can't accept a new copy")
         }
         MigrationKind::Promote => {

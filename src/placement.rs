@@ -12,13 +12,15 @@
 //! - A node has at most one copy of a shard.
 //! - A shard's copies are spread over as many zones as possible, and then over as many racks as possible.
 //! - No new copy goes to a node that is down, drained or in maintenance, or that has capacity 0.
+//! - No new copy goes to a node that is not eligible for the shard's collection. A copy on such a node stays until it is replaced.
 //! - No new copy goes to a node whose disk usage is above the configured limit (the *disk watermark*).
 //!   The same holds for memory.
 //!
 //! Within these rules, the planner has these goals, in order of priority:
 //!
 //! 1. the fewest moves;
-//! 2. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight;
+//! 2. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight, first within each
+//!    collection and then in total;
 //! 3. an even spread of the request load;
 //! 4. an even spread of the stored bytes.
 //!

@@ -5,7 +5,7 @@ mod explain;
 mod first;
 mod golden;
 
-use cluster::{Cluster, Condition, NOW_MS};
+use cluster::{Cluster, Condition, NOW_MS, Node};
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
@@ -31,4 +31,17 @@ fn plan_does_not_depend_on_the_order_of_the_description() {
         *copy = last - *copy;
     }
     assert_eq!(plan(&reversed).plan.moves, planned.plan.moves);
+}
+
+#[test]
+fn small_collections_are_as_even_as_one_large_one() {
+    let mut cluster = Cluster { collections: 200, ..Cluster::empty(200, 6, 1) };
+    let first = plan(&cluster);
+    assert_eq!((first.plan.after.min_copies, first.plan.after.max_copies), (100, 100));
+    assert_eq!(cluster.carry_out(&first).first(), None);
+    cluster.nodes.push(Node::new("n99999", "r000"));
+    let joined = plan(&cluster);
+    assert_eq!((joined.plan.after.min_copies, joined.plan.after.max_copies), (85, 86));
+    assert_eq!(cluster.carry_out(&joined).first(), None);
+    assert_eq!(plan(&cluster).plan.moves, []);
 }

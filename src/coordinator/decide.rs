@@ -7,10 +7,11 @@
 //! In a new cluster, the leader waits for data nodes to join, and then places the first copies of all shards in one plan. The
 //! leader makes that plan when no data node has joined for two heartbeat intervals, or at the latest 10 s after the first node
 //! joined.
+//! That wait applies only to the collection `default`. A named collection is placed at once, since a client waits for it.
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
 use super::batches::batches;
@@ -105,10 +106,12 @@ fn planned_changes(
 ) -> Vec<Change> {
     // Log time may be ahead of this leader's clock.
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
-    let interval_ms = metadata.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
-    let may_assign = is_settled(metadata, interval_ms, now_ms);
-    // While a new cluster's nodes join, there is nothing to move, and a plan would only delay the real one.
     let counts = metadata.shard_counts();
+    let is_settled = is_settled(metadata, now_ms);
+    let has_new_named =
+        || metadata.named_collections().any(|row| metadata.shard_counts_in(row.id).unassigned > 0);
+    let may_assign = counts.unassigned > 0 && (is_settled || has_new_named());
+    // While a new cluster's nodes join, there is nothing to move, and a plan would only delay the real one.
     let may_migrate = counts.unassigned < counts.total
         && !metadata.paused()
         && !Slots::wanted(metadata, leader_view, now).is_full();
@@ -122,7 +125,8 @@ fn planned_changes(
     let mut planned = plan(metadata, leader_view, now);
     decision.balancing = Some(planned.is_levelling);
     decision.load_watch = watched(metadata, leader_view, &planned, now);
-    let mut changes = if may_assign { assignments(metadata, &planned) } else { Vec::new() };
+    planned.assigned.retain(|(shard, _)| is_settled || !metadata.collection_of(*shard).is_default());
+    let mut changes = assignments(metadata, &planned);
     if !leader_view.all_holders_reported(metadata) {
         // Skip balancing until every node with copies has reported whether it can serve.
         planned.plan.moves.truncate(planned.forced);
@@ -237,12 +241,16 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
     changes
 }
 
-/// Returns whether the initial assignment may run: no node has joined recently, or the first one has waited long enough.
-pub(super) fn is_settled(metadata: &Metadata, heartbeat_interval_ms: u64, now_ms: u64) -> bool {
+/// Returns whether the shards of `default` may be assigned: none of its nodes has joined recently, or the first one has waited
+/// long enough.
+pub(super) fn is_settled(metadata: &Metadata, now_ms: u64) -> bool {
     if metadata.shard_counts().unassigned == 0 {
         return false;
     }
-    let joined = || metadata.nodes().map(|node| node.joined_ms);
+    let heartbeat_interval_ms =
+        metadata.founded().map_or(0, |founded| founded.settings.heartbeat_interval_ms);
+    let is_eligible = |node: &&NodeRow| metadata.exclusion(CollectionId::DEFAULT, node).is_none();
+    let joined = || metadata.nodes().filter(is_eligible).map(|node| node.joined_ms);
     let (Some(first_ms), Some(last_ms)) = (joined().min(), joined().max()) else { return false };
     let settling_ms = heartbeat_interval_ms.saturating_mul(SETTLED_INTERVALS);
     now_ms >= last_ms.saturating_add(settling_ms) || now_ms >= first_ms.saturating_add(MAX_SETTLING_MS)

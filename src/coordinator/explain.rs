@@ -137,11 +137,10 @@ impl Case<'_> {
     }
 
     fn settling(&self) -> Option<Reason> {
-        let settings = &self.metadata.founded()?.settings;
-        let is_settled = is_settled(self.metadata, settings.heartbeat_interval_ms, self.now_ms);
+        let is_default = self.metadata.collection_of(self.row.id).is_default();
         let detail = "before it places the first copies, the leader waits up to two heartbeat intervals \
                       for another data node to join";
-        (!is_settled).then(|| reason("settling", detail))
+        (is_default && !is_settled(self.metadata, self.now_ms)).then(|| reason("settling", detail))
     }
 
     /// Appends the reasons why the planned move doesn't start.

@@ -1,6 +1,7 @@
 //! Runs `decide` and `apply` in a closed loop, with data nodes that carry out their assignments immediately.
 
 mod bytes;
+mod collections;
 mod cool_down;
 mod cut_off;
 mod damage;

@@ -63,8 +63,10 @@ impl Budget {
 
     fn charge(&mut self, metadata: &Metadata, leader_view: &LeaderView, row: &MigrationRow, started_ms: u64) {
         let known = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_total);
-        let bytes = known
-            .or_else(|| metadata.shard(row.shard).and_then(|shard| size_bytes(metadata, leader_view, shard)));
+        // No node will report the size of a purged shard.
+        let bytes = known.or_else(|| {
+            metadata.shard(row.shard).map_or(Some(0), |shard| size_bytes(metadata, leader_view, shard))
+        });
         self.in_doubt |= bytes.is_none();
         let until_ms = self.taken_until_ms.max(started_ms).saturating_add(self.time_ms(bytes));
         let is_aborted = row.phase == Phase::Aborted;

@@ -28,9 +28,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::bound::Marks;
-use super::layout::{Counting, Layout};
+use super::layout::{Counting, Layout, Unit};
 use super::problem::NodeIndex;
 use super::shares::Shares;
+
+/// The most moves that [`balance_by_scans`] makes. Beyond that, an index is faster.
+const MAX_SCANS: u64 = 4;
 
 /// Each node's limits on its number of copies, derived from the shares.
 #[derive(Debug)]
@@ -46,10 +49,10 @@ pub(crate) struct Targets<'s> {
 
 impl<'s> Targets<'s> {
     pub(crate) fn of(layout: &Layout<'_>, shares: &'s Shares, upto_thousandths: u64) -> Self {
-        let nodes = 0..layout.count.len();
+        let nodes = 0..layout.count().len();
         let marks = nodes.clone().map(|node| Marks {
             low: if layout.takes(node) { shares.low(node, upto_thousandths) } else { 0 },
-            high: match layout.problem.nodes[node].usage.gives() {
+            high: match layout.usage()[node].gives() {
                 true => shares.high(node, upto_thousandths),
                 false => u64::MAX,
             },
@@ -65,8 +68,42 @@ impl<'s> Targets<'s> {
 
     /// Whether any node is outside of its marks.
     pub(crate) fn are_missed(&self, layout: &Layout<'_>) -> bool {
-        let nodes = layout.count.iter().zip(&self.marks);
+        let nodes = layout.count().iter().zip(&self.marks);
         nodes.into_iter().any(|(count, marks)| *count > marks.high || *count < marks.low)
+    }
+}
+
+/// Makes the direct moves that balance a collection, if it needs only a few. Each costs a scan of the nodes and of the collection's
+/// shards. That is cheaper than indexing them for a [`Balancer`], which matters when a new node affects every collection.
+pub(crate) fn balance_by_scans(layout: &mut Layout<'_>, targets: &Targets<'_>) {
+    let nodes = 0..layout.count().len();
+    let marked = || layout.count().iter().zip(&targets.marks);
+    let too_many: u64 = marked().map(|(count, marks)| count.saturating_sub(marks.high)).sum();
+    let too_few: u64 = marked().map(|(count, marks)| marks.low.saturating_sub(*count)).sum();
+    // Redirecting a fresh copy would be free, and only a `Balancer` does that.
+    if too_many.max(too_few) > MAX_SCANS || !layout.touched().is_empty() {
+        return;
+    }
+    for _ in 0..too_many.max(too_few) {
+        let count = layout.count();
+        let fullness = |node: NodeIndex| layout.fullness(Unit::Copies, targets.shares, node);
+        let is_spare = |node: &NodeIndex| layout.usage()[*node].gives() && count[*node] > targets.keep[*node];
+        let sources = nodes.clone().filter(is_spare);
+        let from = sources.max_by_key(|node| (count[*node] > targets.marks[*node].high, fullness(*node)));
+        let sinks = nodes.clone().filter(|node| count[*node] < targets.fill[*node]);
+        let to = sinks.min_by_key(|node| (count[*node] >= targets.marks[*node].low, fullness(*node)));
+        let Some((from, to)) = from.zip(to) else { return };
+        let fits = |shard: &usize| {
+            layout.stands_on(*shard, from)
+                && layout.is_movable(*shard)
+                && layout.may_take(*shard, to)
+                && layout.may_pass(*shard, from, to)
+                && layout.is_spread(*shard, to, Some(from), Counting::All)
+        };
+        let Some(shard) = layout.shards().filter(fits).min_by_key(|shard| layout.leads(*shard, from)) else {
+            return;
+        };
+        layout.relocate(shard, from, to);
     }
 }
 
@@ -99,7 +136,7 @@ impl Sinks {
             self.nodes[*rack]
                 .iter()
                 .map(|(_, node)| *node)
-                .find(|node| layout.may_take(shard, *node) && layout.may_inherit(shard, from, *node))
+                .find(|node| layout.may_take(shard, *node) && layout.may_pass(shard, from, *node))
         })
     }
 }
@@ -127,11 +164,11 @@ pub(crate) struct Balancer<'l, 'a, 's> {
 
 impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     pub(crate) fn of(layout: &'l mut Layout<'a>, targets: &'s Targets<'s>) -> Self {
-        let nodes = layout.count.len();
+        let nodes = layout.count().len();
         let racks = layout.problem.zone_of_rack.len();
         let mut held = vec![Vec::new(); nodes];
-        for (shard, copies) in layout.copies.iter().enumerate().filter(|(id, _)| layout.is_movable(*id)) {
-            copies.iter().for_each(|copy| held[copy.node].push(shard));
+        for shard in layout.shards().filter(|shard| layout.is_movable(*shard)) {
+            layout.copies[shard].iter().for_each(|copy| held[copy.node].push(shard));
         }
         let sinks = || Sinks { nodes: vec![BTreeSet::new(); racks], racks: BTreeSet::new() };
         let mut balancer = Self {
@@ -167,35 +204,35 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     /// Returns the nodes with a surplus, the fullest first.
     pub(crate) fn too_full(&self) -> Vec<NodeIndex> {
         let mut full: Vec<NodeIndex> =
-            (0..self.layout.count.len()).filter(|node| self.is_over(*node)).collect();
+            (0..self.layout.count().len()).filter(|node| self.is_over(*node)).collect();
         full.sort_by_key(|node| (Reverse(self.excess(*node)), *node));
         full
     }
 
     fn excess(&self, node: NodeIndex) -> i128 {
-        self.targets.shares.excess(node, self.layout.count[node])
+        self.layout.fullness(Unit::Copies, self.targets.shares, node)
     }
 
     pub(crate) fn is_over(&self, node: NodeIndex) -> bool {
-        self.layout.count[node] > self.targets.marks[node].high
+        self.layout.count()[node] > self.targets.marks[node].high
     }
 
     pub(crate) fn is_under(&self, node: NodeIndex) -> bool {
-        self.layout.count[node] < self.targets.marks[node].low
+        self.layout.count()[node] < self.targets.marks[node].low
     }
 
     /// Whether the node can take another copy and stay balanced.
     pub(crate) fn has_slack(&self, node: NodeIndex) -> bool {
-        self.layout.count[node] < self.targets.fill[node]
+        self.layout.count()[node] < self.targets.fill[node]
     }
 
     /// Whether the node can give up a copy and stay balanced.
     pub(crate) fn is_spare(&self, node: NodeIndex) -> bool {
-        self.layout.problem.nodes[node].usage.gives() && self.layout.count[node] > self.targets.keep[node]
+        self.layout.usage()[node].gives() && self.layout.count()[node] > self.targets.keep[node]
     }
 
     fn enter(&mut self, node: NodeIndex) {
-        let (count, marks, excess) = (self.layout.count[node], self.targets.marks[node], self.excess(node));
+        let (count, marks, excess) = (self.layout.count()[node], self.targets.marks[node], self.excess(node));
         self.too_many += count.saturating_sub(marks.high);
         self.too_few += marks.low.saturating_sub(count);
         let rack = self.layout.problem.nodes[node].rack;
@@ -213,7 +250,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     }
 
     fn leave(&mut self, node: NodeIndex) {
-        let (count, marks, excess) = (self.layout.count[node], self.targets.marks[node], self.excess(node));
+        let (count, marks, excess) = (self.layout.count()[node], self.targets.marks[node], self.excess(node));
         self.too_many -= count.saturating_sub(marks.high);
         self.too_few -= marks.low.saturating_sub(count);
         let rack = self.layout.problem.nodes[node].rack;
@@ -269,8 +306,9 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
             if !self.layout.is_movable(shard) {
                 continue;
             }
-            let fresh: Vec<NodeIndex> = self.layout.copies[shard].iter().map(|copy| copy.node).collect();
-            for from in fresh.into_iter().filter(|node| self.layout.problem.nodes[*node].usage.gives()) {
+            let nodes = self.layout.copies[shard].iter().map(|copy| copy.node);
+            let sources: Vec<NodeIndex> = nodes.filter(|node| self.layout.usage()[*node].gives()).collect();
+            for from in sources {
                 let to = match (self.layout.is_fresh(shard, from), self.is_over(from), self.is_spare(from)) {
                     (true, true, _) => self.sink(shard, from),
                     (true, false, true) => self.under.sink(self.layout, shard, from),
@@ -310,7 +348,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
         let mut lacking: Vec<(i128, NodeIndex)> = self.under.nodes.iter().flatten().copied().collect();
         lacking.sort_unstable();
         // Per source: the scan cursor in its shards for the current target.
-        let mut looked = vec![(false, 0); self.layout.count.len()];
+        let mut looked = vec![(false, 0); self.layout.count().len()];
         for (_, to) in lacking {
             let mut asked = Vec::new();
             let mut exhausted = Vec::new();
@@ -347,7 +385,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
             };
             let fits = self.layout.leads(shard, from) == leads
                 && self.layout.may_take(shard, to)
-                && self.layout.may_inherit(shard, from, to)
+                && self.layout.may_pass(shard, from, to)
                 && self.layout.is_spread_in(shard, rack, Some(from), Counting::All);
             if fits {
                 return Some(place);

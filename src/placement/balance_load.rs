@@ -9,6 +9,8 @@
 //!   disruptive. The hot shard moves first only if moving it reduces the imbalance several times as much as moving another shard.
 //! - Moving a copy may unbalance the numbers of copies per node. In that case the two nodes swap copies: the overloaded node gets
 //!   a less loaded copy from the target. Primary roles are swapped in the same way.
+//! - Loads are totals over all collections, and the two shards of a swap may belong to different ones. Each collection's numbers
+//!   of copies and primaries stay balanced too.
 //!
 //! The imbalance is `sum over nodes of load^2 / weight`, which is minimal when load is proportional to weight. The planner makes
 //! a change only if it reduces that sum by more than a fixed cost ([`HAND_OVER_COST`], [`COPY_COST`]). So balancing terminates,
@@ -34,10 +36,9 @@
 
 use super::balance::Targets;
 use super::bound::Marks;
-use super::layout::{Counting, Layout};
+use super::layout::{Counting, Layout, Unit};
 use super::loads::{ALL, Loads, NodeLoads};
 use super::problem::{NodeIndex, ShardUse, Why};
-use super::shares::Shares;
 
 /// Maximum number of load and byte steps per plan. The next plan continues the work.
 pub(crate) const MAX_STEPS: usize = 64;
@@ -185,12 +186,12 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
             What::Bytes { beside: Some(loads) } => NodeLoads::of(layout, loads).map(|nodes| (loads, nodes)),
             What::Bytes { beside: None } | What::Load => None,
         };
-        let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
+        let shares = layout.shares(Unit::Copies);
         let marks = Targets::of(layout, &shares, balancing.upto).marks.into_iter().enumerate();
         // If a node that can't take copies went below its share, its share would fall and all others would rise.
         let least = |node| if layout.takes(node) { 0 } else { shares.ceil(node) };
         let copies = marks.map(|(node, marks)| Marks { low: marks.low.max(least(node)), ..marks }).collect();
-        let shares = Shares::of_primaries(problem, &layout.count, &layout.primaries);
+        let shares = layout.shares(Unit::Primaries);
         let mark =
             |node| Marks { low: shares.low(node, balancing.upto), high: shares.high(node, balancing.upto) };
         let primaries = (0..problem.nodes.len()).map(mark).collect();
@@ -312,27 +313,30 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
         let mut backs: Vec<Vec<Amount>> = vec![Vec::new(); self.held.len()];
         for shard in self.free(from) {
             let copies = &self.layout.copies[shard];
-            if copies.iter().skip(1).any(|copy| copy.node == from && copy.in_sync) {
+            if copies.iter().skip(1).any(|copy| copy.node == from && self.layout.may_lead(shard, copy)) {
                 let primary = copies[0].node;
                 backs[primary].push((self.amount(shard, primary, Means::HandOver), shard));
             }
         }
         backs.iter_mut().for_each(|backs| backs.sort_unstable());
-        let leads = |node: NodeIndex| self.layout.problem.nodes[node].usage.leads();
+        // The nearest fit is the best, unless it would unbalance a collection.
+        let looked_at = if self.layout.has_collections() { LOOKED_AT } else { 1 };
         let goes = |shard: &usize| self.layout.leads(*shard, from) && self.class(*shard) == class;
         let mut best: Option<Change> = None;
         for shard in self.free(from).filter(goes) {
             let amount = self.amount(shard, from, Means::HandOver);
             for copy in
-                self.layout.copies[shard].iter().skip(1).filter(|copy| copy.in_sync && leads(copy.node))
+                self.layout.copies[shard].iter().skip(1).filter(|copy| self.layout.may_lead(shard, copy))
             {
                 let to = copy.node;
-                let (below, above) = near(&backs[to], amount - self.nodes.ideal(from, to), 1);
+                let (below, above) = near(&backs[to], amount - self.nodes.ideal(from, to), looked_at);
                 let backs = below.iter().chain(above).map(|(amount, back)| (*amount, Some(*back)));
-                let alone = self.may_shift(&self.primaries, &self.layout.primaries, from, to, 1);
+                let alone = self.may_shift(&self.primaries, self.layout.primaries(), from, to, 1);
                 for (returned, back) in backs.chain(alone.then_some((0, None))) {
                     let returned = back.map(|_| returned);
                     let worth = self.worth((from, to), amount, returned, Means::HandOver);
+                    let worth =
+                        worth.filter(|_| self.keeps_collections((from, to), shard, back, Means::HandOver));
                     best = best.max(worth.map(|worth| Change { worth, shard, to, back }));
                 }
             }
@@ -385,6 +389,7 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
                 let worth = self.worth((from, to), amount, back.map(|_| returned), Means::Copy)?;
                 let fits = back.is_none_or(|back| self.may_go(back, to, from))
                     && self.keeps_counts(from, to, shard, back)
+                    && self.keeps_collections((from, to), shard, back, Means::Copy)
                     && self.keeps_load(from, to, shard, back);
                 fits.then_some(Change { worth, shard, to, back })
             };
@@ -411,8 +416,30 @@ impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
         let copies = i64::from(back.is_none());
         let led = |shard: usize, node: NodeIndex| i64::from(self.layout.leads(shard, node));
         let primaries = led(shard, from) - back.map_or(0, |back| led(back, to));
-        self.may_shift(&self.copies, &self.layout.count, from, to, copies)
-            && self.may_shift(&self.primaries, &self.layout.primaries, from, to, primaries)
+        self.may_shift(&self.copies, self.layout.count(), from, to, copies)
+            && self.may_shift(&self.primaries, self.layout.primaries(), from, to, primaries)
+    }
+
+    /// Whether the change keeps the collections of both shards balanced.
+    fn keeps_collections(
+        &self,
+        (from, to): (NodeIndex, NodeIndex),
+        shard: usize,
+        back: Option<usize>,
+        means: Means,
+    ) -> bool {
+        let layout = &*self.layout;
+        let copies = i64::from(means == Means::Copy);
+        let led = |shard: usize, node: NodeIndex| i64::from(layout.leads(shard, node));
+        let fits =
+            |shard, moved| layout.keeps_collection_within(self.balancing.upto, shard, (from, to), moved);
+        match back {
+            Some(back) if layout.scope_of(back) == layout.scope_of(shard) => {
+                fits(shard, (0, led(shard, from) - led(back, to)))
+            }
+            Some(back) => fits(shard, (copies, led(shard, from))) && fits(back, (-copies, -led(back, to))),
+            None => fits(shard, (copies, led(shard, from))),
+        }
     }
 
     /// Whether a change for bytes keeps the request load balanced.

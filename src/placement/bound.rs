@@ -31,14 +31,15 @@ pub(crate) struct Marks {
     pub(crate) high: u64,
 }
 
-/// Returns the minimum number of transfers from the per-node counts `has` to as many copies per shard as `layout` has. Respects
-/// the per-node `marks`, if given.
-pub(crate) fn lower_bound(layout: &Layout<'_>, has: &[u64], marks: Option<&[Marks]>) -> u64 {
+/// Returns the minimum number of transfers that give the scope's shards as many copies as they have in `layout`. Respects the
+/// per-node `marks`, if given.
+pub(crate) fn lower_bound(layout: &Layout<'_>, marks: Option<&[Marks]>) -> u64 {
     let touched = || layout.touched().iter().copied().filter(|shard| !layout.is_new(*shard));
     // An untouched shard keeps its copies.
     let came = |shard: usize| layout.copies[shard].len().saturating_sub(kept(layout, shard)) as u64;
     let by_shards = touched().map(came).sum();
     let Some(marks) = marks else { return by_shards };
+    let has = layout.count_before();
     let nodes = || has.iter().zip(marks);
     let in_the_end = touched().fold(has.iter().sum::<u64>(), |sum, shard| {
         (sum + layout.copies[shard].len() as u64)
@@ -62,7 +63,7 @@ fn kept(layout: &Layout<'_>, shard: usize) -> usize {
     for copy in &problem.shards[shard].copies {
         let spec = &problem.nodes[copy.node];
         let still = usize::from(is_still_there(copy));
-        if !spec.usage.keeps() {
+        if !problem.usage(shard, copy.node).keeps() {
             stuck += still;
             continue;
         }
@@ -73,12 +74,13 @@ fn kept(layout: &Layout<'_>, shard: usize) -> usize {
     }
     let mut zones: SmallVec<[(usize, usize, usize); 4]> = SmallVec::new();
     for (zone, _, may, do_stay) in places {
-        let in_rack = may.min(layout.caps.rack.max(do_stay));
+        let in_rack = may.min(layout.caps(shard).rack.max(do_stay));
         match zones.iter_mut().find(|(of, _, _)| *of == zone) {
             Some((_, may, still)) => (*may, *still) = (*may + in_rack, *still + do_stay),
             None => zones.push((zone, in_rack, do_stay)),
         }
     }
-    let in_zones = zones.iter().map(|(_, may, still)| may.min(&layout.caps.zone.max(*still)).to_owned());
+    let in_zones =
+        zones.iter().map(|(_, may, still)| may.min(&layout.caps(shard).zone.max(*still)).to_owned());
     stuck + in_zones.sum::<usize>()
 }

@@ -1,14 +1,18 @@
 //! Builds the planner's input from the replicated state and the leader view. That input is a `Problem`, in which nodes, racks and
 //! shards are identified by plain integers.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod classes;
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{HeldShard, Intent, MigrationKind, RebalancePolicy, Role, ShardStatus};
 
 use super::free_space::Room;
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
 use crate::leader_view::{Fitness, LastHeartbeat, LeaderView, Unreached};
+use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow, ShardRow, Verdict};
 
 /// Minimum number of simultaneous node failures that can indicate a partition. A single failure never does.
@@ -73,10 +77,16 @@ pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u6
 }
 
 impl Built {
-    pub(crate) fn of(source: Source<'_>) -> Self {
-        let nodes: Vec<NodeId> = source.metadata.nodes().map(|node| node.id.clone()).collect();
-        let shards = source.shard_specs(&nodes);
-        Self::with(source, nodes, shards, |_| true)
+    /// Builds the problem for all collections. It omits `default` if no node holds that, unless `explained` is one of its shards.
+    pub(crate) fn of(source: Source<'_>, explained: Option<ShardId>) -> Self {
+        let metadata = source.metadata;
+        let nodes: Vec<NodeId> = metadata.nodes().map(|node| node.id.clone()).collect();
+        let is_explained = explained.is_some_and(|shard| metadata.collection_of(shard).is_default());
+        let has_default = is_explained || !metadata.is_default_unused();
+        let collections: Vec<_> =
+            metadata.collections().filter(|row| has_default || !row.id.is_default()).collect();
+        let shards = source.shard_specs(&nodes, &collections);
+        Self::with(source, nodes, &collections, shards, |_| true)
     }
 
     /// Builds the problem for a single shard. If `measured` is given, only that node's disk usage is computed, and all others
@@ -90,12 +100,14 @@ impl Built {
         let is_deleting = |node: &&NodeId| source.metadata.retiring_row(shard.id, node).is_some();
         spec.barred.extend(nodes.iter().filter(is_deleting).filter_map(|node| index(&nodes, node)));
         let is_measured = |node: &NodeId| measured.is_none_or(|measured| measured == node);
-        Self::with(source, nodes, (vec![shard.id], vec![spec], bytes.is_some()), is_measured)
+        let own = source.metadata.collection(source.metadata.collection_of(shard.id));
+        Self::with(source, nodes, own.as_slice(), (vec![shard.id], vec![spec], bytes.is_some()), is_measured)
     }
 
     fn with(
         source: Source<'_>,
         nodes: Vec<NodeId>,
+        collections: &[Arc<CollectionRow>],
         (shards, specs_of_shards, are_sizes_known): (Vec<ShardId>, Vec<ShardSpec>, bool),
         is_measured: impl Fn(&NodeId) -> bool,
     ) -> Self {
@@ -116,12 +128,15 @@ impl Built {
             let rack = racks.get(&(node.zone.as_deref(), node.rack.as_deref())).copied().unwrap_or(0);
             source.node_spec(node, rack, is_measured(&node.id).then_some(&room), is_held_back)
         });
+        let specs: Vec<NodeSpec> = specs.collect();
+        let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
         let problem = Problem {
-            nodes: specs.collect(),
+            nodes: specs,
             zone_of_rack,
             zones: zone_names.len(),
             shards: specs_of_shards,
-            replication_factor: metadata.replication_factor(),
+            collections,
+            classes,
         };
         Self { problem, nodes, shards, are_sizes_known }
     }
@@ -131,11 +146,15 @@ fn index(nodes: &[NodeId], node: &NodeId) -> Option<NodeIndex> {
     nodes.binary_search(node).ok()
 }
 
-/// Returns the index of a shard in `ids`. Ids start at 0 and rarely have gaps, so the id is usually the index.
+/// Returns the index of a shard in `ids`, which ascend. Only the gaps among them, as from a purge, need a search.
 pub(crate) fn place_of(ids: &[ShardId], id: ShardId) -> Option<usize> {
-    let has_gaps = ids.last().is_some_and(|last| last.0 as usize >= ids.len());
-    let place = id.0 as usize;
-    if has_gaps { ids.binary_search(&id).ok() } else { Some(place).filter(|place| *place < ids.len()) }
+    let (after_first, before_last) = (id.0.checked_sub(ids.first()?.0)?, ids.last()?.0.checked_sub(id.0)?);
+    let last = ids.len() - 1;
+    let (lowest, highest) = (last.saturating_sub(before_last as usize), last.min(after_first as usize));
+    if after_first as usize + before_last as usize == last {
+        return Some(lowest);
+    }
+    ids[lowest..=highest].binary_search(&id).ok().map(|place| lowest + place)
 }
 
 /// The nodes' assignments and reported sizes, regrouped by shard.
@@ -143,6 +162,7 @@ pub(crate) fn place_of(ids: &[ShardId], id: ShardId) -> Option<usize> {
 /// A node's shards are scattered in memory, so each shard gets one compact row with the data that every shard needs. Heartbeat
 /// data about a copy is read only where needed.
 struct Gathered {
+    /// The highest replication factor.
     wanted: usize,
     /// For each shard: the number of copies combined with [`HAS_PRIMARY`], then `wanted` nodes with the primary first. The number
     /// is `wanted + 1` if the shard has too many copies or a learner copy.
@@ -157,8 +177,7 @@ struct Gathered {
 const HAS_PRIMARY: u32 = 1 << 31;
 
 impl Gathered {
-    fn of(source: &Source<'_>, nodes: &[NodeId], ids: &[ShardId]) -> Self {
-        let wanted = source.metadata.replication_factor();
+    fn of(source: &Source<'_>, nodes: &[NodeId], ids: &[ShardId], wanted: usize) -> Self {
         let (rows, bytes) = (vec![0; ids.len() * (wanted + 1)], vec![0; ids.len()]);
         let mut gathered = Self { wanted, rows, bytes, are_known: true };
         for (node, number) in nodes.iter().zip(0_u32..) {
@@ -203,20 +222,20 @@ impl Gathered {
         *count += 1;
     }
 
-    /// Returns the shard's copies if it has a primary and exactly the wanted number. The caller knows from the status that they
+    /// Returns the shard's copies if it has a primary and exactly `factor` copies. The caller knows from the status that they
     /// are in sync.
-    fn whole(&self, place: usize) -> Option<Copies> {
+    fn whole(&self, place: usize, factor: usize) -> Option<Copies> {
         let (count, slots) = self.rows[place * (self.wanted + 1)..][..=self.wanted].split_first()?;
-        let is_whole = (count ^ HAS_PRIMARY) as usize == self.wanted;
+        let is_whole = (count ^ HAS_PRIMARY) as usize == factor;
         let copy = |node: &u32| Copy { node: *node as usize, in_sync: true };
-        is_whole.then(|| slots.iter().map(copy).collect())
+        is_whole.then(|| slots[..factor].iter().map(copy).collect())
     }
 }
 
 impl ShardSpec {
     fn of(usage: ShardUse, copies: Copies) -> Self {
         let has_primary = !copies.is_empty();
-        Self { usage, has_primary, copies, idle: Vec::new(), barred: Vec::new(), bytes: 0 }
+        Self { collection: 0, usage, has_primary, copies, idle: Vec::new(), barred: Vec::new(), bytes: 0 }
     }
 }
 
@@ -275,23 +294,37 @@ impl Source<'_> {
     ///
     /// Most shards have all wanted copies in sync on live nodes. Their copies come from the per-node index, which avoids looking
     /// up their rows and node ids.
-    fn shard_specs(&self, nodes: &[NodeId]) -> (Vec<ShardId>, Vec<ShardSpec>, bool) {
-        let (ids, status): (Vec<ShardId>, Vec<ShardStatus>) = self.metadata.shard_statuses().unzip();
-        let gathered = Gathered::of(self, nodes, &ids);
+    fn shard_specs(
+        &self,
+        nodes: &[NodeId],
+        collections: &[Arc<CollectionRow>],
+    ) -> (Vec<ShardId>, Vec<ShardSpec>, bool) {
+        let collection_ids: Vec<CollectionId> = collections.iter().map(|row| row.id).collect();
+        let factors: Vec<usize> =
+            collections.iter().map(|row| row.settings.replication_factor as usize).collect();
+        // No shard has a lower id than its collection.
+        let all = collection_ids
+            .first()
+            .into_iter()
+            .flat_map(|id| self.metadata.shard_summaries_from(ShardId(id.0)));
+        let (ids, summaries): (Vec<ShardId>, Vec<(ShardStatus, usize)>) = all
+            .filter_map(|(id, status, own)| Some((id, (status, collection_ids.binary_search(&own).ok()?))))
+            .unzip();
+        let gathered = Gathered::of(self, nodes, &ids, factors.iter().copied().max().unwrap_or(0));
         let ailing = self.leader_view.ailing(self.metadata);
-        let spec = |(place, (id, status)): (usize, (&ShardId, &ShardStatus))| {
+        let spec = |(place, (id, (status, collection))): (usize, (&ShardId, &(ShardStatus, usize)))| {
             // An active shard has the wanted number of in-sync copies on live nodes, so each gathered copy is in sync.
             let is_whole = *status == ShardStatus::Active && !ailing.contains(id);
-            let whole = gathered.whole(place).filter(|_| is_whole);
+            let whole = gathered.whole(place, factors[*collection]).filter(|_| is_whole);
             let unassigned = || ShardSpec::of(ShardUse::Unassigned, Copies::new());
             let mut spec = match whole {
                 Some(copies) => ShardSpec::of(ShardUse::Open, copies),
                 None => self.metadata.shard(*id).map_or_else(unassigned, |row| self.shard_spec(row, nodes)),
             };
-            spec.bytes = gathered.bytes[place];
+            (spec.collection, spec.bytes) = (*collection, gathered.bytes[place]);
             spec
         };
-        let mut specs: Vec<ShardSpec> = ids.iter().zip(&status).enumerate().map(spec).collect();
+        let mut specs: Vec<ShardSpec> = ids.iter().zip(&summaries).enumerate().map(spec).collect();
         for row in self.metadata.retiring() {
             if let (Some(place), Some(node)) = (place_of(&ids, row.shard), index(nodes, &row.node))
                 && specs[place].usage != ShardUse::Unassigned
@@ -351,13 +384,15 @@ impl Source<'_> {
     /// waits until that copy is in sync, because it may be the only one outside a rack.
     fn is_surplus_unready(&self, shard: &ShardRow) -> bool {
         let catches_up = |node: &NodeId| {
+            let is_eligible =
+                |row: &NodeRow| self.metadata.exclusion(self.metadata.collection_of(shard.id), row).is_none();
             let keeps = self
                 .metadata
                 .node(node)
-                .is_some_and(|row| !row.is_down() && row.intent == Intent::Schedulable);
+                .is_some_and(|row| !row.is_down() && row.intent == Intent::Schedulable && is_eligible(row));
             keeps && !shard.in_sync.contains(node) && self.leader_view.works(node, shard.id)
         };
-        shard.full_copies().count() > self.metadata.replication_factor()
+        shard.full_copies().count() > self.metadata.replication_factor_of(shard.id)
             && shard.full_copies().any(catches_up)
     }
 }

@@ -63,12 +63,12 @@ fn returns(layout: &Layout<'_>, shard: usize) -> Vec<(NodeIndex, NodeIndex)> {
     if layout.is_new(shard) || !layout.is_movable(shard) {
         return Vec::new();
     }
-    let gives = |node: NodeIndex| layout.problem.nodes[node].usage.gives();
+    let gives = |node: NodeIndex| layout.problem.usage(shard, node).gives();
     let copies = layout.copies[shard].iter().map(|copy| copy.node);
     let fresh = copies.filter(|node| layout.is_fresh(shard, *node) && gives(*node));
     let fits = |from: NodeIndex, to: NodeIndex| {
         layout.may_keep(shard, to)
-            && layout.may_inherit(shard, from, to)
+            && layout.may_pass(shard, from, to)
             && layout.is_spread(shard, to, Some(from), Counting::All)
     };
     let had = || layout.problem.shards[shard].copies.iter().map(|copy| copy.node);

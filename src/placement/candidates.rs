@@ -8,21 +8,34 @@
 //! - If a node joins, it can take copies directly from every existing node. Without the scattering, all shards of an existing
 //!   node might already have a copy in the new node's rack. The new node could then take none of those shards, because a shard's
 //!   copies are kept in different racks.
+//!
+//! If there are several collections, the copies of the shard's own collection count first, and then the nodes' totals.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use super::layout::{Counting, Layout};
+use super::layout::{Counting, Layout, Scope, Unit};
 use super::problem::NodeIndex;
 
 /// The fixed-point scale of a node's load, which is its copies per thousandth of weight.
 const LOAD_SCALE: u128 = 1 << 60;
 
-/// The sort key of a target: load, then tie-breaker.
-type Rank = (u128, u64);
+/// For up to this many shards of a collection, scanning the nodes for each copy is faster than indexing them.
+const MAX_SCANNED: usize = 16;
 
-/// The candidate targets of a layout. Call `update` after each change of a node's count.
+/// A node's load in the layout's scope, and then in total if the scope is a collection.
+type Load = (u128, u128);
+
+/// The sort key of a target: load, then tie-breaker.
+type Rank = (Load, u64);
+
+/// The candidate targets in the layout's scope. Call `update` after each change of a node's count.
 #[derive(Debug)]
-pub(crate) struct Candidates {
+pub(crate) struct Candidates(Option<Index>);
+
+/// The candidate targets, in order.
+#[derive(Debug)]
+struct Index {
     /// By rack, the least loaded first.
     nodes: Vec<BTreeSet<(Rank, NodeIndex)>>,
     /// The best rank in each rack that has candidates.
@@ -32,13 +45,18 @@ pub(crate) struct Candidates {
 }
 
 /// Returns the copies per weight that `node` would have with one more copy.
-pub(crate) fn load(layout: &Layout<'_>, node: NodeIndex) -> u128 {
-    scaled(layout.count[node] + 1, layout.problem.nodes[node].weight)
+pub(crate) fn load(layout: &Layout<'_>, node: NodeIndex) -> Load {
+    load_of(layout, layout.count(), Unit::Copies, node)
 }
 
 /// Returns the primaries per weight that `node` would have with one more primary.
-pub(crate) fn primary_load(layout: &Layout<'_>, node: NodeIndex) -> u128 {
-    scaled(layout.primaries[node] + 1, layout.problem.nodes[node].weight)
+pub(crate) fn primary_load(layout: &Layout<'_>, node: NodeIndex) -> Load {
+    load_of(layout, layout.primaries(), Unit::Primaries, node)
+}
+
+fn load_of(layout: &Layout<'_>, held: &[u64], unit: Unit, node: NodeIndex) -> Load {
+    let of = |held: &[u64]| scaled(held[node] + 1, layout.problem.nodes[node].weight);
+    (of(held), if layout.scope == Scope::Totals { 0 } else { of(layout.total(unit)) })
 }
 
 /// Returns a deterministic tie-breaker that differs by node and round (the finalizer of splitmix64).
@@ -54,35 +72,15 @@ fn scaled(copies: u64, weight: u64) -> u128 {
 }
 
 impl Candidates {
-    pub(crate) fn of(layout: &Layout<'_>) -> Self {
-        let mut candidates = Self {
-            nodes: vec![BTreeSet::new(); layout.problem.zone_of_rack.len()],
-            racks: BTreeSet::new(),
-            rank: vec![(0, 0); layout.count.len()],
-        };
-        for node in 0..layout.count.len() {
-            candidates.update(layout, node);
-        }
-        candidates
+    /// Prepares to choose targets for this number of shards.
+    pub(crate) fn of(layout: &Layout<'_>, shards: usize) -> Self {
+        Self((layout.scope == Scope::Totals || shards > MAX_SCANNED).then(|| Index::of(layout)))
     }
 
     /// Updates the node's rank after its count changed.
     pub(crate) fn update(&mut self, layout: &Layout<'_>, node: NodeIndex) {
-        if !layout.takes(node) {
-            return;
-        }
-        let rack = layout.problem.nodes[node].rack;
-        let first = |candidates: &Self| candidates.nodes[rack].first().map(|(rank, _)| (*rank, rack));
-        let before = first(self);
-        self.nodes[rack].remove(&(self.rank[node], node));
-        self.rank[node] = (load(layout, node), turn(node, layout.count[node]));
-        self.nodes[rack].insert((self.rank[node], node));
-        let now = first(self);
-        if before != now {
-            if let Some(key) = before {
-                self.racks.remove(&key);
-            }
-            self.racks.extend(now);
+        if let Some(index) = &mut self.0 {
+            index.update(layout, node);
         }
     }
 
@@ -94,17 +92,79 @@ impl Candidates {
         leaving: Option<NodeIndex>,
         counting: Counting,
     ) -> Option<NodeIndex> {
-        self.racks.iter().find_map(|(_, rack)| {
+        let is_allowed = |rack: usize| {
             let narrows =
-                |leaving| counting == Counting::Staying && layout.narrows(shard, leaving, Some(*rack));
-            if !layout.is_spread_in(shard, *rack, leaving, counting) || leaving.is_some_and(narrows) {
-                return None;
+                |leaving| counting == Counting::Staying && layout.narrows(shard, leaving, Some(rack));
+            layout.is_spread_in(shard, rack, leaving, counting) && !leaving.is_some_and(narrows)
+        };
+        let fits = |node: &NodeIndex| {
+            !layout.has(shard, *node)
+                && layout.has_space(shard, *node)
+                && leaving.is_none_or(|from| layout.may_inherit(shard, from, *node))
+        };
+        if let Some(index) = &self.0 {
+            let mut racks = index.racks.iter().map(|(_, rack)| *rack).filter(|rack| is_allowed(*rack));
+            return racks.find_map(|rack| index.nodes[rack].iter().map(|(_, node)| *node).find(fits));
+        }
+        let mut best = None;
+        for node in (0..layout.count().len()).filter(|node| layout.takes(*node)) {
+            let is_better = best.is_none_or(|best| compare(layout, shard, node, best).is_lt());
+            if is_better && fits(&node) && is_allowed(layout.problem.nodes[node].rack) {
+                best = Some(node);
             }
-            let inherits = |node: NodeIndex| leaving.is_none_or(|from| layout.may_inherit(shard, from, node));
-            let may = |node: &NodeIndex| {
-                !layout.has(shard, *node) && layout.has_space(shard, *node) && inherits(*node)
-            };
-            self.nodes[*rack].iter().map(|(_, node)| *node).find(may)
-        })
+        }
+        best
+    }
+}
+
+/// Orders two targets like [`Rank`], except that primaries break ties for a new shard. A small collection has too few shards to
+/// even out the primaries afterwards. So its first copy goes to the node with the fewest. Its other copies go to the nodes with
+/// the most, which leaves the rest for the next shards.
+fn compare(layout: &Layout<'_>, shard: usize, one: NodeIndex, other: NodeIndex) -> Ordering {
+    let weight = |node: NodeIndex| u128::from(layout.problem.nodes[node].weight);
+    let by = |held: &[u64]| {
+        (u128::from(held[one] + 1) * weight(other)).cmp(&(u128::from(held[other] + 1) * weight(one)))
+    };
+    let by_primaries = || {
+        let order = by(layout.primaries()).then_with(|| by(layout.total(Unit::Primaries)));
+        if layout.copies[shard].is_empty() { order } else { order.reverse() }
+    };
+    let total = layout.total(Unit::Copies);
+    by(layout.count())
+        .then_with(|| by(total))
+        .then_with(|| if layout.is_new(shard) { by_primaries() } else { Ordering::Equal })
+        .then_with(|| turn(one, total[one]).cmp(&turn(other, total[other])))
+}
+
+impl Index {
+    fn of(layout: &Layout<'_>) -> Self {
+        let mut index = Self {
+            nodes: vec![BTreeSet::new(); layout.problem.zone_of_rack.len()],
+            racks: BTreeSet::new(),
+            rank: vec![Rank::default(); layout.count().len()],
+        };
+        for node in 0..layout.count().len() {
+            index.update(layout, node);
+        }
+        index
+    }
+
+    fn update(&mut self, layout: &Layout<'_>, node: NodeIndex) {
+        if !layout.takes(node) {
+            return;
+        }
+        let rack = layout.problem.nodes[node].rack;
+        let first = |index: &Self| index.nodes[rack].first().map(|(rank, _)| (*rank, rack));
+        let before = first(self);
+        self.nodes[rack].remove(&(self.rank[node], node));
+        self.rank[node] = (load(layout, node), turn(node, layout.total(Unit::Copies)[node]));
+        self.nodes[rack].insert((self.rank[node], node));
+        let now = first(self);
+        if before != now {
+            if let Some(key) = before {
+                self.racks.remove(&key);
+            }
+            self.racks.extend(now);
+        }
     }
 }

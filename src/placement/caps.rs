@@ -5,7 +5,7 @@
 //! so any partial placement that respects the caps can be completed. The planner can therefore place copies greedily, and never
 //! reaches a dead end.
 
-use super::problem::{NodeSpec, Problem};
+use super::problem::{NodeIndex, Problem};
 
 /// The limits on one shard's copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub(crate) struct Caps {
 }
 
 impl Caps {
-    /// Computes the caps for the usable nodes.
-    pub(crate) fn of(problem: &Problem) -> Self {
+    /// Computes the caps for the nodes that a class can use.
+    pub(crate) fn of(problem: &Problem, class: usize) -> Self {
         let mut in_rack = vec![0_usize; problem.zone_of_rack.len()];
-        for node in problem.nodes.iter().filter(|node| is_usable(node)) {
-            in_rack[node.rack] += 1;
+        for node in (0..problem.nodes.len()).filter(|node| is_usable(problem, class, *node)) {
+            in_rack[problem.nodes[node].rack] += 1;
         }
-        let copies = problem.replication_factor.min(in_rack.iter().sum());
+        let copies = problem.classes[class].replication_factor.min(in_rack.iter().sum());
         let holds = |zone_cap: usize, rack_cap: usize| {
             let mut in_zone = vec![0_usize; problem.zones];
             for (rack, nodes) in in_rack.iter().enumerate() {
@@ -40,18 +40,19 @@ impl Caps {
     }
 }
 
-/// Returns whether a node counts when the caps are computed.
-pub(crate) fn is_usable(node: &NodeSpec) -> bool {
-    node.usage.keeps() && node.weight > 0
+/// Returns whether a node counts when the caps of a class are computed.
+pub(crate) fn is_usable(problem: &Problem, class: usize, node: NodeIndex) -> bool {
+    problem.usage_in(class, node).keeps() && problem.nodes[node].weight > 0
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::problem::NodeUse;
+    use super::super::problem::{Class, NodeSpec, NodeUse};
     use super::*;
 
     fn caps(replication_factor: usize, zones: &[&[usize]]) -> Caps {
-        let mut problem = Problem { zones: zones.len(), replication_factor, ..Problem::default() };
+        let classes = vec![Class::unrestricted(replication_factor)];
+        let mut problem = Problem { zones: zones.len(), classes, ..Problem::default() };
         for (zone, racks) in zones.iter().enumerate() {
             for nodes in *racks {
                 let rack = problem.zone_of_rack.len();
@@ -60,7 +61,7 @@ mod tests {
                 problem.nodes.extend(std::iter::repeat_n(node, *nodes));
             }
         }
-        Caps::of(&problem)
+        Caps::of(&problem, 0)
     }
 
     #[test]

@@ -63,7 +63,8 @@ enum Found {
 /// Relieves nodes with too many copies, then fills nodes with too few, by chains of at most `most` transfers. A zero-cost chain
 /// only redirects changes that the plan already makes.
 pub(crate) fn balance_by_chains(balancer: &mut Balancer<'_, '_, '_>, most: u32) {
-    let mut chains = Chains { closed: vec![false; balancer.layout.count.len()], most, retries: MAX_RETRIES };
+    let mut chains =
+        Chains { closed: vec![false; balancer.layout.count().len()], most, retries: MAX_RETRIES };
     for start in balancer.too_full() {
         while balancer.is_over(start) && !chains.closed[start] && chains.follow(balancer, Some(start)) {}
     }
@@ -114,7 +115,7 @@ impl Chains {
 fn shift_along(balancer: &mut Balancer<'_, '_, '_>, links: &[Link]) -> Result<(), Link> {
     let fits = |balancer: &Balancer<'_, '_, '_>, link: &Link| {
         (balancer.layout.may_take(link.shard, link.to) || balancer.layout.may_keep(link.shard, link.to))
-            && balancer.layout.may_inherit(link.shard, link.from, link.to)
+            && balancer.layout.may_pass(link.shard, link.from, link.to)
             && balancer.layout.is_spread(link.shard, link.to, Some(link.from), Counting::All)
     };
     // Apply from the end, so that each move finds space on its target.
@@ -150,7 +151,7 @@ struct Search<'c, 'v, 'l, 'a, 's> {
 
 impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
     fn new(balancer: &'v Balancer<'l, 'a, 's>, closed: &'c [bool], barred: &'c [Link], most: u32) -> Self {
-        let nodes = balancer.layout.count.len();
+        let nodes = balancer.layout.count().len();
         let mut candidates = vec![Vec::new(); balancer.layout.problem.zone_of_rack.len()];
         for node in (0..nodes).filter(|node| balancer.layout.takes(*node) && !closed[*node]) {
             candidates[balancer.layout.problem.nodes[node].rack].push(node);
@@ -226,7 +227,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
     fn expand(&mut self, node: NodeIndex, (cost, moves): Cost) {
         let balancer = self.balancer;
         let layout = &*balancer.layout;
-        if !layout.problem.nodes[node].usage.gives() {
+        if !layout.usage()[node].gives() {
             return;
         }
         // Skip paths that can't be cheaper than the chain already found.
@@ -244,7 +245,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
                 }
                 let fits = |to: NodeIndex| {
                     layout.may_take(shard, to)
-                        && layout.may_inherit(shard, node, to)
+                        && layout.may_pass(shard, node, to)
                         && !self.barred.contains(&Link { shard, from: node, to })
                 };
                 let open = if is_free { &mut self.free[rack] } else { &mut self.fresh[rack] };
@@ -256,7 +257,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
             // Returning to a node that had a copy before is free, whichever copy of the shard leaves instead.
             for to in spec.copies.iter().map(|copy| copy.node).filter(|_| !is_free) {
                 if layout.may_keep(shard, to)
-                    && layout.may_inherit(shard, node, to)
+                    && layout.may_pass(shard, node, to)
                     && !self.closed[to]
                     && !self.barred.contains(&Link { shard, from: node, to })
                     && layout.is_spread(shard, to, Some(node), Counting::All)

@@ -35,6 +35,9 @@ const SEEN_BY_GOSSIP_EFFECT: &str =
 /// The code for a node that lacks disk space or file descriptors.
 const SHORTAGE: &str = "shortage";
 
+/// The code for a node that is not eligible for the shard's collection.
+const EXCLUDED: &str = "excluded";
+
 /// A code and its explanation.
 pub(super) type Finding = (&'static str, String);
 
@@ -184,6 +187,16 @@ impl<'a> Describer<'a> {
         })
     }
 
+    /// Like [`Describer::use_of`], but names the rule if that is what keeps the shard's collection off the node.
+    pub(super) fn use_for(&self, shard: usize, node: NodeIndex) -> Option<Finding> {
+        let problem = &self.built.problem;
+        if !problem.excludes(shard, node) || !problem.nodes[node].usage.keeps() {
+            return self.use_of(node);
+        }
+        let collection = self.metadata.collection_of(self.built.shards[shard]);
+        Some((EXCLUDED, self.metadata.exclusion(collection, self.row(node)?)?.to_string()))
+    }
+
     /// Describes the node's memory, if that limits the node more than its disk does.
     fn memory_limit(&self, row: &NodeRow) -> Option<String> {
         let room = Room::of_reports(self.metadata, self.leader_view, self.policy);
@@ -205,7 +218,7 @@ impl<'a> Describer<'a> {
     /// Describes what keeps `node` from taking a copy of `shard`, ignoring zones and racks. Returns `None` if nothing does.
     pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<Finding> {
         match eligibility(layout, shard, node) {
-            Eligibility::Closed => self.use_of(node),
+            Eligibility::Closed => self.use_for(shard, node),
             Eligibility::Deleting => {
                 let row = self.metadata.shard(self.built.shards[shard])?;
                 if self.leader_view.apart_from_primary(row).any(|other| other == self.name(node)) {
@@ -249,8 +262,8 @@ impl<'a> Describer<'a> {
             layout.copies[shard].iter().map(|copy| copy.node).filter(is_there).collect();
         let there: Vec<NodeIndex> = there.into_iter().filter(|other| Some(*other) != leaving).collect();
         let (place, most) = match crowd {
-            Crowd::Rack => (self.rack(node), layout.caps.rack),
-            Crowd::Zone => (self.zone(node), layout.caps.zone),
+            Crowd::Rack => (self.rack(node), layout.caps(shard).rack),
+            Crowd::Zone => (self.zone(node), layout.caps(shard).zone),
         };
         let copies = counted(most as u64, "copy", "copies");
         format!("{place} is at its limit of {copies}, on {}", self.names(&there))
@@ -297,19 +310,19 @@ impl<'a> Describer<'a> {
 
     fn too_few_nodes(&self, layout: &Layout<'_>, shard: usize) -> String {
         let nodes = 0..layout.problem.nodes.len();
-        let wanted = counted(layout.problem.replication_factor as u64, "copy is", "copies are");
-        let is_available = |node: NodeIndex| layout.has(shard, node) || layout.takes(node);
+        let wanted = counted(layout.problem.factor(shard) as u64, "copy is", "copies are");
+        let is_available = |node: NodeIndex| layout.has(shard, node) || layout.accepts(shard, node);
         let usable = nodes
             .clone()
-            .filter(|node| is_usable(&layout.problem.nodes[*node]) && is_available(*node))
+            .filter(|node| {
+                is_usable(layout.problem, layout.problem.class_of(shard), *node) && is_available(*node)
+            })
             .count();
         let all = counted(nodes.len() as u64, "node", "nodes");
-        let others = nodes.filter(|node| {
-            let may_stay = layout.has(shard, *node) && layout.problem.nodes[*node].usage.keeps();
-            !may_stay && self.use_of(*node).is_some()
-        });
+        let may_stay = |node: NodeIndex| layout.has(shard, node) && layout.problem.usage(shard, node).keeps();
+        let others = nodes.filter(|node| !may_stay(*node));
         let mut text = format!("{wanted} wanted, and {usable} of {all} can hold one");
-        let list = self.listed(others.filter_map(|node| Some((node, self.use_of(node)?))));
+        let list = self.listed(others.filter_map(|node| Some((node, self.use_for(shard, node)?))));
         if !list.is_empty() {
             write!(text, ": {list}").ok();
         }
@@ -356,8 +369,8 @@ impl<'a> Describer<'a> {
     /// Returns the copy that must leave but can't, or `None` if the problem is a missing copy.
     fn leaving(&self, layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
         let copies = || layout.copies[shard].iter().map(|copy| copy.node);
-        let emptied = copies().find(|node| !layout.problem.nodes[*node].usage.keeps());
-        let lacks = layout.copies[shard].len() < layout.problem.replication_factor;
+        let emptied = copies().find(|node| !layout.problem.usage(shard, *node).keeps());
+        let lacks = layout.copies[shard].len() < layout.problem.factor(shard);
         emptied.or_else(|| copies().find(|node| !lacks && must_leave(layout, shard, *node)))
     }
 
@@ -387,13 +400,14 @@ impl<'a> Describer<'a> {
     fn listed(&self, nodes: impl Iterator<Item = (NodeIndex, Finding)>) -> String {
         let mut groups: Vec<(&'static str, String, Vec<NodeIndex>)> = Vec::new();
         for (node, (code, text)) in nodes {
-            match groups.iter_mut().find(|(of, ..)| *of == code) {
+            match groups.iter_mut().find(|(of, rule, _)| *of == code && (code != EXCLUDED || *rule == text)) {
                 Some((.., nodes)) => nodes.push(node),
                 None => groups.push((code, text, vec![node])),
             }
         }
         let describe_group = |(code, text, nodes): (&str, String, Vec<NodeIndex>)| match nodes[..] {
             [node] => format!("{} {text}", self.name(node)),
+            _ if code == EXCLUDED => format!("each of {} {text}", self.names(&nodes)),
             _ => format!("{} {}", self.names(&nodes), of_many(code)),
         };
         groups.into_iter().map(describe_group).collect::<Vec<_>>().join("; ")

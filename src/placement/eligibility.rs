@@ -13,7 +13,7 @@ pub(crate) enum Eligibility {
     Holds,
     /// Has a copy that was dropped from the shard.
     Idle,
-    /// Takes no copy of any shard, because of its state or weight.
+    /// Takes no copy of the shard's collection, because of its state, its weight or the collection's rules.
     Closed,
     /// Is still deleting an earlier copy.
     Deleting,
@@ -50,7 +50,7 @@ pub(crate) fn eligibility(layout: &Layout<'_>, shard: usize, node: NodeIndex) ->
     if layout.has(shard, node) {
         return Eligibility::Idle;
     }
-    if !layout.takes(node) {
+    if !layout.accepts(shard, node) {
         return Eligibility::Closed;
     }
     if !layout.may_take(shard, node) {
@@ -62,8 +62,8 @@ pub(crate) fn eligibility(layout: &Layout<'_>, shard: usize, node: NodeIndex) ->
         return Eligibility::Fits(places);
     }
     let rack = layout.problem.nodes[node].rack;
-    let has_source = layout.copies[shard].iter().any(|copy| may_leave(layout, copy.node));
-    let lacks = layout.copies[shard].len() < layout.problem.replication_factor;
+    let has_source = layout.copies[shard].iter().any(|copy| may_leave(layout, shard, copy.node));
+    let lacks = layout.copies[shard].len() < layout.problem.factor(shard);
     let crowd = layout.crowd_in(shard, rack, None, Counting::Staying).filter(|_| has_source || lacks);
     crowd.map_or(Eligibility::NoSource, Eligibility::Crowded)
 }
@@ -71,12 +71,12 @@ pub(crate) fn eligibility(layout: &Layout<'_>, shard: usize, node: NodeIndex) ->
 /// Returns the purposes that the zone and rack caps allow for a copy on `node`, ignoring the state of the node itself.
 pub(crate) fn places(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Places {
     let fits = |from: NodeIndex| {
-        may_leave(layout, from)
+        may_leave(layout, shard, from)
             && is_spread_instead(layout, shard, from, node)
             && layout.may_inherit(shard, from, node)
     };
     let instead_of = layout.copies[shard].iter().map(|copy| copy.node).filter(|from| fits(*from)).collect();
-    let lacks = layout.copies[shard].len() < layout.problem.replication_factor;
+    let lacks = layout.copies[shard].len() < layout.problem.factor(shard);
     Places { instead_of, is_missing: lacks && layout.is_spread(shard, node, None, Counting::Staying) }
 }
 
@@ -86,14 +86,14 @@ pub(crate) fn is_spread_instead(layout: &Layout<'_>, shard: usize, from: NodeInd
     layout.is_spread(shard, node, Some(from), counting)
 }
 
-/// Whether a plan may take copies away from `node`.
-pub(crate) fn may_leave(layout: &Layout<'_>, node: NodeIndex) -> bool {
-    let usage: NodeUse = layout.problem.nodes[node].usage;
+/// Whether a plan may take the shard's copy away from `node`.
+fn may_leave(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
+    let usage: NodeUse = layout.problem.usage(shard, node);
     usage.gives() || !usage.keeps()
 }
 
 /// Whether a rule requires the copy to leave `node`.
 pub(crate) fn must_leave(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
-    let usage = layout.problem.nodes[node].usage;
+    let usage = layout.problem.usage(shard, node);
     !usage.keeps() || (usage.gives() && layout.crowding(shard, node) > 0)
 }

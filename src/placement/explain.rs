@@ -19,10 +19,11 @@ use ruvector_cluster_protocol::wire::{
 
 use super::describe::{Describer, Finding, HEARD_BY_OTHERS, counted};
 use super::eligibility::{Eligibility, Places, eligibility};
-use super::layout::{Counting, Crowd, Layout};
+use super::layout::{Counting, Crowd, Layout, Scope, Unit};
 use super::plan::{LoadMoves, PlanOptions, Planned, Solved};
 use super::problem::{Action, NodeIndex, Step};
 use super::shares::Shares;
+use super::solve::Measure;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
 use rebuild::Stranded;
@@ -53,7 +54,7 @@ pub fn explain(
     shard: ShardId,
 ) -> Option<Explained> {
     let row = metadata.shard(shard)?;
-    let solved = Solved::of(metadata, leader_view, policy, options);
+    let solved = Solved::of(metadata, leader_view, policy, options, Some(shard));
     let place = solved.built.shards.binary_search(&shard).ok()?;
     let planned = solved.to_planned(metadata, leader_view, policy, options);
     let mut case = Case::of(metadata, leader_view, policy, options, &solved, (place, row));
@@ -77,7 +78,7 @@ pub fn explain(
 struct Case<'a> {
     describer: Describer<'a>,
     solved: &'a Solved,
-    /// The copies as they will be once the migrations in flight have ended.
+    /// The copies as they will be once the migrations in flight have ended. Its scope is the shard's collection.
     layout: Layout<'a>,
     shard: usize,
     row: &'a ShardRow,
@@ -100,10 +101,11 @@ impl<'a> Case<'a> {
         (shard, row): (usize, &'a ShardRow),
     ) -> Self {
         let Solved { built, solution, .. } = solved;
-        let layout = Layout::with_free_space(&built.problem, &solution.left_bytes);
+        let mut layout = Layout::with_free_space(&built.problem, &solution.left_bytes);
+        layout.scope = layout.scope_of(shard);
+        let measured = solution.measures.get(layout.scope.index()).map(|measure| measure.copies.clone());
         // Without balancing, the shares decide nothing but still show the imbalance.
-        let unused = || Shares::of_copies(&built.problem, &layout.caps, &layout.count);
-        let measured = solution.measure.as_ref().map(|measure| measure.copies.clone());
+        let unused = || layout.shares(Unit::Copies);
         let shares = (options.strategy == Strategy::Balanced).then(|| measured.unwrap_or_else(unused));
         Self {
             describer: Describer { metadata, leader_view, policy, now_ms: options.now_ms, built },
@@ -118,13 +120,26 @@ impl<'a> Case<'a> {
         }
     }
 
+    /// Returns the shares that the plan balances the shard's collection towards, unless balancing is off.
+    fn measure(&self) -> Option<&Measure> {
+        self.solved.solution.measures.get(self.layout.scope.index())
+    }
+
+    /// Returns the words that limit a count to the shard's collection, if there are others.
+    fn in_scope(&self) -> &'static str {
+        if self.layout.scope == Scope::Totals { "" } else { " of this collection" }
+    }
+
     /// Describes the node's number of copies and its share.
     fn share(&self, node: NodeIndex) -> String {
-        let held = counted(self.layout.count[node], "copy", "copies");
+        let held = counted(self.layout.count()[node], "copy", "copies") + self.in_scope();
         let Some(shares) = &self.shares else { return format!("it holds {held}") };
-        let (floor, ceil) = (shares.floor(node), shares.ceil(node));
-        let share = if floor == ceil { format!("{floor}") } else { format!("{floor} to {ceil}") };
-        format!("it holds {held}, and its share is {share}")
+        let totals = self.solved.solution.measures.get(Scope::Totals.index());
+        let in_total = totals.filter(|_| self.layout.scope != Scope::Totals).map(|totals| {
+            let all = self.layout.total(Unit::Copies)[node];
+            format!(" (of all collections it holds {all}, with a share of {})", rounded(&totals.copies, node))
+        });
+        format!("it holds {held}, and its share is {}{}", rounded(shares, node), in_total.unwrap_or_default())
     }
 
     fn node(&self, node: NodeIndex) -> NodeExplained {
@@ -203,7 +218,7 @@ impl<'a> Case<'a> {
             }
         };
         let has_enough =
-            self.shares.as_ref().is_some_and(|shares| self.layout.count[node] >= shares.ceil(node));
+            self.shares.as_ref().is_some_and(|shares| self.layout.count()[node] >= shares.ceil(node));
         let code = match (has_enough, places.is_missing) {
             (true, false) => "enough_copies",
             _ => "may_take",
@@ -250,6 +265,12 @@ impl<'a> Case<'a> {
         waits.extend(self.on_load());
         waits
     }
+}
+
+/// Formats the node's share as a whole number, or as the two that it lies between.
+fn rounded(shares: &Shares, node: NodeIndex) -> String {
+    let (floor, ceil) = (shares.floor(node), shares.ceil(node));
+    if floor == ceil { format!("{floor}") } else { format!("{floor} to {ceil}") }
 }
 
 /// Returns whether a copy's code explains why it stays despite a problem.

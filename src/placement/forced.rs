@@ -2,7 +2,7 @@
 //! copies. Repairs are *forced*: the planner makes them whether or not the cluster is balanced. The planner:
 //!
 //! - removes copies beyond the replication factor;
-//! - replaces the copies on draining nodes, and on nodes that have been down for too long;
+//! - replaces the copies on draining nodes, on nodes that their collection excludes, and on nodes that have been down for too long;
 //! - adds missing copies;
 //! - spreads copies that needlessly share a rack.
 //!
@@ -21,14 +21,18 @@ use super::problem::{Blocked, Copy, NodeIndex, NodeUse, ShardUse};
 /// The shards that could not be repaired, each with the reason.
 pub(crate) type Unplaced = Vec<(usize, Blocked)>;
 
-/// Counts the shard's in-sync copies on reachable nodes. The fewer, the more the shard is at risk.
+/// Ranks a shard by its in-sync copies on reachable nodes. The fewer, the more the shard is at risk. A shard that has all its
+/// wanted copies ranks after every shard that lacks some, even if its collection wants only one.
 pub(crate) fn safety(layout: &Layout<'_>, shard: usize) -> usize {
+    /// More than any replication factor.
+    const COMPLETE: usize = 1 << 16;
     let spec = &layout.problem.shards[shard];
     let answers = |copy: &&Copy| copy.in_sync && layout.problem.nodes[copy.node].usage.is_up();
-    spec.copies.iter().filter(answers).count()
+    let working = spec.copies.iter().filter(answers).count();
+    working.checked_sub(layout.problem.factor(shard)).map_or(working, |surplus| COMPLETE + surplus)
 }
 
-/// Restores the rules, starting with the shards that have the fewest reachable in-sync copies.
+/// Restores the rules, starting with the shards that are most at risk.
 pub(crate) fn force(layout: &mut Layout<'_>) -> Unplaced {
     let wrong = (0..layout.problem.shards.len()).filter(|shard| is_wrong(layout, *shard)).collect();
     force_these(layout, wrong)
@@ -37,25 +41,27 @@ pub(crate) fn force(layout: &mut Layout<'_>) -> Unplaced {
 /// Like `force`, for the given shards only.
 pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Unplaced {
     let mut unplaced = Vec::new();
-    if shards.is_empty() {
-        return unplaced;
+    shards.sort_by_cached_key(|shard| (safety(layout, *shard), layout.scope_of(*shard), *shard));
+    let (specs, outer) = (&layout.problem.shards, layout.scope);
+    for run in shards.chunk_by(|one, next| specs[*one].collection == specs[*next].collection) {
+        layout.scope = layout.scope_of(run[0]);
+        let mut candidates = Candidates::of(layout, run.len());
+        for shard in run.iter().copied() {
+            let mut force = Force { layout, candidates: &mut candidates, shard };
+            let blocked = match specs[shard].usage {
+                ShardUse::Pinned => None,
+                ShardUse::Unavailable => Some(Blocked::Unavailable),
+                ShardUse::Unassigned => {
+                    let added = force.add_missing();
+                    force.lead();
+                    added
+                }
+                ShardUse::Open => force.repair(),
+            };
+            unplaced.extend(blocked.map(|why| (shard, why)));
+        }
     }
-    shards.sort_by_cached_key(|shard| (safety(layout, *shard), *shard));
-    let mut candidates = Candidates::of(layout);
-    for shard in shards {
-        let mut force = Force { layout, candidates: &mut candidates, shard };
-        let blocked = match force.layout.problem.shards[shard].usage {
-            ShardUse::Pinned => None,
-            ShardUse::Unavailable => Some(Blocked::Unavailable),
-            ShardUse::Unassigned => {
-                let added = force.add_missing();
-                force.lead();
-                added
-            }
-            ShardUse::Open => force.repair(),
-        };
-        unplaced.extend(blocked.map(|why| (shard, why)));
-    }
+    layout.scope = outer;
     unplaced
 }
 
@@ -67,17 +73,17 @@ fn is_wrong(layout: &Layout<'_>, shard: usize) -> bool {
         ShardUse::Unavailable | ShardUse::Unassigned => return true,
         ShardUse::Open => {}
     }
-    if spec.copies.len() != layout.problem.replication_factor || !spec.idle.is_empty() {
+    if spec.copies.len() != layout.problem.factor(shard) || !spec.idle.is_empty() {
         return true;
     }
-    let is_bad = |copy: &Copy| !layout.problem.nodes[copy.node].usage.keeps();
+    let is_bad = |copy: &Copy| !layout.problem.usage(shard, copy.node).keeps();
     let is_crowded = || spec.copies.iter().any(|copy| is_crowded(layout, shard, copy.node));
     spec.copies.iter().any(is_bad) || (layout.may_be_crowded(shard) && is_crowded())
 }
 
 /// Returns whether this copy's zone or rack exceeds its cap.
 fn is_crowded(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
-    let usage = layout.problem.nodes[node].usage;
+    let usage = layout.problem.usage(shard, node);
     usage.gives() && layout.crowding(shard, node) > 0
 }
 
@@ -86,8 +92,9 @@ fn is_crowded(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
 pub(crate) fn remove_idle(layout: &mut Layout<'_>) {
     let problem = layout.problem;
     for (shard, spec) in problem.shards.iter().enumerate() {
-        let has_all = layout.copies[shard].len() >= problem.replication_factor;
+        let has_all = layout.copies[shard].len() >= problem.factor(shard);
         for node in spec.idle.iter().copied().filter(|_| spec.usage == ShardUse::Open) {
+            // A collection's rules alone never remove a copy that has no replacement.
             let may_go = has_all || !problem.nodes[node].usage.keeps();
             if may_go && !layout.stands_on(shard, node) {
                 layout.drop_idle(shard, node);
@@ -112,7 +119,7 @@ struct Force<'f, 'a> {
 
 impl Force<'_, '_> {
     fn usage(&self, node: NodeIndex) -> NodeUse {
-        self.layout.problem.nodes[node].usage
+        self.layout.problem.usage(self.shard, node)
     }
 
     fn copies(&self) -> impl Iterator<Item = NodeIndex> {
@@ -140,8 +147,7 @@ impl Force<'_, '_> {
     fn why_not(&self, leaving: Option<NodeIndex>) -> Blocked {
         let (layout, shard) = (&*self.layout, self.shard);
         let is_free = |node: &NodeIndex| {
-            let spec = &layout.problem.nodes[*node];
-            spec.usage.keeps() && spec.weight > 0 && !layout.has(shard, *node)
+            self.usage(*node).keeps() && layout.problem.nodes[*node].weight > 0 && !layout.has(shard, *node)
         };
         let free: Vec<NodeIndex> = (0..layout.problem.nodes.len()).filter(is_free).collect();
         let is_full = |node: NodeIndex| self.usage(node) == NodeUse::Full || !layout.has_space(shard, node);
@@ -169,7 +175,7 @@ impl Force<'_, '_> {
         // The primary's copy is never removed, but it may be the one that has to go.
         let replicas = self.layout.copies[self.shard].iter().skip(1);
         let successors: Vec<NodeIndex> =
-            replicas.filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node).collect();
+            replicas.filter(|copy| self.layout.may_lead(self.shard, copy)).map(|copy| copy.node).collect();
         let is_repaired = successors.into_iter().any(|node| self.shrink_and_spread(Some(node)).is_none());
         (!is_repaired).then_some(blocked)
     }
@@ -207,7 +213,7 @@ impl Force<'_, '_> {
     }
 
     fn has_surplus(&self) -> bool {
-        self.layout.copies[self.shard].len() > self.layout.problem.replication_factor.max(1)
+        self.layout.copies[self.shard].len() > self.layout.problem.factor(self.shard).max(1)
     }
 
     /// Removes copies down to the replication factor. Removes a working copy only if enough working ones stay.
@@ -241,7 +247,7 @@ impl Force<'_, '_> {
             let successor = self.successor();
             let works = |copy: &&Copy| copy.in_sync && self.usage(copy.node).is_up();
             let has_spare = self.layout.copies[self.shard].iter().filter(works).count()
-                > self.layout.problem.replication_factor;
+                > self.layout.problem.factor(self.shard);
             let may_go = |copy: &&Copy| {
                 (has_spare || !works(copy))
                     && (!self.layout.leads(self.shard, copy.node) || successor.is_some())
@@ -262,7 +268,8 @@ impl Force<'_, '_> {
     /// Returns a copy that can be promoted immediately, if the primary's copy has to leave.
     fn successor(&self) -> Option<NodeIndex> {
         let (primary, others) = self.layout.copies[self.shard].split_first()?;
-        let successors = others.iter().filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node);
+        let successors =
+            others.iter().filter(|copy| self.layout.may_lead(self.shard, copy)).map(|copy| copy.node);
         let least = successors.min_by_key(|node| (primary_load(self.layout, *node), *node));
         least.filter(|_| !self.usage(primary.node).keeps())
     }
@@ -287,7 +294,7 @@ impl Force<'_, '_> {
     }
 
     fn add_missing(&mut self) -> Option<Blocked> {
-        while self.layout.copies[self.shard].len() < self.layout.problem.replication_factor {
+        while self.layout.copies[self.shard].len() < self.layout.problem.factor(self.shard) {
             let may_be_filled = |node: &&NodeIndex| {
                 let usage = self.usage(**node);
                 let is_full_copy = self.copies().any(|copy| copy == **node);
@@ -342,9 +349,10 @@ impl Force<'_, '_> {
 /// Moves primary roles off nodes in maintenance, where another in-sync copy can be promoted.
 pub(crate) fn leave_maintenance(layout: &mut Layout<'_>) {
     let is_away = |node: NodeIndex| layout.problem.nodes[node].usage == NodeUse::Maintenance;
-    if !(0..layout.count.len()).any(is_away) {
+    if !(0..layout.count().len()).any(is_away) {
         return;
     }
+    let outer = layout.scope;
     for shard in 0..layout.copies.len() {
         let Some(primary) = layout.copies[shard].first().map(|copy| copy.node) else { continue };
         if layout.problem.shards[shard].usage != ShardUse::Open
@@ -352,10 +360,15 @@ pub(crate) fn leave_maintenance(layout: &mut Layout<'_>) {
         {
             continue;
         }
-        let successors =
-            layout.copies[shard].iter().filter(|copy| layout.may_lead(copy)).map(|copy| copy.node);
-        if let Some(to) = successors.min_by_key(|node| (primary_load(layout, *node), *node)) {
+        layout.scope = layout.scope_of(shard);
+        let serves = |copy: &&Copy| copy.in_sync && layout.problem.nodes[copy.node].usage.leads();
+        let successors = layout.copies[shard].iter().filter(serves).map(|copy| copy.node);
+        // A copy on an excluded node is the last resort. It is still there only if it can't be replaced.
+        let rank =
+            |node: &NodeIndex| (layout.problem.excludes(shard, *node), primary_load(layout, *node), *node);
+        if let Some(to) = successors.min_by_key(rank) {
             layout.promote(shard, to);
         }
     }
+    layout.scope = outer;
 }

@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
 use crate::leader_view::LeaderView;
+use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, MigrationRow, NodeRow};
 use crate::text::{bytes, percent};
 
@@ -56,19 +57,37 @@ impl<'a> Room<'a> {
     /// Computes the free space, allowing for the migrations in flight.
     pub fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, policy: &'a RebalancePolicy) -> Self {
         let mut room = Self::of_reports(metadata, leader_view, policy);
-        let with_free_space =
-            || metadata.nodes().filter(|row| !row.is_down() && room.below_watermark(row) != Some(0)).count();
-        room.checks_disks =
-            metadata.shard_counts().unassigned == 0 || with_free_space() >= metadata.replication_factor();
-        let open = || metadata.nodes().filter(|row| !row.is_down() && !room.is_full(row)).count();
-        room.checks_memory =
-            metadata.shard_counts().unassigned == 0 || open() >= metadata.replication_factor();
+        // Where there are named collections, a waiver for one must not let the copies of the others move to full nodes.
+        if metadata.shard_counts().unassigned > 0 && metadata.named_collections().next().is_none() {
+            room.waive_watermarks(metadata.replication_factor(), |_| true);
+        }
         for row in metadata.active_migrations() {
             if let (MigrationKind::Move | MigrationKind::Add, Some(to)) = (row.kind, &row.to) {
                 room.take(to, room.to_come(row, to));
             }
         }
         room
+    }
+
+    /// Takes the nodes' reports, with the watermarks that apply to the first copies of a collection.
+    pub(super) fn for_first_copies(
+        metadata: &'a Metadata,
+        leader_view: &'a LeaderView,
+        policy: &'a RebalancePolicy,
+        collection: &CollectionRow,
+    ) -> Self {
+        let mut room = Self::of_reports(metadata, leader_view, policy);
+        let is_eligible = |node: &NodeRow| metadata.exclusion(collection.id, node).is_none();
+        room.waive_watermarks(collection.settings.replication_factor as usize, is_eligible);
+        room
+    }
+
+    /// Ignores the disks, and then the memory, if fewer than `wanted` live and eligible nodes are below that watermark.
+    fn waive_watermarks(&mut self, wanted: usize, is_eligible: impl Fn(&NodeRow) -> bool) {
+        let nodes: Vec<&NodeRow> =
+            self.metadata.nodes().filter(|row| !row.is_down() && is_eligible(row)).collect();
+        self.checks_disks = nodes.iter().filter(|row| self.below_watermark(row) != Some(0)).count() >= wanted;
+        self.checks_memory = nodes.iter().filter(|row| !self.is_full(row)).count() >= wanted;
     }
 
     /// Takes the nodes' reports as they are. Unlike [`Room::of`], this needs constant time.

@@ -32,7 +32,6 @@ use ruvector_cluster_protocol::hashing::{Ring, hash_of_key, jump_hash};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Strategy;
 
-use super::caps::is_usable;
 use super::layout::{Counting, Layout};
 use super::problem::{NodeIndex, Problem};
 
@@ -72,7 +71,7 @@ impl<'a> Orders<'a> {
         shards: &'a [ShardId],
         strategy: Strategy,
     ) -> Option<Self> {
-        let usable = (0..nodes.len()).filter(|node| is_usable(&problem.nodes[*node]));
+        let usable = (0..nodes.len()).filter(|node| is_usable(problem, *node));
         let hashing = match strategy {
             Strategy::Balanced => return None,
             Strategy::Ketama => {
@@ -99,8 +98,7 @@ impl<'a> Orders<'a> {
 
 impl Buckets {
     fn of(problem: &Problem, joined_ms: &[u64]) -> Self {
-        let weight =
-            |node: NodeIndex| Some(problem.nodes[node].weight).filter(|_| is_usable(&problem.nodes[node]));
+        let weight = |node: NodeIndex| Some(problem.nodes[node].weight).filter(|_| is_usable(problem, node));
         let mut nodes: Vec<_> = (0..problem.nodes.len()).map(|node| (node, weight(node))).collect();
         nodes.sort_by_key(|(node, _)| (joined_ms.get(*node), *node));
         let heaviest = problem.nodes.iter().map(|node| node.weight).max().unwrap_or(0);
@@ -130,6 +128,11 @@ impl Buckets {
     }
 }
 
+/// Whether the node appears in the orders. They are the same for all collections, and each skips the nodes that it excludes.
+fn is_usable(problem: &Problem, node: NodeIndex) -> bool {
+    problem.overall_usage(node).keeps() && problem.nodes[node].weight > 0
+}
+
 /// Moves copies to where the orders want them.
 pub(crate) fn follow(layout: &mut Layout<'_>, orders: &Orders<'_>) {
     for shard in 0..layout.copies.len() {
@@ -149,7 +152,7 @@ pub(crate) fn follow(layout: &mut Layout<'_>, orders: &Orders<'_>) {
 pub(crate) fn lead(layout: &mut Layout<'_>, orders: &Orders<'_>) {
     for shard in 0..layout.copies.len() {
         let may_lead = |node: &NodeIndex| {
-            layout.copies[shard].iter().any(|copy| copy.node == *node && layout.may_lead(copy))
+            layout.copies[shard].iter().any(|copy| copy.node == *node && layout.may_lead(shard, copy))
         };
         let successor = orders.order(shard).find(may_lead);
         if let Some(successor) =
@@ -162,10 +165,10 @@ pub(crate) fn lead(layout: &mut Layout<'_>, orders: &Orders<'_>) {
 
 /// Returns the first nodes of the order that satisfy the zone and rack caps.
 fn wanted(layout: &Layout<'_>, shard: usize, order: impl Iterator<Item = NodeIndex>) -> Vec<NodeIndex> {
-    let problem = layout.problem;
-    let mut wanted: Vec<NodeIndex> = Vec::with_capacity(layout.caps.copies);
-    for node in order {
-        if wanted.len() == layout.caps.copies {
+    let (problem, caps) = (layout.problem, layout.caps(shard));
+    let mut wanted: Vec<NodeIndex> = Vec::with_capacity(caps.copies);
+    for node in order.filter(|node| !problem.excludes(shard, *node)) {
+        if wanted.len() == caps.copies {
             break;
         }
         let rack = problem.nodes[node].rack;
@@ -173,9 +176,9 @@ fn wanted(layout: &Layout<'_>, shard: usize, order: impl Iterator<Item = NodeInd
         let zone = |node: NodeIndex| problem.zone_of_rack[problem.nodes[node].rack];
         let in_zone = wanted.iter().filter(|other| zone(**other) == zone(node)).count();
         let has_copy = layout.copies[shard].iter().any(|copy| copy.node == node);
-        let may =
-            has_copy || (layout.takes(node) && layout.has_space(shard, node) && !layout.has(shard, node));
-        if may && in_rack < layout.caps.rack && in_zone < layout.caps.zone && !wanted.contains(&node) {
+        let may = has_copy
+            || (layout.accepts(shard, node) && layout.has_space(shard, node) && !layout.has(shard, node));
+        if may && in_rack < caps.rack && in_zone < caps.zone && !wanted.contains(&node) {
             wanted.push(node);
         }
     }
@@ -183,7 +186,7 @@ fn wanted(layout: &Layout<'_>, shard: usize, order: impl Iterator<Item = NodeInd
 }
 
 fn next_move(layout: &Layout<'_>, shard: usize, wanted: &[NodeIndex]) -> Option<(NodeIndex, NodeIndex)> {
-    let stays = |node: NodeIndex| wanted.contains(&node) || !layout.problem.nodes[node].usage.gives();
+    let stays = |node: NodeIndex| wanted.contains(&node) || !layout.problem.usage(shard, node).gives();
     let leaving = || layout.copies[shard].iter().map(|copy| copy.node).filter(|node| !stays(*node));
     let missing = wanted.iter().copied().filter(|node| !layout.has(shard, *node));
     let fits = |from: NodeIndex, to: NodeIndex| {

@@ -26,7 +26,7 @@ const LEAST_LOAD: u64 = 1_000;
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
     let policy = metadata.policy();
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
-    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None });
+    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
     let loads = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view);
     let layout = Layout::new(&built.problem);
     let Some(loads) = loads.map(|loads| loads.resting(metadata, &built.shards, now_ms)) else {
@@ -39,7 +39,7 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
     let start = Tolerance { upto_thousandths: policy.start_imbalance.0.clamp(1_000, 2_000) };
     let by = by_policy(policy, &loads, within);
     let solution =
-        solve_with_load(&built.problem, Some(Balancing { start, stop: within }), OnLoad::Balance(by));
+        solve_with_load(&built.problem, Some(Balancing::between(start, within)), OnLoad::Balance(by));
     let steps = solution.steps.into_iter().filter(|step| step.why == Why::BalanceLoad).collect();
     let view = View {
         metadata,
@@ -52,10 +52,11 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
     Hotspots { shards: view.shards(policy.hot_factor.0), nodes: view.nodes(by.start) }
 }
 
-/// Returns the shards that alone have more load than any node's share, unless their last split did not divide the load.
+/// Returns the shards that `split_hot` applies to, and that alone have more load than any node's share. Omits a shard if its last
+/// split did not divide the load.
 pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<ShardId> {
     let (policy, now_ms) = (metadata.policy(), now.wall_ms.max(metadata.log_time_ms()));
-    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None });
+    let built = Built::of(Source { metadata, leader_view, policy, now_ms, assume_draining: None }, None);
     let Some(loads) = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view) else {
         return Vec::new();
     };
@@ -71,7 +72,7 @@ pub(crate) fn divisible_hot_shards(metadata: &Metadata, leader_view: &LeaderView
     let is_hot =
         |place: &usize| loads.of_copy(*place, true) >= LEAST_LOAD && view.is_more_than_a_node(*place);
     let hot = (0..built.shards.len()).filter(is_hot).map(|place| built.shards[place]);
-    hot.filter(|id| !view.has_kept_its_load(*id)).collect()
+    hot.filter(|id| metadata.split_policy_of(*id).hot && !view.has_kept_its_load(*id)).collect()
 }
 
 /// Returns a clause on what currently delays load balancing, to append to a planned move.
@@ -122,7 +123,9 @@ impl View<'_> {
 
     fn nodes(&self, start: u64) -> Vec<HotNode> {
         let specs = &self.built.problem.nodes;
-        let is_hot = |node: &NodeIndex| counts(&specs[*node]) && self.nodes.factor(*node) >= start.max(1_001);
+        let is_hot = |node: &NodeIndex| {
+            counts(&self.built.problem, *node) && self.nodes.factor(*node) >= start.max(1_001)
+        };
         let mut hot: Vec<NodeIndex> = (0..specs.len()).filter(is_hot).collect();
         hot.sort_by_key(|node| (std::cmp::Reverse(self.nodes.factor(*node)), *node));
         hot.truncate(MAX_REPORTED);
@@ -213,8 +216,13 @@ impl View<'_> {
             "it is splitting".to_owned()
         } else if self.has_kept_its_load(id) {
             format!("its last split did not divide the load, so one key is probably hot; {otherwise}")
-        } else if self.metadata.split_policy().hot {
+        } else if self.metadata.split_policy_of(id).hot {
             format!("split_hot splits it if it has enough keys; `shards explain {id}` shows what delays that")
+        } else if let Some(collection) = self.metadata.named_collection_of(id) {
+            let name = &collection.name;
+            format!(
+                "split it with `shards split {id}` or the setting split_hot of collection {name}, {otherwise}"
+            )
         } else {
             format!("split it with `shards split {id}` or `settings set split_hot=on`, {otherwise}")
         };
@@ -245,8 +253,9 @@ impl View<'_> {
 
     /// Returns whether the load of the shard's primary alone exceeds the share of the biggest node.
     fn is_more_than_a_node(&self, place: usize) -> bool {
-        let nodes = self.built.problem.nodes.iter().zip(&self.nodes.weight);
-        let biggest = nodes.filter(|(node, _)| counts(node)).map(|(_, weight)| *weight).max();
+        let nodes = self.nodes.weight.iter().enumerate();
+        let biggest =
+            nodes.filter(|(node, _)| counts(&self.built.problem, *node)).map(|(_, weight)| *weight).max();
         biggest.is_some_and(|weight| self.nodes.fraction(self.loads.of_copy(place, true)) > weight)
     }
 }

@@ -8,10 +8,14 @@
 //! A copy is *fresh* if its node had no copy of the shard before the plan. A fresh copy needs one transfer wherever it ends up,
 //! so moving it to yet another node in the layout adds no cost.
 
+mod scope;
+
 use smallvec::SmallVec;
 
 use super::caps::Caps;
-use super::problem::{Copies, Copy, NodeIndex, Problem, ShardUse, Why};
+use super::problem::{Copies, Copy, NodeIndex, NodeUse, Problem, ShardUse, Why};
+use scope::Tally;
+pub(crate) use scope::{Scope, Unit};
 
 /// Which copies of a shard count towards the zone and rack caps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,13 +48,17 @@ pub(crate) fn outside_any_one(places: &Places) -> usize {
 #[derive(Debug)]
 pub(crate) struct Layout<'a> {
     pub(crate) problem: &'a Problem,
-    pub(crate) caps: Caps,
+    /// The shards that counts and shares refer to.
+    pub(crate) scope: Scope,
+    /// By scope.
+    tallies: Vec<Tally>,
+    class_caps: Vec<Caps>,
+    /// By class, then by node.
+    class_usage: Vec<Vec<NodeUse>>,
+    /// By node.
+    overall_usage: Vec<NodeUse>,
     /// By shard; the primary first.
     pub(crate) copies: Vec<Copies>,
-    /// Copies on each node.
-    pub(crate) count: Vec<u64>,
-    /// Primaries on each node.
-    pub(crate) primaries: Vec<u64>,
     /// Idle copies to remove.
     pub(crate) dropped: Vec<(usize, NodeIndex)>,
     /// Shards that were changed only to balance load or bytes, in the order of the changes.
@@ -59,50 +67,43 @@ pub(crate) struct Layout<'a> {
     pub(crate) went_alone: Option<(NodeIndex, NodeIndex)>,
     /// Free bytes per node. `None` if unlimited.
     free_bytes: Vec<Option<u64>>,
-    /// Shards that get their first copies here.
-    pub(crate) new: Vec<usize>,
     /// Set while first copies are balanced, so that no other shard is changed.
     pub(crate) only_new_move: bool,
-    touched: Vec<usize>,
+    /// Rises with every change.
+    pub(crate) changes: u64,
     is_touched: Vec<bool>,
 }
 
 impl<'a> Layout<'a> {
     pub(crate) fn new(problem: &'a Problem) -> Self {
-        let nodes = problem.nodes.len();
-        let mut count = vec![0; nodes];
-        let mut primaries = vec![0; nodes];
-        let mut new = Vec::new();
-        for (number, shard) in problem.shards.iter().enumerate() {
-            if shard.usage == ShardUse::Unassigned {
-                new.push(number);
-            }
-            shard.copies.iter().for_each(|copy| count[copy.node] += 1);
-            if let Some(primary) = shard.copies.first().filter(|_| shard.has_primary) {
-                primaries[primary.node] += 1;
-            }
-        }
+        let (nodes, classes) = (0..problem.nodes.len(), 0..problem.classes.len());
+        let usage_in = |class: usize| nodes.clone().map(|node| problem.usage_in(class, node)).collect();
         Self {
             problem,
-            caps: Caps::of(problem),
+            scope: Scope::Totals,
+            tallies: Tally::all(problem),
+            class_caps: classes.clone().map(|class| Caps::of(problem, class)).collect(),
+            class_usage: classes.map(usage_in).collect(),
+            overall_usage: nodes.clone().map(|node| problem.overall_usage(node)).collect(),
             copies: problem.shards.iter().map(|shard| shard.copies.clone()).collect(),
-            count,
-            primaries,
             dropped: Vec::new(),
             for_load: Vec::new(),
             went_alone: None,
             free_bytes: problem.nodes.iter().map(|node| node.free_bytes).collect(),
-            new,
             only_new_move: false,
-            touched: Vec::new(),
+            changes: 0,
             is_touched: vec![false; problem.shards.len()],
         }
     }
 
-    /// Whether new copies may be put on `node` at all.
-    pub(crate) fn takes(&self, node: NodeIndex) -> bool {
-        let spec = &self.problem.nodes[node];
-        spec.usage.takes() && spec.weight > 0
+    /// Returns the limits on the shard's copies.
+    pub(crate) fn caps(&self, shard: usize) -> Caps {
+        self.class_caps[self.problem.class_of(shard)]
+    }
+
+    /// Whether new copies of the shard's collection may be put on `node` at all.
+    pub(crate) fn accepts(&self, shard: usize, node: NodeIndex) -> bool {
+        self.problem.usage(shard, node).takes() && self.problem.nodes[node].weight > 0
     }
 
     /// Whether `node` has space for the shard, and need not first delete an earlier copy of it.
@@ -117,7 +118,7 @@ impl<'a> Layout<'a> {
     /// removal, so the steps would keep the out-of-sync copy and remove a working one.
     fn is_discarded(&self, shard: usize, node: NodeIndex) -> bool {
         let before = &self.problem.shards[shard].copies;
-        before.len() > self.problem.replication_factor
+        before.len() > self.problem.factor(shard)
             && before.contains(&Copy { node, in_sync: false })
             && !self.stands_on(shard, node)
     }
@@ -152,11 +153,8 @@ impl<'a> Layout<'a> {
         counting: Counting,
     ) -> Option<Crowd> {
         let (in_rack, in_zone) = self.others(shard, rack, leaving, counting);
-        if in_rack >= self.caps.rack {
-            Some(Crowd::Rack)
-        } else {
-            (in_zone >= self.caps.zone).then_some(Crowd::Zone)
-        }
+        let caps = self.caps(shard);
+        if in_rack >= caps.rack { Some(Crowd::Rack) } else { (in_zone >= caps.zone).then_some(Crowd::Zone) }
     }
 
     /// Returns whether removing the copy on `leaving` and adding one in the rack `coming` would reduce fault tolerance. It does
@@ -164,18 +162,25 @@ impl<'a> Layout<'a> {
     /// there are enough of those.
     pub(crate) fn narrows(&self, shard: usize, leaving: NodeIndex, coming: Option<usize>) -> bool {
         let nodes = self.copies[shard].iter().map(|copy| copy.node);
-        self.narrows_among(nodes.filter(|node| self.problem.nodes[*node].usage.is_up()), leaving, coming)
+        self.narrows_among(
+            shard,
+            nodes.filter(|node| self.problem.nodes[*node].usage.is_up()),
+            leaving,
+            coming,
+        )
     }
 
     /// Like [`Layout::narrows`], but counts the copies on `nodes`, whether those are up or not.
     pub(crate) fn narrows_among(
         &self,
+        shard: usize,
         nodes: impl Iterator<Item = NodeIndex> + Clone,
         leaving: NodeIndex,
         coming: Option<usize>,
     ) -> bool {
-        let wanted = self.problem.replication_factor;
-        if self.caps.copies < wanted {
+        let wanted = self.problem.factor(shard);
+        let caps = self.caps(shard);
+        if caps.copies < wanted {
             return false;
         }
         let copies = || nodes.clone();
@@ -188,19 +193,19 @@ impl<'a> Layout<'a> {
         let falls = |now: &Places, then: &Places| {
             outside_any_one(then) < outside_any_one(now).min(wanted.saturating_sub(1))
         };
-        (self.caps.rack == 1 && falls(&now, &then))
-            || (self.caps.zone == 1 && falls(&in_zones(&now), &in_zones(&then)))
+        (caps.rack == 1 && falls(&now, &then)) || (caps.zone == 1 && falls(&in_zones(&now), &in_zones(&then)))
     }
 
     /// A fast pre-check: whether two copies share a rack or zone whose cap they could exceed.
     pub(crate) fn may_be_crowded(&self, shard: usize) -> bool {
         let copies = &self.copies[shard];
+        let caps = self.caps(shard);
         let rack = |copy: &Copy| self.problem.nodes[copy.node].rack;
         let share = |one: &Copy, other: &Copy| {
             let (one, other) = (rack(one), rack(other));
             let zones = &self.problem.zone_of_rack;
-            (self.caps.rack < copies.len() && one == other)
-                || (self.caps.zone < copies.len() && zones[one] == zones[other])
+            (caps.rack < copies.len() && one == other)
+                || (caps.zone < copies.len() && zones[one] == zones[other])
         };
         copies
             .iter()
@@ -212,7 +217,8 @@ impl<'a> Layout<'a> {
     pub(crate) fn crowding(&self, shard: usize, node: NodeIndex) -> usize {
         let rack = self.problem.nodes[node].rack;
         let (in_rack, in_zone) = self.others(shard, rack, Some(node), Counting::Staying);
-        usize::from(in_rack >= self.caps.rack) + usize::from(in_zone >= self.caps.zone)
+        let caps = self.caps(shard);
+        usize::from(in_rack >= caps.rack) + usize::from(in_zone >= caps.zone)
     }
 
     /// Counts the copies in the rack and in its zone, except the one on `leaving`.
@@ -227,7 +233,7 @@ impl<'a> Layout<'a> {
         let (mut in_rack, mut in_zone) = (0, 0);
         for other in self.copies[shard].iter().map(|copy| copy.node).filter(|other| Some(*other) != leaving) {
             let spec = &self.problem.nodes[other];
-            if counting == Counting::All || spec.usage.keeps() {
+            if counting == Counting::All || self.problem.usage(shard, other).keeps() {
                 in_rack += usize::from(spec.rack == rack);
                 in_zone += usize::from(self.problem.zone_of_rack[spec.rack] == zone);
             }
@@ -259,7 +265,7 @@ impl<'a> Layout<'a> {
 
     /// Whether the rules allow a copy of `shard` on `to`, ignoring zones and racks.
     pub(crate) fn may_take(&self, shard: usize, to: NodeIndex) -> bool {
-        self.takes(to) && !self.has(shard, to) && self.has_space(shard, to)
+        self.accepts(shard, to) && !self.has(shard, to) && self.has_space(shard, to)
     }
 
     /// Whether the plan may undo its removal of the shard's copy from `node`. The copy's space must still be free, but the node
@@ -267,7 +273,7 @@ impl<'a> Layout<'a> {
     pub(crate) fn may_keep(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
         let has_space = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
-        let usage = self.problem.nodes[node].usage;
+        let usage = self.problem.usage(shard, node);
         let has_left = self.had(shard, node) && !self.stands_on(shard, node);
         usage.keeps() && usage.is_up() && has_left && has_space && !self.is_discarded(shard, node)
     }
@@ -305,7 +311,12 @@ impl<'a> Layout<'a> {
         let copies = &self.problem.shards[shard].copies;
         let is_origin = copies.first().is_some_and(|copy| copy.node == to);
         let before = copies.iter().find(|copy| copy.node == to);
-        before.is_none_or(|copy| is_origin || (copy.in_sync && self.problem.nodes[to].usage.leads()))
+        before.is_none_or(|copy| is_origin || (copy.in_sync && self.problem.usage(shard, to).leads()))
+    }
+
+    /// Whether balancing may move the copy on `from` to `to`, as far as its primary role and its collection's balance go.
+    pub(crate) fn may_pass(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
+        self.spares_collection(Unit::Copies, shard, from, to) && self.may_inherit(shard, from, to)
     }
 
     /// Whether the shard's primary is on `node`.
@@ -315,19 +326,14 @@ impl<'a> Layout<'a> {
 
     /// Whether the copy can be promoted immediately: it is in sync and can serve ([`crate::metadata`], `promotion`), and its node
     /// accepts primaries.
-    pub(crate) fn may_lead(&self, copy: &Copy) -> bool {
-        copy.in_sync && self.problem.nodes[copy.node].usage.leads()
+    pub(crate) fn may_lead(&self, shard: usize, copy: &Copy) -> bool {
+        copy.in_sync && self.problem.usage(shard, copy.node).leads()
     }
 
     /// Whether all copies and primaries are where they were before the plan.
     pub(crate) fn is_as_before(&self) -> bool {
         let is_unchanged = |shard: &usize| self.copies[*shard] == self.problem.shards[*shard].copies;
-        self.dropped.is_empty() && self.touched.iter().all(is_unchanged)
-    }
-
-    /// Returns the changed shards, in the order of their first change.
-    pub(crate) fn touched(&self) -> &[usize] {
-        &self.touched
+        self.dropped.is_empty() && self.touched().iter().all(is_unchanged)
     }
 
     /// Whether the shard was changed.
@@ -341,20 +347,25 @@ impl<'a> Layout<'a> {
         let before = self.problem.shards[shard].copies.iter().find(|copy| copy.node == to);
         self.copies[shard][place] = before.copied().unwrap_or(Copy { node: to, in_sync: true });
         if place == 0 && (self.problem.shards[shard].has_primary || self.is_new(shard)) {
-            self.primaries[from] -= 1;
-            self.primaries[to] += 1;
+            self.pass_primary(shard, from, to);
         }
         self.uncount(shard, from);
         self.recount(shard, to);
+        // The shares of copies depend only on their total, and on the counts of nodes that are not open.
+        let is_open = |node: NodeIndex| self.accepts(shard, node) && self.problem.nodes[node].usage.takes();
+        if !is_open(from) || !is_open(to) {
+            self.outdate_shares(shard);
+        }
     }
 
     /// Adds a copy.
     pub(crate) fn put(&mut self, shard: usize, to: NodeIndex) {
         if self.copies[shard].is_empty() && self.is_new(shard) {
-            self.primaries[to] += 1;
+            self.tally_up(shard, |tally| tally.primaries.held[to] += 1);
         }
         self.copies[shard].push(Copy { node: to, in_sync: true });
         self.recount(shard, to);
+        self.outdate_shares(shard);
     }
 
     /// Removes a copy other than the primary.
@@ -362,6 +373,7 @@ impl<'a> Layout<'a> {
         if let Some(place) = self.copies[shard].iter().skip(1).position(|copy| copy.node == from) {
             self.copies[shard].remove(place + 1);
             self.uncount(shard, from);
+            self.outdate_shares(shard);
         }
     }
 
@@ -369,12 +381,12 @@ impl<'a> Layout<'a> {
     pub(crate) fn restore(&mut self, shard: usize, copies: Copies) {
         let undone = std::mem::take(&mut self.copies[shard]);
         if let (Some(from), Some(to)) = (undone.first(), copies.first()) {
-            self.primaries[from.node] -= 1;
-            self.primaries[to.node] += 1;
+            self.pass_primary(shard, from.node, to.node);
         }
         undone.iter().for_each(|copy| self.uncount(shard, copy.node));
         copies.iter().for_each(|copy| self.recount(shard, copy.node));
         self.copies[shard] = copies;
+        self.outdate_shares(shard);
     }
 
     /// Removes an idle copy.
@@ -388,29 +400,48 @@ impl<'a> Layout<'a> {
         let Some(place) = self.copies[shard].iter().position(|copy| copy.node == to) else { return };
         let from = self.copies[shard][0].node;
         self.copies[shard].swap(0, place);
-        self.primaries[from] -= 1;
-        self.primaries[to] += 1;
+        self.pass_primary(shard, from, to);
         self.touch(shard);
     }
 
+    fn pass_primary(&mut self, shard: usize, from: NodeIndex, to: NodeIndex) {
+        let keeps_shares = self.problem.usage(shard, from).leads() && self.problem.usage(shard, to).leads();
+        self.tally_up(shard, |tally| {
+            tally.primaries.held[from] -= 1;
+            tally.primaries.held[to] += 1;
+            tally.primaries.is_current &= keeps_shares;
+        });
+    }
+
+    fn outdate_shares(&mut self, shard: usize) {
+        self.tally_up(shard, |tally| tally.copies.is_current = false);
+    }
+
     fn touch(&mut self, shard: usize) {
+        self.changes += 1;
         if !self.is_touched[shard] {
             self.is_touched[shard] = true;
-            self.touched.push(shard);
+            self.tally_up(shard, |tally| tally.touched.push(shard));
         }
     }
 
     fn recount(&mut self, shard: usize, node: NodeIndex) {
         let bytes = self.problem.shards[shard].bytes;
         self.free_bytes[node] = self.free_bytes[node].map(|free| free.saturating_sub(bytes));
-        self.count[node] += 1;
+        self.tally_up(shard, |tally| {
+            tally.copies.held[node] += 1;
+            tally.primaries.is_current = false;
+        });
         self.touch(shard);
     }
 
     fn uncount(&mut self, shard: usize, node: NodeIndex) {
         let bytes = self.problem.shards[shard].bytes;
         self.free_bytes[node] = self.free_bytes[node].map(|free| free.saturating_add(bytes));
-        self.count[node] -= 1;
+        self.tally_up(shard, |tally| {
+            tally.copies.held[node] -= 1;
+            tally.primaries.is_current = false;
+        });
         self.touch(shard);
     }
 }

@@ -24,7 +24,7 @@ use ruvector_cluster_protocol::wire::Phase;
 
 use super::build::place_of;
 use super::layout::Layout;
-use super::problem::{NodeIndex, NodeSpec, Problem, ShardSpec};
+use super::problem::{NodeIndex, Problem, ShardSpec};
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
@@ -89,10 +89,10 @@ impl Loads {
 
     /// Represents the shards' bytes as writes. Returns `None` if the nodes store too little to balance.
     pub(crate) fn of_bytes(problem: &Problem) -> Option<Self> {
-        let count = |node: NodeIndex| counts(&problem.nodes[node]);
-        let nodes = (0..problem.nodes.len()).filter(|node| count(*node)).count() as u128;
+        let is_counted: Vec<bool> = (0..problem.nodes.len()).map(|node| counts(problem, node)).collect();
+        let nodes = is_counted.iter().filter(|is_counted| **is_counted).count() as u128;
         let held = |shard: &ShardSpec| {
-            let copies = shard.copies.iter().filter(|copy| count(copy.node)).count();
+            let copies = shard.copies.iter().filter(|copy| is_counted[copy.node]).count();
             u128::from(shard.bytes) * copies as u128
         };
         let (shards, all) = (problem.shards.len(), problem.shards.iter().map(held).sum::<u128>());
@@ -123,8 +123,8 @@ impl Loads {
 }
 
 /// Whether the node takes part in load balancing.
-pub(crate) fn counts(node: &NodeSpec) -> bool {
-    node.usage.gives() && node.weight > 0
+pub(crate) fn counts(problem: &Problem, node: NodeIndex) -> bool {
+    problem.overall_usage(node).gives() && problem.nodes[node].weight > 0
 }
 
 /// How loaded each node is, as fractions of the total.
@@ -145,7 +145,8 @@ impl NodeLoads {
     /// balance.
     pub(crate) fn of(layout: &Layout<'_>, loads: &Loads) -> Option<Self> {
         let nodes = &layout.problem.nodes;
-        let counted = u32::try_from(nodes.iter().filter(|node| counts(node)).count()).ok()?;
+        let counted =
+            u32::try_from((0..nodes.len()).filter(|node| counts(layout.problem, *node)).count()).ok()?;
         let mut raw_load = vec![0_u128; nodes.len()];
         for (shard, copies) in layout.copies.iter().enumerate() {
             for (place, copy) in copies.iter().enumerate() {
@@ -153,7 +154,7 @@ impl NodeLoads {
             }
         }
         let of_counted = |each: &dyn Fn(NodeIndex) -> u128| -> u128 {
-            (0..nodes.len()).filter(|node| counts(&nodes[*node])).map(each).sum()
+            (0..nodes.len()).filter(|node| counts(layout.problem, *node)).map(each).sum()
         };
         let total = of_counted(&|node| raw_load[node]);
         if counted < 2 || total < LEAST_MEAN * u128::from(counted) {
@@ -161,7 +162,7 @@ impl NodeLoads {
         }
         let capacity = of_counted(&|node| u128::from(nodes[node].weight));
         let part = |node: NodeIndex, value: u128, of: u128| {
-            if counts(&nodes[node]) { scaled(value, of) } else { 0 }
+            if counts(layout.problem, node) { scaled(value, of) } else { 0 }
         };
         let load = (0..nodes.len()).map(|node| part(node, raw_load[node], total)).collect();
         let weight = (0..nodes.len())
@@ -214,7 +215,8 @@ impl NodeLoads {
     /// Nodes that count, the most loaded for their capacity first.
     pub(crate) fn ranked(&self, layout: &Layout<'_>) -> Vec<NodeIndex> {
         let nodes = &layout.problem.nodes;
-        let mut ranked: Vec<NodeIndex> = (0..nodes.len()).filter(|node| counts(&nodes[*node])).collect();
+        let mut ranked: Vec<NodeIndex> =
+            (0..nodes.len()).filter(|node| counts(layout.problem, *node)).collect();
         ranked.sort_by_key(|node| {
             (std::cmp::Reverse((self.load[*node] << PLACES) / self.weight[*node]), *node)
         });

@@ -121,11 +121,11 @@ impl PlanOptions {
         let tolerance = |value: Thousandths| Tolerance { upto_thousandths: value.0.clamp(1_000, 2_000) };
         let stop = tolerance(policy.stop_imbalance.min(policy.start_imbalance));
         match self.purpose {
-            Purpose::Operator => Some(Balancing { start: Tolerance::NONE, stop: Tolerance::NONE }),
+            Purpose::Operator => Some(Balancing::FULL),
             Purpose::Automatic { .. } if !policy.enabled => None,
-            Purpose::Automatic { levelling: true, .. } => Some(Balancing { start: stop, stop }),
+            Purpose::Automatic { levelling: true, .. } => Some(Balancing::continued(stop)),
             Purpose::Automatic { levelling: false, .. } => {
-                Some(Balancing { start: tolerance(policy.start_imbalance), stop })
+                Some(Balancing::between(tolerance(policy.start_imbalance), stop))
             }
         }
     }
@@ -186,7 +186,12 @@ pub fn planned(
     policy: &RebalancePolicy,
     options: &PlanOptions,
 ) -> Planned {
-    Solved::of(metadata, leader_view, policy, options).to_planned(metadata, leader_view, policy, options)
+    Solved::of(metadata, leader_view, policy, options, None).to_planned(
+        metadata,
+        leader_view,
+        policy,
+        options,
+    )
 }
 
 /// A solution in terms of indexes, and its problem.
@@ -201,15 +206,17 @@ pub(super) struct Solved {
 }
 
 impl Solved {
+    /// The problem has the shard `explained` even if it needs no plan.
     pub(super) fn of(
         metadata: &Metadata,
         leader_view: &LeaderView,
         policy: &RebalancePolicy,
         options: &PlanOptions,
+        explained: Option<ShardId>,
     ) -> Self {
         let assume_draining = options.assume_draining.as_ref();
-        let built =
-            Built::of(Source { metadata, leader_view, policy, now_ms: options.now_ms, assume_draining });
+        let source = Source { metadata, leader_view, policy, now_ms: options.now_ms, assume_draining };
+        let built = Built::of(source, explained);
         let balancing = options.balancing(policy);
         let joined_ms: Vec<u64> = metadata.nodes().map(|row| row.joined_ms).collect();
         let orders = balancing.and_then(|_| {
@@ -322,9 +329,10 @@ fn after(solution: &Solution, steps: &[Step]) -> Vec<u64> {
 
 /// Measures how evenly copies are distributed over the nodes that should hold some.
 fn balance(problem: &Problem, counts: &[u64]) -> Balance {
-    let nodes = problem.nodes.iter().zip(counts).filter(|(node, _)| node.usage.keeps() && node.weight > 0);
+    let nodes = problem.nodes.iter().zip(counts).enumerate();
+    let nodes = nodes.filter(|(index, (node, _))| problem.overall_usage(*index).keeps() && node.weight > 0);
     let nodes: Vec<(u128, u128)> =
-        nodes.map(|(node, count)| (u128::from(node.weight), u128::from(*count))).collect();
+        nodes.map(|(_, (node, count))| (u128::from(node.weight), u128::from(*count))).collect();
     let weight: u128 = nodes.iter().map(|(weight, _)| weight).sum();
     let copies: u128 = nodes.iter().map(|(_, count)| count).sum();
     let over_mean = nodes.iter().map(|(own, count)| count * weight * 1_000 / (own * copies.max(1))).max();
@@ -355,6 +363,7 @@ impl Why {
     pub(super) fn sentence(self) -> &'static str {
         match self {
             Self::Drain => "its node is being drained",
+            Self::Excluded => "its node is not eligible for its collection",
             Self::Maintenance => "its node is entering maintenance",
             Self::Replace => "its node has been down for longer than the grace period",
             Self::CutOff => "other data nodes can't reach its node",

@@ -12,8 +12,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 
-use super::layout::Layout;
-use super::problem::NodeIndex;
+use super::layout::{Layout, Unit};
+use super::problem::{Copy, NodeIndex};
 use super::shares::Shares;
 
 /// Which way a chain of hand-overs is searched.
@@ -35,10 +35,10 @@ struct Link {
 
 /// Whether a node's number of primaries is outside of `upto_thousandths` of its share.
 pub(crate) fn are_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths: u64) -> bool {
-    let nodes = 0..layout.count.len();
-    nodes.filter(|node| layout.problem.nodes[*node].usage.leads()).any(|node| {
-        layout.primaries[node] > shares.high(node, upto_thousandths)
-            || layout.primaries[node] < shares.low(node, upto_thousandths)
+    let nodes = 0..layout.count().len();
+    nodes.filter(|node| layout.usage()[*node].leads()).any(|node| {
+        layout.primaries()[node] > shares.high(node, upto_thousandths)
+            || layout.primaries()[node] < shares.low(node, upto_thousandths)
     })
 }
 
@@ -69,10 +69,10 @@ struct Balancer<'l, 'a, 's> {
 
 impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     fn of(layout: &'l mut Layout<'a>, shares: &'s Shares, upto: u64) -> Self {
-        let nodes = layout.count.len();
+        let nodes = layout.count().len();
         let mut held = vec![Vec::new(); nodes];
-        for (shard, copies) in layout.copies.iter().enumerate().filter(|(id, _)| layout.is_movable(*id)) {
-            copies.iter().for_each(|copy| held[copy.node].push(shard));
+        for shard in layout.shards().filter(|shard| layout.is_movable(*shard)) {
+            layout.copies[shard].iter().for_each(|copy| held[copy.node].push(shard));
         }
         let (over, under, is_closed) = (BTreeSet::new(), BTreeSet::new(), vec![false; nodes]);
         let mut balancer = Self { layout, shares, upto, held, over, under, is_closed };
@@ -81,21 +81,21 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     }
 
     fn leads(&self, node: NodeIndex) -> bool {
-        self.layout.problem.nodes[node].usage.leads()
+        self.layout.usage()[node].leads()
     }
 
     fn excess(&self, node: NodeIndex) -> i128 {
-        self.shares.excess(node, self.layout.primaries[node])
+        self.layout.fullness(Unit::Primaries, self.shares, node)
     }
 
     fn enter(&mut self, node: NodeIndex) {
         if !self.leads(node) || self.is_closed[node] {
             return;
         }
-        if self.layout.primaries[node] > self.shares.high(node, self.upto) {
+        if self.layout.primaries()[node] > self.shares.high(node, self.upto) {
             self.over.insert((Reverse(self.excess(node)), node));
         }
-        if self.layout.primaries[node] < self.shares.low(node, self.upto) {
+        if self.layout.primaries()[node] < self.shares.low(node, self.upto) {
             self.under.insert((self.excess(node), node));
         }
     }
@@ -134,7 +134,7 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     /// give one. Returns all reached nodes as the error if there is none.
     fn chain(&self, start: NodeIndex, way: Way) -> Result<Vec<Link>, Vec<NodeIndex>> {
         // Per node: the shard by which it was reached, and its predecessor.
-        let mut reached: Vec<Option<(usize, NodeIndex)>> = vec![None; self.layout.count.len()];
+        let mut reached: Vec<Option<(usize, NodeIndex)>> = vec![None; self.layout.count().len()];
         let mut queue = VecDeque::from([start]);
         let mut seen = vec![start];
         while let Some(node) = queue.pop_front() {
@@ -149,10 +149,10 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
                     queue.push_back(next);
                     let (is_end, worth) = match way {
                         Way::Giving => {
-                            (self.layout.primaries[next] < self.shares.ceil(next), self.excess(next))
+                            (self.layout.primaries()[next] < self.shares.ceil(next), self.excess(next))
                         }
                         Way::Taking => {
-                            (self.layout.primaries[next] > self.shares.floor(next), -self.excess(next))
+                            (self.layout.primaries()[next] > self.shares.floor(next), -self.excess(next))
                         }
                     };
                     if is_end && best.is_none_or(|best| (worth, next) < best) {
@@ -170,13 +170,16 @@ impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     /// Visits the nodes that can receive the primary role of `shard` from `node` (`Giving`), or pass it to `node` (`Taking`).
     fn each_neighbour(&self, shard: usize, node: NodeIndex, way: Way, mut each: impl FnMut(NodeIndex)) {
         let Some((primary, others)) = self.layout.copies[shard].split_first() else { return };
+        let may_pass = |to: &Copy| {
+            self.layout.may_lead(shard, to)
+                && self.layout.spares_collection(Unit::Primaries, shard, primary.node, to.node)
+        };
         match way {
             Way::Giving if primary.node == node => {
-                let successors = others.iter().filter(|copy| copy.in_sync && self.leads(copy.node));
-                successors.for_each(|copy| each(copy.node));
+                others.iter().filter(|copy| may_pass(copy)).for_each(|copy| each(copy.node));
             }
             Way::Taking if primary.node != node && self.leads(primary.node) => {
-                if others.iter().any(|copy| copy.node == node && copy.in_sync) {
+                if others.iter().any(|copy| copy.node == node && may_pass(copy)) {
                     each(primary.node);
                 }
             }

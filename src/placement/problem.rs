@@ -1,6 +1,9 @@
 //! The input of the planner's solver (the *problem*), in which nodes, racks and shards are identified by plain integers.
 //!
 //! Nodes and shards are numbered in id order, so the same state gives the same problem, regardless of the order of the input.
+//!
+//! One problem has the shards of all collections. Collections with the same replication factor and the same eligible nodes share
+//! a [`Class`].
 
 use smallvec::SmallVec;
 
@@ -62,6 +65,16 @@ impl NodeUse {
         }
     }
 
+    /// Returns the use of such a node for a collection that excludes it. Its copies are replaced, and stay until then.
+    fn excluded(self) -> Self {
+        match self {
+            Self::Open | Self::Full | Self::Maintenance | Self::Draining => Self::Draining,
+            // There is no reason to wait for its return.
+            Self::Away | Self::Dead => Self::Dead,
+            Self::CutOff => Self::CutOff,
+        }
+    }
+
     /// Whether its process is expected to respond.
     pub(crate) fn is_up(self) -> bool {
         match self {
@@ -78,10 +91,41 @@ pub(crate) struct NodeSpec {
     pub(crate) weight: u64,
     /// Its rack, numbered over all zones.
     pub(crate) rack: usize,
-    /// How the planner may use it.
+    /// How the planner may use it, unless a [`Class`] says otherwise.
     pub(crate) usage: NodeUse,
     /// Free bytes below its watermark. `None` if unlimited.
     pub(crate) free_bytes: Option<u64>,
+}
+
+/// How a class departs from a node's general use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// It doesn't.
+    Usual,
+    /// The node is not eligible.
+    Excluded,
+    /// The node takes copies although it is over a watermark, because a new collection could not start otherwise.
+    Waived,
+}
+
+/// The requirements that some collections have in common.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Class {
+    /// Copies wanted of each shard.
+    pub(crate) replication_factor: usize,
+    /// By node. Empty if it is the usual one for all nodes.
+    pub(crate) access: Vec<Access>,
+}
+
+impl Class {
+    /// Returns a class that may use all nodes.
+    pub(crate) fn unrestricted(replication_factor: usize) -> Self {
+        Self { replication_factor, access: Vec::new() }
+    }
+
+    fn excludes(&self, node: NodeIndex) -> bool {
+        self.access.get(node) == Some(&Access::Excluded)
+    }
 }
 
 /// One copy of a shard.
@@ -109,6 +153,8 @@ pub(crate) enum ShardUse {
 /// A shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardSpec {
+    /// An index into [`Problem::collections`].
+    pub(crate) collection: usize,
     /// Whether it may be changed.
     pub(crate) usage: ShardUse,
     /// The full copies, with the primary first if there is one. A node appears at most once.
@@ -135,8 +181,49 @@ pub(crate) struct Problem {
     pub(crate) zones: usize,
     /// Ascending by id.
     pub(crate) shards: Vec<ShardSpec>,
-    /// Copies wanted of each shard.
-    pub(crate) replication_factor: usize,
+    /// The class of each collection, ascending by the collection's id. Never empty.
+    pub(crate) collections: Vec<usize>,
+    /// Each has at least one collection.
+    pub(crate) classes: Vec<Class>,
+}
+
+impl Problem {
+    /// Returns the index of the shard's class.
+    pub(crate) fn class_of(&self, shard: usize) -> usize {
+        // Reading the shard is a cache miss that most clusters can do without.
+        if self.classes.len() == 1 { 0 } else { self.collections[self.shards[shard].collection] }
+    }
+
+    /// Returns the wanted number of copies of the shard.
+    pub(crate) fn factor(&self, shard: usize) -> usize {
+        self.classes[self.class_of(shard)].replication_factor
+    }
+
+    /// Whether the node is not eligible for the shard's collection.
+    pub(crate) fn excludes(&self, shard: usize, node: NodeIndex) -> bool {
+        self.classes[self.class_of(shard)].excludes(node)
+    }
+
+    /// Returns how the planner may use the node for this shard.
+    pub(crate) fn usage(&self, shard: usize, node: NodeIndex) -> NodeUse {
+        self.usage_in(self.class_of(shard), node)
+    }
+
+    /// Returns how the planner may use the node for a class.
+    pub(crate) fn usage_in(&self, class: usize, node: NodeIndex) -> NodeUse {
+        let usage = self.nodes[node].usage;
+        match self.classes[class].access.get(node) {
+            None | Some(Access::Usual) => usage,
+            Some(Access::Excluded) => usage.excluded(),
+            Some(Access::Waived) => NodeUse::Open,
+        }
+    }
+
+    /// Returns the node's use for all collections together. It counts as excluded only if all of them exclude it.
+    pub(crate) fn overall_usage(&self, node: NodeIndex) -> NodeUse {
+        let is_alike = self.classes.len() == 1 || self.classes.iter().all(|class| class.excludes(node));
+        if is_alike { self.usage_in(0, node) } else { self.nodes[node].usage }
+    }
 }
 
 /// The imbalance that a plan tolerates.
@@ -210,6 +297,8 @@ pub(crate) enum Action {
 pub(crate) enum Why {
     /// The source is draining.
     Drain,
+    /// The source is not eligible for the shard's collection.
+    Excluded,
     /// The source is in maintenance.
     Maintenance,
     /// The source is dead.

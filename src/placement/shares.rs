@@ -9,8 +9,10 @@
 //! in a rack or zone that is full, so the remaining copies go to the other racks and zones. Shares are fixed-point integers with
 //! 20 fractional bits.
 
+use std::sync::Arc;
+
 use super::caps::Caps;
-use super::problem::Problem;
+use super::problem::{NodeIndex, NodeUse, Problem};
 
 /// Fractional bits of a share.
 const PLACES: u32 = 20;
@@ -18,118 +20,130 @@ const PLACES: u32 = 20;
 /// Additional fractional bits of the water level, which keep its product with a weight (below 2^50) precise.
 const LEVEL_PLACES: u32 = 60;
 
-/// A node's bounds and weight, in shares.
-#[derive(Clone, Copy, Debug)]
+/// The level at which every basin is full.
+const TOP_LEVEL: u128 = (1 << 127) - 1;
+
+/// A node is merged with an equal one among this many of the latest kinds in its rack. Most racks have only one or two kinds.
+const MAX_COMPARED: usize = 8;
+
+/// A node's weight, and its bounds in copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Basin {
     weight: u64,
-    low: u128,
-    high: u128,
+    low: u64,
+    high: u64,
 }
 
-/// Each node's share, in units of 2^-20 copies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shares(Vec<u64>);
+/// The nodes of a rack: each kind of basin, and how many there are of it.
+#[derive(Clone, Debug, Default)]
+struct Rack {
+    basins: Vec<(Basin, u64)>,
+    /// The sum of their lower bounds, in copies.
+    low: u64,
+}
+
+/// Some shards of one class, whose copies or primaries are to be shared out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Group<'a> {
+    /// How each node may be used for them.
+    pub(crate) usage: &'a [NodeUse],
+    /// Their number.
+    pub(crate) shards: u64,
+    /// Their copies on each node.
+    pub(crate) copies: &'a [u64],
+}
+
+/// Each node's share, in units of 2^-20 copies. Cloning copies a pointer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shares(Arc<[u64]>);
 
 impl Shares {
-    /// Computes the shares of copies. `held` has each node's current count.
-    pub(crate) fn of_copies(problem: &Problem, caps: &Caps, held: &[u64]) -> Self {
-        let shards = problem.shards.len() as u128;
-        let basins: Vec<Basin> = problem
-            .nodes
-            .iter()
-            .zip(held)
-            .map(|(node, held)| {
-                let held = u128::from(*held);
-                let low = if node.usage.gives() { 0 } else { held };
-                let high = if node.usage.takes() && node.weight > 0 { shards.max(low) } else { held };
-                Basin { weight: node.weight, low: low << PLACES, high: high << PLACES }
-            })
-            .collect();
-        Self::filled(
-            problem,
-            &basins,
-            caps.rack as u128 * shards,
-            caps.zone as u128 * shards,
-            held.iter().sum(),
-        )
+    /// Computes the shares of copies.
+    pub(crate) fn of_copies(problem: &Problem, group: Group<'_>, caps: Caps) -> Self {
+        let basin = |node: NodeIndex| {
+            let (usage, weight, held) = (group.usage[node], problem.nodes[node].weight, group.copies[node]);
+            let low = if usage.gives() { 0 } else { held };
+            let high = if usage.takes() && weight > 0 { group.shards.max(low) } else { held };
+            Basin { weight, low, high }
+        };
+        let (rack_cap, zone_cap) = (caps.rack as u64 * group.shards, caps.zone as u64 * group.shards);
+        Self::filled(problem, basin, (rack_cap, zone_cap), group.copies.iter().sum())
     }
 
     /// Computes the shares of primaries. A node's share is at most its number of copies, and stays at its current count if it
     /// can't take primaries.
-    pub(crate) fn of_primaries(problem: &Problem, copies: &[u64], primaries: &[u64]) -> Self {
-        let basins: Vec<Basin> = problem
-            .nodes
-            .iter()
-            .zip(copies.iter().zip(primaries))
-            .map(|(node, (copies, primaries))| {
-                let held = u128::from(*primaries);
-                let (low, high) = if node.usage.leads() { (0, u128::from(*copies)) } else { (held, held) };
-                Basin { weight: node.weight, low: low << PLACES, high: high << PLACES }
-            })
-            .collect();
-        let uncapped = problem.shards.len() as u128;
-        Self::filled(problem, &basins, uncapped, uncapped, primaries.iter().sum())
+    pub(crate) fn of_primaries(problem: &Problem, group: Group<'_>, primaries: &[u64]) -> Self {
+        let basin = |node: NodeIndex| {
+            let held = primaries[node];
+            let (low, high) = if group.usage[node].leads() { (0, group.copies[node]) } else { (held, held) };
+            Basin { weight: problem.nodes[node].weight, low, high }
+        };
+        Self::filled(problem, basin, (group.shards, group.shards), primaries.iter().sum())
     }
 
-    fn filled(problem: &Problem, basins: &[Basin], rack_cap: u128, zone_cap: u128, target: u64) -> Self {
-        let mut racks: Vec<Vec<Basin>> = vec![Vec::new(); problem.zone_of_rack.len()];
-        for (node, basin) in problem.nodes.iter().zip(basins) {
-            racks[node.rack].push(*basin);
+    /// Adds up each node's shares.
+    pub(crate) fn sum(all: impl Iterator<Item = Self>) -> Self {
+        let add =
+            |sum: Self, more: Self| Self(sum.0.iter().zip(&*more.0).map(|(sum, more)| sum + more).collect());
+        all.reduce(add).unwrap_or_default()
+    }
+
+    fn filled(
+        problem: &Problem,
+        basin: impl Fn(NodeIndex) -> Basin,
+        (rack_cap, zone_cap): (u64, u64),
+        target: u64,
+    ) -> Self {
+        let mut racks = vec![Rack::default(); problem.zone_of_rack.len()];
+        for (node, spec) in problem.nodes.iter().enumerate() {
+            racks[spec.rack].add(basin(node));
         }
         let mut zones: Vec<Vec<usize>> = vec![Vec::new(); problem.zones];
         for (rack, zone) in problem.zone_of_rack.iter().enumerate() {
             zones[*zone].push(rack);
         }
-        let in_rack = |rack: usize, level: u128| {
-            let free: u128 = racks[rack].iter().map(|basin| basin.at(level)).sum();
-            let low: u128 = racks[rack].iter().map(|basin| basin.low).sum();
-            free.min((rack_cap << PLACES).max(low))
-        };
-        let in_zone = |zone: usize, level: u128| {
-            zones[zone].iter().map(|rack| in_rack(*rack, level)).sum::<u128>().min(zone_cap << PLACES)
-        };
+        let in_rack =
+            |rack: usize, level: u128| racks[rack].at(level).min(fixed(rack_cap.max(racks[rack].low)));
+        let in_racks =
+            |zone: usize, level: u128| zones[zone].iter().map(|rack| in_rack(*rack, level)).sum::<u128>();
+        let in_zone = |zone: usize, level: u128| in_racks(zone, level).min(fixed(zone_cap));
         let everywhere = |level: u128| (0..zones.len()).map(|zone| in_zone(zone, level)).sum::<u128>();
-        let total = level_for(u128::from(target) << PLACES, everywhere);
+        let total = level_for(fixed(target), TOP_LEVEL, everywhere);
         // A full zone or rack settles at its own level, below the common one.
         let mut rack_level = vec![0; racks.len()];
         for (zone, its_racks) in zones.iter().enumerate() {
-            let content = in_zone(zone, total);
-            let level = level_for(content, |level| its_racks.iter().map(|rack| in_rack(*rack, level)).sum())
-                .min(total);
-            for rack in its_racks {
-                let content = in_rack(*rack, level);
-                let own = level_for(content, |level| racks[*rack].iter().map(|basin| basin.at(level)).sum());
-                rack_level[*rack] = own.min(level);
+            let level = level_for(in_zone(zone, total), total, |level| in_racks(zone, level));
+            for rack in its_racks.iter().copied() {
+                rack_level[rack] = level_for(in_rack(rack, level), level, |level| racks[rack].at(level));
             }
         }
-        let share = |(node, basin): (&super::problem::NodeSpec, &Basin)| {
-            u64::try_from(basin.at(rack_level[node.rack])).unwrap_or(u64::MAX)
+        let share = |node: NodeIndex| {
+            u64::try_from(basin(node).at(rack_level[problem.nodes[node].rack])).unwrap_or(u64::MAX)
         };
-        Self(problem.nodes.iter().zip(basins).map(share).collect())
+        Self((0..problem.nodes.len()).map(share).collect())
     }
 
     /// Returns the lowest count at which the node is balanced, with a tolerance of `upto_thousandths` (1,000: none).
     pub(crate) fn low(&self, node: usize, upto_thousandths: u64) -> u64 {
-        let share = u128::from(self.0[node]);
-        let loose = share * u128::from(2_000_u64.saturating_sub(upto_thousandths)) / 1_000;
+        let loose = self.0[node].saturating_mul(2_000_u64.saturating_sub(upto_thousandths)) / 1_000;
         // A share within rounding error of an integer counts as that integer.
-        whole((loose + SLACK) >> PLACES).min(self.floor(node))
+        ((loose + SLACK) >> PLACES).min(self.floor(node))
     }
 
     /// Returns the highest count at which the node is balanced.
     pub(crate) fn high(&self, node: usize, upto_thousandths: u64) -> u64 {
-        let loose = u128::from(self.0[node]) * u128::from(upto_thousandths) / 1_000;
-        whole(loose >> PLACES).max(self.ceil(node))
+        let loose = self.0[node].saturating_mul(upto_thousandths) / 1_000;
+        (loose >> PLACES).max(self.ceil(node))
     }
 
     /// Returns the share rounded down.
     pub(crate) fn floor(&self, node: usize) -> u64 {
-        whole((u128::from(self.0[node]) + SLACK) >> PLACES)
+        self.0[node].saturating_add(SLACK) >> PLACES
     }
 
     /// Returns the share rounded up.
     pub(crate) fn ceil(&self, node: usize) -> u64 {
-        whole((u128::from(self.0[node]).saturating_sub(SLACK)).div_ceil(1 << PLACES))
+        self.0[node].saturating_sub(SLACK).div_ceil(1 << PLACES)
     }
 
     /// Returns `held` minus the share, in units of 2^-20 copies.
@@ -139,22 +153,41 @@ impl Shares {
 }
 
 /// About a thousandth of a copy: the allowance for rounding errors across the levels.
-const SLACK: u128 = 1 << (PLACES - 10);
+const SLACK: u64 = 1 << (PLACES - 10);
 
-fn whole(value: u128) -> u64 {
-    u64::try_from(value).unwrap_or(u64::MAX)
+/// Converts copies to the unit of shares.
+fn fixed(copies: u64) -> u128 {
+    u128::from(copies) << PLACES
 }
 
 impl Basin {
     fn at(&self, level: u128) -> u128 {
         let content = u128::from(self.weight).saturating_mul(level) >> LEVEL_PLACES;
-        content.clamp(self.low, self.high)
+        content.clamp(fixed(self.low), fixed(self.high))
     }
 }
 
-/// The highest level at which `content` is not above `target`. `content` rises with the level.
-fn level_for(target: u128, content: impl Fn(u128) -> u128) -> u128 {
-    let (mut low, mut high) = (0_u128, 1_u128 << 127);
+impl Rack {
+    fn add(&mut self, basin: Basin) {
+        self.low += basin.low;
+        match self.basins.iter_mut().rev().take(MAX_COMPARED).find(|(other, _)| *other == basin) {
+            Some((_, nodes)) => *nodes += 1,
+            None => self.basins.push((basin, 1)),
+        }
+    }
+
+    /// Returns the rack's content at `level`, ignoring its cap.
+    fn at(&self, level: u128) -> u128 {
+        self.basins.iter().map(|(basin, nodes)| basin.at(level) * u128::from(*nodes)).sum()
+    }
+}
+
+/// The highest level up to `most` at which `content` is not above `target`. `content` rises with the level.
+fn level_for(target: u128, most: u128, content: impl Fn(u128) -> u128) -> u128 {
+    if content(most) <= target {
+        return most;
+    }
+    let (mut low, mut high) = (0, most);
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         if content(middle) <= target {
@@ -168,7 +201,7 @@ fn level_for(target: u128, content: impl Fn(u128) -> u128) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::problem::{NodeSpec, NodeUse, ShardSpec, ShardUse};
+    use super::super::problem::{Class, NodeSpec, ShardSpec, ShardUse};
     use super::*;
 
     fn problem(shards: usize, nodes: &[(u64, usize, NodeUse)]) -> Problem {
@@ -180,6 +213,7 @@ mod tests {
             free_bytes: None,
         };
         let shard = ShardSpec {
+            collection: 0,
             usage: ShardUse::Open,
             copies: Default::default(),
             has_primary: false,
@@ -192,12 +226,15 @@ mod tests {
             zone_of_rack: vec![0; racks],
             zones: 1,
             shards: vec![shard; shards],
-            replication_factor: 3,
+            collections: vec![0],
+            classes: vec![Class::unrestricted(3)],
         }
     }
 
     fn bounds(problem: &Problem, held: &[u64]) -> Vec<(u64, u64)> {
-        let shares = Shares::of_copies(problem, &Caps::of(problem), held);
+        let usage: Vec<NodeUse> = problem.nodes.iter().map(|node| node.usage).collect();
+        let group = Group { usage: &usage, shards: problem.shards.len() as u64, copies: held };
+        let shares = Shares::of_copies(problem, group, Caps::of(problem, 0));
         (0..held.len()).map(|node| (shares.floor(node), shares.ceil(node))).collect()
     }
 

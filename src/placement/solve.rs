@@ -5,19 +5,21 @@
 //! 3. Balance the number of primaries per node.
 //! 4. If requested, balance the request load, and then the stored bytes.
 //!
+//! If there are several collections, phases 2 and 3 run for each collection, and then for the nodes' totals (`layout/scope.rs`).
+//!
 //! With `c` copies, `n` nodes, `r` racks and `m` moves, reading the state costs O(c), and each move costs O(r + log n). A search
 //! for a chain of moves through several nodes (`chain.rs`) costs O(c r), and ordering the steps costs O(m log m).
 
-use super::balance::{Balancer, Targets};
+use super::balance::{Balancer, Targets, balance_by_scans};
 use super::balance_load::{LoadBalancing, balance_load, is_uneven};
 use super::bound::lower_bound;
 use super::cancel;
 use super::chain;
 use super::forced::{self, Unplaced};
 use super::hashed::{self, Orders};
-use super::layout::Layout;
+use super::layout::{Layout, Scope, Unit};
 use super::primaries::{self, balance_primaries};
-use super::problem::{Blocked, Problem, ShardUse, Step, Tolerance};
+use super::problem::{Blocked, Problem, Step, Tolerance};
 use super::shares::Shares;
 use super::steps::{settle_primaries, steps};
 
@@ -31,11 +33,29 @@ pub(crate) struct Balancing {
     pub(crate) start: Tolerance,
     /// Balancing stops when all nodes are within this tolerance.
     pub(crate) stop: Tolerance,
+    /// Replaces `start` for the totals of several collections.
+    pub(crate) start_of_totals: Tolerance,
 }
 
 impl Balancing {
     /// Always balances to the nearest whole number of copies.
-    pub(crate) const FULL: Self = Self { start: Tolerance::NONE, stop: Tolerance::NONE };
+    pub(crate) const FULL: Self = Self::between(Tolerance::NONE, Tolerance::NONE);
+
+    /// Returns the thresholds for balancing that has not begun.
+    pub(crate) const fn between(start: Tolerance, stop: Tolerance) -> Self {
+        Self { start, stop, start_of_totals: start }
+    }
+
+    /// Returns the thresholds for balancing that has begun.
+    pub(crate) const fn continued(stop: Tolerance) -> Self {
+        Self { start: stop, stop, start_of_totals: Tolerance::NONE }
+    }
+
+    /// Returns the thresholds in the layout's scope. Once begun, the totals of several collections are balanced fully.
+    fn in_scope(self, layout: &Layout<'_>) -> Self {
+        let is_totals = layout.scope == Scope::Totals && layout.has_collections();
+        if is_totals { Self::between(self.start_of_totals, Tolerance::NONE) } else { self }
+    }
 }
 
 /// What is done about load, or about bytes.
@@ -68,8 +88,8 @@ pub(crate) struct Solution {
     pub(crate) unplaced: Unplaced,
     /// Free bytes per node after the plan. `None` if unlimited.
     pub(crate) left_bytes: Vec<Option<u64>>,
-    /// The shares used for balancing. `None` if balancing is off.
-    pub(crate) measure: Option<Measure>,
+    /// The shares used for balancing, by [`Scope::index`]. Empty if balancing is off.
+    pub(crate) measures: Vec<Measure>,
     /// Whether load exceeds the start threshold. `None` if it was not checked because other work takes precedence.
     pub(crate) is_load_uneven: Option<bool>,
 }
@@ -77,9 +97,9 @@ pub(crate) struct Solution {
 /// The shares that a plan balances towards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Measure {
-    /// Shares of all copies.
+    /// Shares of the copies.
     pub(crate) copies: Shares,
-    /// Shares of all primaries.
+    /// Shares of the primaries.
     pub(crate) primaries: Shares,
     /// Whether this plan balances copies, because some node was outside of the start threshold.
     pub(crate) is_begun: bool,
@@ -88,19 +108,24 @@ pub(crate) struct Measure {
 /// Restores the rules, and puts copies where each shard's order of nodes wants them.
 pub(crate) fn solve_by_orders(problem: &Problem, orders: &Orders<'_>) -> Solution {
     let mut layout = Layout::new(problem);
-    let before = layout.count.clone();
     let unplaced = forced::force(&mut layout);
-    let lower_bound = lower_bound(&layout, &before, None);
+    let lower_bound = lower_bound(&layout, None);
     hashed::follow(&mut layout, orders);
     forced::remove_idle(&mut layout);
     settle_primaries(&mut layout);
     forced::leave_maintenance(&mut layout);
     hashed::lead(&mut layout, orders);
-    solution_of(layout, before, None, lower_bound, unplaced)
+    solution_of(layout, Vec::new(), lower_bound, unplaced)
 }
 
 /// Moves copies until all nodes are balanced or no improvement is possible. `may_chain` allows chains of more than one transfer.
 fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: bool) {
+    if layout.scope != Scope::Totals {
+        balance_by_scans(layout, targets);
+    }
+    if !targets.are_missed(layout) {
+        return;
+    }
     let mut balancer = Balancer::of(layout, targets);
     balancer.redirect_fresh();
     if balancer.is_uneven() && !balancer.layout.touched().is_empty() {
@@ -142,35 +167,77 @@ pub(crate) fn solve_all(
     on_bytes: OnLoad<'_>,
 ) -> Solution {
     let mut layout = Layout::new(problem);
-    let before = layout.count.clone();
     let mut unplaced = forced::force(&mut layout);
     balance_first_copies(&mut layout, &mut unplaced);
-    let balanced = balancing.map(|balancing| balance(&mut layout, &before, balancing, &mut unplaced));
+    let mut is_begun = vec![false; layout.scopes().count()];
+    if let Some(balancing) = balancing {
+        in_each_scope(&mut layout, Unit::Copies, |layout| {
+            let is_begun = &mut is_begun[layout.scope.index()];
+            let balancing = if *is_begun { Balancing::continued(balancing.stop) } else { balancing };
+            *is_begun |= balance(layout, balancing.in_scope(layout), &mut unplaced);
+        });
+    }
     forced::remove_idle(&mut layout);
     settle_primaries(&mut layout);
     forced::leave_maintenance(&mut layout);
     balance_first_primaries(&mut layout);
-    let mut measure = None;
-    if let Some((balancing, (copies, is_begun))) = balancing.zip(balanced) {
-        let shares = Shares::of_primaries(problem, &layout.count, &layout.primaries);
-        let (start, stop) = (balancing.start.upto_thousandths, balancing.stop.upto_thousandths);
-        if primaries::are_uneven(&layout, &shares, start) {
-            balance_primaries(&mut layout, &shares, stop);
+    let (measures, lower_bound) = match balancing {
+        Some(balancing) => {
+            in_each_scope(&mut layout, Unit::Primaries, |layout| {
+                hand_over(layout, balancing.in_scope(layout))
+            });
+            measure(&mut layout, balancing, &is_begun)
         }
-        measure = Some(Measure { copies, primaries: shares, is_begun });
-    }
-    let begun = balancing.zip(measure.as_ref().filter(|measure| measure.is_begun));
-    let marks = begun.and_then(|(balancing, measure)| {
-        let targets = Targets::of(&layout, &measure.copies, balancing.stop.upto_thousandths);
-        (!targets.are_missed(&layout)).then_some(targets.marks)
-    });
-    let lower_bound = lower_bound(&layout, &before, marks.as_deref());
+        None => (Vec::new(), lower_bound(&layout, None)),
+    };
     let is_load_uneven = balance_load_or_bytes(&mut layout, on_load, true);
     // If load balancing ran and changed nothing, load can't be improved.
     let is_load_settled = is_load_uneven == Some(false) || matches!(on_load, OnLoad::Balance(_));
     balance_load_or_bytes(&mut layout, on_bytes, is_load_settled);
-    let solution = solution_of(layout, before, measure, lower_bound, unplaced);
+    let solution = solution_of(layout, measures, lower_bound, unplaced);
     Solution { is_load_uneven, ..solution }
+}
+
+/// Runs `pass` for each collection if there are several, and then for the totals. Repeats that while the totals change, since a
+/// change may alter a collection's shares, or unblock one of its moves.
+fn in_each_scope(layout: &mut Layout<'_>, unit: Unit, mut pass: impl FnMut(&mut Layout<'_>)) {
+    if !layout.has_collections() {
+        return pass(layout);
+    }
+    for _ in 0..MAX_ROUNDS {
+        // The shares of the totals break ties within each collection.
+        layout.shares(unit);
+        for scope in layout.scopes().filter(|scope| *scope != Scope::Totals) {
+            layout.scope = scope;
+            pass(layout);
+        }
+        layout.scope = Scope::Totals;
+        let changes = layout.changes;
+        pass(layout);
+        if layout.changes == changes {
+            break;
+        }
+    }
+}
+
+/// Returns the shares of each scope, and the lower bound on the transfers.
+fn measure(layout: &mut Layout<'_>, balancing: Balancing, is_begun: &[bool]) -> (Vec<Measure>, u64) {
+    let (mut measures, mut of_totals, mut of_collections) = (Vec::new(), 0, 0);
+    for (scope, is_begun) in layout.scopes().zip(is_begun.iter().copied()) {
+        layout.scope = scope;
+        let (copies, primaries) = (layout.shares(Unit::Copies), layout.shares(Unit::Primaries));
+        let stop = balancing.in_scope(layout).stop.upto_thousandths;
+        let targets = is_begun.then(|| Targets::of(layout, &copies, stop));
+        let marks = targets.filter(|targets| !targets.are_missed(layout)).map(|targets| targets.marks);
+        let bound = lower_bound(layout, marks.as_deref());
+        match scope {
+            Scope::Totals => of_totals = bound,
+            Scope::Collection(_) => of_collections += bound,
+        }
+        measures.push(Measure { copies, primaries, is_begun });
+    }
+    layout.scope = Scope::Totals;
+    (measures, of_totals.max(of_collections))
 }
 
 /// Balances load or bytes, if `on` requests it and it may run now. Returns whether it exceeded the start threshold, or `None` if
@@ -192,66 +259,72 @@ fn balance_load_or_bytes(layout: &mut Layout<'_>, on: OnLoad<'_>, may_begin: boo
 /// Balances first copies fully, regardless of the thresholds: that is free now, and would need transfers later. Other shards are
 /// unchanged.
 fn balance_first_copies(layout: &mut Layout<'_>, unplaced: &mut Unplaced) {
-    if !layout.new.is_empty() {
-        layout.only_new_move = true;
-        balance_to(layout, Balancing::FULL.stop, unplaced);
-        layout.only_new_move = false;
-    }
+    balance_new(layout, Unit::Copies, |layout| drop(balance_to(layout, Balancing::FULL.stop, unplaced)));
 }
 
 /// Balances the primaries of new shards fully, once all copies are placed.
 fn balance_first_primaries(layout: &mut Layout<'_>) {
-    if !layout.new.is_empty() {
+    balance_new(layout, Unit::Primaries, |layout| hand_over(layout, Balancing::FULL));
+}
+
+/// Runs `pass` in each scope that has new shards, and lets it change only those.
+fn balance_new(layout: &mut Layout<'_>, unit: Unit, mut pass: impl FnMut(&mut Layout<'_>)) {
+    if layout.has_new() {
         layout.only_new_move = true;
-        let shares = Shares::of_primaries(layout.problem, &layout.count, &layout.primaries);
-        balance_primaries(layout, &shares, Balancing::FULL.stop.upto_thousandths);
+        in_each_scope(layout, unit, |layout| {
+            if layout.has_new() {
+                pass(layout);
+            }
+        });
         layout.only_new_move = false;
     }
 }
 
-/// Balances copies if the start threshold is exceeded. Returns the shares, and whether balancing started.
-fn balance(
-    layout: &mut Layout<'_>,
-    before: &[u64],
-    balancing: Balancing,
-    unplaced: &mut Unplaced,
-) -> (Shares, bool) {
-    let shares = Shares::of_copies(layout.problem, &layout.caps, &layout.count);
+/// Balances primaries if the start threshold is exceeded.
+fn hand_over(layout: &mut Layout<'_>, balancing: Balancing) {
+    let shares = layout.shares(Unit::Primaries);
+    if primaries::are_uneven(layout, &shares, balancing.start.upto_thousandths) {
+        balance_primaries(layout, &shares, balancing.stop.upto_thousandths);
+    }
+}
+
+/// Balances copies if the start threshold is exceeded. Returns whether it was.
+fn balance(layout: &mut Layout<'_>, balancing: Balancing, unplaced: &mut Unplaced) -> bool {
+    let shares = layout.shares(Unit::Copies);
     if !Targets::of(layout, &shares, balancing.start.upto_thousandths).are_missed(layout) {
-        return (shares, false);
+        return false;
     }
     let shares = balance_to(layout, balancing.stop, unplaced);
     let targets = Targets::of(layout, &shares, balancing.stop.upto_thousandths);
     if !targets.are_missed(layout) {
-        let needed = lower_bound(layout, before, Some(&targets.marks));
+        let needed = lower_bound(layout, Some(&targets.marks));
         let most = cancel::transfers(layout).saturating_sub(needed);
         if most > 0 {
             cancel::cancel_transfers(layout, &targets, most);
             // As in `balance_to`, a copy that stays after all may change the shares.
-            if Shares::of_copies(layout.problem, &layout.caps, &layout.count) != shares {
-                return (balance_to(layout, balancing.stop, unplaced), true);
+            if layout.shares(Unit::Copies) != shares {
+                balance_to(layout, balancing.stop, unplaced);
             }
         }
     }
-    (shares, true)
+    true
 }
 
 /// Balances copies, and places those that had no space before. Returns the shares.
 fn balance_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced) -> Shares {
-    let problem = layout.problem;
     let stop = stop.upto_thousandths;
-    let mut shares = Shares::of_copies(problem, &layout.caps, &layout.count);
-    let may_chain = problem.shards.iter().all(|shard| shard.usage != ShardUse::Pinned);
+    let mut shares = layout.shares(Unit::Copies);
+    let may_chain = !layout.has_pinned();
     for _ in 0..MAX_ROUNDS {
         balance_copies(layout, &Targets::of(layout, &shares, stop), may_chain);
+        let is_own = |shard: usize| layout.scope == Scope::Totals || layout.scope == layout.scope_of(shard);
         let (spaceless, others): (Unplaced, Unplaced) =
-            unplaced.iter().partition(|(_, why)| *why == Blocked::NoSpace);
+            unplaced.iter().partition(|(shard, why)| *why == Blocked::NoSpace && is_own(*shard));
         let still = forced::force_these(layout, spaceless.iter().map(|(shard, _)| *shard).collect());
         let is_settled = still.len() == spaceless.len();
         *unplaced = others.into_iter().chain(still).collect();
         // Balancing may cancel the removal of a copy from a node that can't take any. That raises its share, and lowers the others.
-        let previous =
-            std::mem::replace(&mut shares, Shares::of_copies(problem, &layout.caps, &layout.count));
+        let previous = std::mem::replace(&mut shares, layout.shares(Unit::Copies));
         if is_settled && shares == previous {
             break;
         }
@@ -259,17 +332,13 @@ fn balance_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced)
     shares
 }
 
-fn solution_of(
-    layout: Layout<'_>,
-    before: Vec<u64>,
-    measure: Option<Measure>,
-    lower_bound: u64,
-    unplaced: Unplaced,
-) -> Solution {
-    let assigned = layout.new.iter().copied().filter(|id| !layout.copies[*id].is_empty());
-    let assigned =
-        assigned.map(|id| (id, layout.copies[id].iter().map(|copy| copy.node).collect())).collect();
-    let steps = steps(&layout, &before, measure.as_ref().map(|measure| &measure.copies));
+fn solution_of(layout: Layout<'_>, measures: Vec<Measure>, lower_bound: u64, unplaced: Unplaced) -> Solution {
+    let mut assigned: Vec<usize> = layout.touched().iter().copied().filter(|id| layout.is_new(*id)).collect();
+    assigned.sort_unstable();
+    let nodes = |id: usize| layout.copies[id].iter().map(|copy| copy.node).collect();
+    let assigned = assigned.into_iter().map(|id| (id, nodes(id))).collect();
+    let before = layout.count_before();
+    let steps = steps(&layout, &before, measures.get(Scope::Totals.index()).map(|measure| &measure.copies));
     let left_bytes = layout.free_bytes().to_vec();
-    Solution { steps, assigned, before, lower_bound, unplaced, left_bytes, measure, is_load_uneven: None }
+    Solution { steps, assigned, before, lower_bound, unplaced, left_bytes, measures, is_load_uneven: None }
 }

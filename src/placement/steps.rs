@@ -17,10 +17,9 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::caps::Caps;
 use super::forced::safety;
 use super::layout::{Layout, Places, outside_any_one};
-use super::problem::{Action, Copy, NodeIndex, NodeUse, Problem, ShardSpec, Step, Why};
+use super::problem::{Action, Copy, NodeIndex, NodeUse, Problem, Step, Why};
 use super::shares::Shares;
 
 /// Some of a shard's nodes.
@@ -40,7 +39,8 @@ struct Change {
 impl Change {
     /// Computes the change from the shard's current copies to `after`. An idle copy is refilled in place, and is never the target
     /// of a move.
-    fn of(problem: &Problem, spec: &ShardSpec, after: &[Copy]) -> Self {
+    fn of(problem: &Problem, shard: usize, after: &[Copy]) -> Self {
+        let spec = &problem.shards[shard];
         let before = &spec.copies;
         let beyond = |these: &[Copy], others: &[Copy]| -> Nodes {
             let is_other = |node: NodeIndex| others.iter().any(|copy| copy.node == node);
@@ -59,7 +59,7 @@ impl Change {
             (0..surplus).filter_map(|_| change.take_least_needed(problem, before)).collect();
         // Copies on draining or dead nodes count towards no rack, so they are paired last.
         for keeps in [true, false] {
-            let stays = |node: NodeIndex| problem.nodes[node].usage.keeps() == keeps;
+            let stays = |node: NodeIndex| problem.usage(shard, node).keeps() == keeps;
             let emptied: Nodes = change.removed.iter().copied().filter(|node| !stays(*node)).collect();
             change.pair(|from, to| stays(from) && rack(from) == rack(to));
             change.pair(|from, to| stays(from) && zone(from) == zone(to));
@@ -110,7 +110,7 @@ pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
         let shard = layout.touched()[place];
         let spec = &layout.problem.shards[shard];
         let Some(primary) = spec.copies.first().filter(|_| spec.has_primary) else { continue };
-        let change = Change::of(layout.problem, spec, &layout.copies[shard]);
+        let change = Change::of(layout.problem, shard, &layout.copies[shard]);
         let wanted = if !change.removed.contains(&primary.node) {
             change.target_of(primary.node).unwrap_or(primary.node)
         } else if let Some(successor) = successor_of_removed(layout, shard) {
@@ -129,7 +129,7 @@ pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
 fn successor_of_removed(layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
     let may_lead = |copy: &&Copy| {
         let was = layout.problem.shards[shard].copies.iter().any(|before| before == *copy);
-        was && layout.may_lead(copy)
+        was && layout.may_lead(shard, copy)
     };
     layout.copies[shard].iter().find(may_lead).map(|copy| copy.node)
 }
@@ -184,13 +184,13 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     let problem = layout.problem;
     let spec = &problem.shards[shard];
     let after = &layout.copies[shard];
-    let change = Change::of(problem, spec, after);
+    let change = Change::of(problem, shard, after);
     let mut steps = Vec::new();
     let leads_to = after.first().map(|copy| copy.node);
     let mut primary = spec.copies.first().filter(|_| spec.has_primary).map(|copy| copy.node);
     let mut moves: SmallVec<[(Why, NodeIndex, NodeIndex); 2]> = SmallVec::new();
     for (from, to) in change.pairs.iter().copied() {
-        moves.push((why_moved(problem, &layout.caps, &spec.copies, from), from, to));
+        moves.push((why_moved(layout, shard, from), from, to));
     }
     // Replace absent copies first. The solver may have counted on their replacements to keep the shard spread.
     moves.sort_unstable_by_key(|&(why, from, to)| (problem.nodes[from].usage.is_up(), why, from, to));
@@ -216,7 +216,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
             Why::Maintenance,
         ));
     }
-    let (at_once, later) = added(problem, &layout.caps, spec, &change);
+    let (at_once, later) = added(layout, shard, &change);
     let add = |to: NodeIndex| {
         let why = if spec.idle.contains(&to) { Why::Readmit } else { Why::Missing };
         (Action::Add { to }, why)
@@ -240,7 +240,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     if is_removed(primary) {
         steps.extend(hand_over(&mut primary, leads_to, Why::Surplus));
     }
-    let gone = removable(layout, after, &change.removed).into_iter().chain(dropped);
+    let gone = removable(layout, shard, &change.removed).into_iter().chain(dropped);
     steps.extend(gone.map(|from| (Action::Remove { from }, Why::Surplus)));
     let why = if is_away(primary) { Why::Maintenance } else { Why::BalancePrimaries };
     steps.extend(hand_over(&mut primary, leads_to, why));
@@ -249,14 +249,15 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
 
 /// Returns those of the `removed` copies that can still go without reducing fault tolerance. The solver removes a surplus copy
 /// before it moves others, but the steps remove it last, and by then the moves may have made it useful.
-fn removable(layout: &Layout<'_>, after: &[Copy], removed: &Nodes) -> Nodes {
-    let mut held: Nodes = after.iter().map(|copy| copy.node).chain(removed.iter().copied()).collect();
+fn removable(layout: &Layout<'_>, shard: usize, removed: &Nodes) -> Nodes {
+    let mut held: Nodes =
+        layout.copies[shard].iter().map(|copy| copy.node).chain(removed.iter().copied()).collect();
     let mut removable = Nodes::new();
     for &node in removed {
         let all = held.iter().copied();
         let up = all.clone().filter(|other| layout.problem.nodes[*other].usage.is_up());
         // The solver may count on an absent copy to return, so a removal is only wrong if it narrows in both cases.
-        if !(layout.narrows_among(up, node, None) && layout.narrows_among(all, node, None)) {
+        if !(layout.narrows_among(shard, up, node, None) && layout.narrows_among(shard, all, node, None)) {
             held.retain(|other| *other != node);
             removable.push(node);
         }
@@ -266,10 +267,11 @@ fn removable(layout: &Layout<'_>, after: &[Copy], removed: &Nodes) -> Nodes {
 
 /// Splits the added copies into those that fit the caps before any balancing, and the rest. The former must not wait for
 /// balancing, which has a cool-down.
-fn added(problem: &Problem, caps: &Caps, spec: &ShardSpec, change: &Change) -> (Nodes, Nodes) {
-    let is_forced = |from: NodeIndex| why_moved(problem, caps, &spec.copies, from).is_forced();
+fn added(layout: &Layout<'_>, shard: usize, change: &Change) -> (Nodes, Nodes) {
+    let (problem, caps) = (layout.problem, layout.caps(shard));
+    let is_forced = |from: NodeIndex| why_moved(layout, shard, from).is_forced();
     let moved = |node: NodeIndex| change.target_of(node).filter(|_| is_forced(node)).unwrap_or(node);
-    let before = spec.copies.iter().map(|copy| moved(copy.node));
+    let before = problem.shards[shard].copies.iter().map(|copy| moved(copy.node));
     let there: Nodes = before.chain(change.added.iter().copied()).collect();
     let rack = |node: NodeIndex| problem.nodes[node].rack;
     let zone = |node: NodeIndex| problem.zone_of_rack[rack(node)];
@@ -282,15 +284,19 @@ fn added(problem: &Problem, caps: &Caps, spec: &ShardSpec, change: &Change) -> (
 }
 
 /// Why a copy leaves `from`.
-fn why_moved(problem: &Problem, caps: &Caps, before: &[Copy], from: NodeIndex) -> Why {
+fn why_moved(layout: &Layout<'_>, shard: usize, from: NodeIndex) -> Why {
+    let (problem, caps) = (layout.problem, layout.caps(shard));
     match problem.nodes[from].usage {
         NodeUse::Dead => return Why::Replace,
         NodeUse::CutOff => return Why::CutOff,
         NodeUse::Draining => return Why::Drain,
+        _ if problem.excludes(shard, from) => return Why::Excluded,
         NodeUse::Open | NodeUse::Full | NodeUse::Maintenance | NodeUse::Away => {}
     }
     let rack = problem.nodes[from].rack;
-    let staying = || before.iter().map(|copy| &problem.nodes[copy.node]).filter(|spec| spec.usage.keeps());
+    let before = || problem.shards[shard].copies.iter().map(|copy| copy.node);
+    let staying =
+        || before().filter(|node| problem.usage(shard, *node).keeps()).map(|node| &problem.nodes[node]);
     let in_rack = staying().filter(|spec| spec.rack == rack).count();
     let zone = problem.zone_of_rack[rack];
     let in_zone = staying().filter(|spec| problem.zone_of_rack[spec.rack] == zone).count();

@@ -2,6 +2,7 @@
 //! and input order.
 
 mod bytes;
+mod collections;
 mod convergence;
 mod eligibility;
 mod guarantees;
@@ -16,7 +17,9 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::caps::Caps;
-use super::problem::{Action, Blocked, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse, Why};
+use super::problem::{
+    Action, Blocked, Class, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse, Why,
+};
 use super::solve::{Balancing, Solution, solve};
 
 /// Configures `number` random cases, multiplied by `CASES`.
@@ -43,6 +46,7 @@ fn unassigned() -> ShardSpec {
         idle: Vec::new(),
         barred: Vec::new(),
         bytes: 1,
+        collection: 0,
     }
 }
 
@@ -53,7 +57,8 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
         zone_of_rack: vec![0; racks],
         zones: 1,
         shards: vec![unassigned(); shards],
-        replication_factor: 3,
+        collections: vec![0],
+        classes: vec![Class::unrestricted(3)],
     }
 }
 
@@ -69,6 +74,7 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
     for step in &solution.steps {
         let answered = answering(problem, step.shard);
         let before = outside_any_one(problem, step.shard);
+        let wanted = problem.factor(step.shard);
         let shard = &mut problem.shards[step.shard];
         assert_eq!(shard.usage, ShardUse::Open, "only open shards change");
         match step.action {
@@ -85,7 +91,7 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
                 shard.idle.retain(|node| *node != from);
                 assert_ne!(shard.copies[0].node, from, "the primary stays");
                 let is_full_copy = shard.copies.iter().any(|copy| copy.node == from);
-                assert!(!is_full_copy || shard.copies.len() > problem.replication_factor, "{step:?}");
+                assert!(!is_full_copy || shard.copies.len() > wanted, "{step:?}");
                 shard.copies.retain(|copy| copy.node != from);
             }
             Action::Promote { from, to } => {
@@ -102,7 +108,7 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
         assert_eq!(nodes.len(), shard.copies.len(), "one copy a node");
         match step.action {
             Action::Move { to, .. } | Action::Add { to } if step.why != Why::Readmit => {
-                assert!(problem.nodes[to].usage.takes() && problem.nodes[to].weight > 0, "{step:?}");
+                assert!(problem.usage(step.shard, to).takes() && problem.nodes[to].weight > 0, "{step:?}");
             }
             Action::Move { .. } | Action::Add { .. } | Action::Remove { .. } | Action::Promote { .. } => {}
         }
@@ -116,7 +122,7 @@ fn assert_absent_copies_go_first(problem: &Problem, solution: &Solution) {
     for (id, shard) in problem.shards.iter().enumerate() {
         let actions = || solution.steps.iter().filter(|step| step.shard == id).map(|step| step.action);
         let is_removed = |copy: &Copy| actions().any(|action| action == Action::Remove { from: copy.node });
-        let usage = |copy: &Copy| problem.nodes[copy.node].usage;
+        let usage = |copy: &Copy| problem.usage(id, copy.node);
         if shard.copies.iter().any(|copy| usage(copy) == NodeUse::Away && !is_removed(copy))
             && !actions().any(|action| matches!(action, Action::Move { .. } | Action::Add { .. }))
         {
@@ -147,7 +153,7 @@ fn outside_any_one(problem: &Problem, shard: usize) -> [[usize; 2]; 2] {
 
 /// Checks one step against the spread rule of docs/concepts/placement.md. `before` is `outside_any_one` before the step.
 fn assert_apart(problem: &Problem, step: &super::problem::Step, before: [[usize; 2]; 2]) {
-    let (caps, wanted) = (Caps::of(problem), problem.replication_factor);
+    let (caps, wanted) = (Caps::of(problem, problem.class_of(step.shard)), problem.factor(step.shard));
     let left = outside_any_one(problem, step.shard);
     for ((cap, left), before) in [caps.rack, caps.zone].into_iter().zip(left).zip(before) {
         let most = if cap == 1 && caps.copies == wanted { wanted - 1 } else { 0 };
@@ -164,12 +170,12 @@ fn answering(problem: &Problem, shard: usize) -> usize {
 
 /// Counts the copies above the zone and rack caps, among nodes that may keep copies.
 fn worst_crowding(problem: &Problem, shard: usize) -> usize {
-    let caps = Caps::of(problem);
+    let caps = Caps::of(problem, problem.class_of(shard));
     let mut in_rack = vec![0_usize; problem.zone_of_rack.len()];
     let mut in_zone = vec![0_usize; problem.zones];
     for copy in &problem.shards[shard].copies {
         let spec = &problem.nodes[copy.node];
-        if spec.usage.keeps() {
+        if problem.usage(shard, copy.node).keeps() {
             in_rack[spec.rack] += 1;
             in_zone[problem.zone_of_rack[spec.rack]] += 1;
         }
@@ -255,9 +261,10 @@ prop_compose! {
             let usage = if is_unready && usage == ShardUse::Open { ShardUse::Pinned } else { usage };
             let fell_out = if is_one_idle && copies.len() > 1 { copies.pop() } else { None };
             let idle = fell_out.into_iter().map(|copy| copy.node).collect();
-            ShardSpec { usage, copies, has_primary: true, idle, barred: Vec::new(), bytes: 1 }
+            ShardSpec { collection: 0, usage, copies, has_primary: true, idle, barred: Vec::new(), bytes: 1 }
         }).collect();
-        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, replication_factor }
+        let classes = vec![Class::unrestricted(replication_factor)];
+        Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], classes }
     }
 }
 
@@ -266,7 +273,7 @@ proptest! {
 
     #[test]
     fn plans_keep_the_rules_and_are_idempotent(mut problem in problems()) {
-        let wanted = problem.replication_factor;
+        let wanted = problem.classes[0].replication_factor;
         // The node of a removed out-of-sync or idle copy may be the best target, but only in the next plan.
         let is_whole = |shard: &ShardSpec| shard.idle.is_empty() && shard.copies.iter().all(|copy| copy.in_sync);
         let is_final = problem.shards.iter().all(is_whole);

@@ -10,11 +10,12 @@ use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, MAX_BATCH, Metadata, Register, Settings, Wish,
 };
 use ruvector_cluster::placement::Planned;
-use ruvector_cluster::unstable::{LogEntry, apply_log_entry};
+use ruvector_cluster::unstable::{LogEntry, Op, apply_log_entry};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
 };
+use serde_json::{Value, json};
 
 /// When the state's last command was applied, in milliseconds since 1970.
 pub(crate) const NOW_MS: u64 = 1_000_000_000;
@@ -90,6 +91,8 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) replication_factor: u32,
+    /// The number of named collections that the shards are divided among, in equal parts. With 0, they belong to `default`.
+    pub(crate) collections: usize,
 }
 
 /// Applies commands one after the other.
@@ -99,12 +102,18 @@ struct Log {
 }
 
 impl Log {
-    fn apply(&mut self, command: Command) {
+    fn apply(&mut self, op: impl Into<Op>) {
         self.index += 1;
-        let entry =
-            LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: command.into() };
+        let entry = LogEntry { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, op: op.into() };
         let applied = apply_log_entry(&mut self.metadata, self.index, NOW_MS, &entry);
         applied.outcome.result.expect("what describes a cluster is sound");
+    }
+
+    /// The commands for collections are not public, so they are given as in the log.
+    fn apply_to_collections(&mut self, command: &Value) {
+        self.apply(
+            serde_json::from_value::<Op>(json!({"collection": command})).expect("the command is well-formed"),
+        );
     }
 
     fn coordinate(&mut self, changes: Vec<Change>) {
@@ -122,11 +131,26 @@ impl Cluster {
             nodes: (0..nodes).map(node).collect(),
             shards: vec![Shard::default(); shards],
             replication_factor: 3,
+            collections: 0,
         }
     }
 
     fn id(&self, node: usize) -> NodeId {
         NodeId::new(&self.nodes[node].name).expect("names are legal")
+    }
+
+    /// Returns the id of the first shard. Named collections follow the only shard of an unused `default`.
+    fn first_id(&self) -> u32 {
+        u32::from(self.collections > 0)
+    }
+
+    fn shard_id_bound(&self) -> u32 {
+        self.first_id() + u32::try_from(self.shards.len()).expect("shards are numbered by u32")
+    }
+
+    fn shard_mut(&mut self, id: ShardId) -> &mut Shard {
+        let place = id.0 - self.first_id();
+        &mut self.shards[place as usize]
     }
 
     /// Returns the index of the node with this name.
@@ -160,7 +184,7 @@ impl Cluster {
         log.apply(Command::Found {
             cluster_id: "c".to_owned(),
             settings: Settings {
-                num_shards: u32::try_from(self.shards.len()).expect("shards are numbered by u32"),
+                num_shards: if self.collections > 0 { self.first_id() } else { self.shard_id_bound() },
                 replication_factor: self.replication_factor,
                 failure_timeout_ms: 5_000,
                 lease_ms: 4_000,
@@ -168,7 +192,22 @@ impl Cluster {
             },
         });
         for place in 0..self.nodes.len() {
-            log.apply(self.registration(place));
+            let register = self.registration(place);
+            match self.collections {
+                0 => log.apply(Command::Register(register)),
+                _ => {
+                    log.apply_to_collections(&json!({"register": {"register": register, "named_only": true}}))
+                }
+            }
+        }
+        for number in 0..self.collections {
+            log.apply_to_collections(&json!({"create": {
+                "name": format!("c{number}"),
+                "num_shards": self.shards.len() / self.collections,
+                "settings": {"splits": {}},
+                "config": "{}",
+                "placement": {"require": {}, "exclude": {}},
+            }}));
         }
         self.assign(&mut log);
         for (place, node) in self.nodes.iter().enumerate() {
@@ -177,9 +216,9 @@ impl Cluster {
         (log.metadata, self.soft())
     }
 
-    fn registration(&self, place: usize) -> Command {
+    fn registration(&self, place: usize) -> Register {
         let node = &self.nodes[place];
-        Command::Register(Register {
+        Register {
             node: self.id(place),
             addr: format!("{}:1", node.name),
             store_id: format!("store-{}", node.name),
@@ -191,14 +230,14 @@ impl Cluster {
             accept_data_loss: false,
             lease_over_of: None,
             if_match: None,
-        })
+        }
     }
 
     fn assign(&self, log: &mut Log) {
         let mut led: Vec<Vec<Report>> = vec![Vec::new(); self.nodes.len()];
         let mut lost = led.clone();
         let mut changes = Vec::new();
-        for (id, shard) in (0..).map(ShardId).zip(&self.shards) {
+        for (id, shard) in (self.first_id()..).map(ShardId).zip(&self.shards) {
             let Some((primary, replicas)) = shard.copies.split_first() else { continue };
             changes.push(Change::Assign {
                 shard: id,
@@ -244,7 +283,7 @@ impl Cluster {
 
     fn soft(&self) -> LeaderView {
         let mut held: Vec<Vec<HeldShard>> = vec![Vec::new(); self.nodes.len()];
-        for (id, shard) in (0..).map(ShardId).zip(&self.shards) {
+        for (id, shard) in (self.first_id()..).map(ShardId).zip(&self.shards) {
             for (place, node) in shard.copies.iter().enumerate() {
                 held[*node].push(HeldShard {
                     id,
@@ -260,8 +299,7 @@ impl Cluster {
         let mut soft = LeaderView::default();
         for (place, shards) in held.into_iter().enumerate() {
             let beat = FullHeartbeat::new(Incarnation(1), Revision(0), shards);
-            let num_shards = u32::try_from(self.shards.len()).unwrap();
-            soft.record_heartbeat(&self.id(place), &beat, num_shards, NOW_MS);
+            soft.record_heartbeat(&self.id(place), &beat, self.shard_id_bound(), NOW_MS);
         }
         let heard = self.nodes.iter().enumerate().filter(|(_, node)| node.heard);
         soft.heard_of = heard.map(|(place, node)| (self.id(place), format!("store-{}", node.name))).collect();
@@ -273,7 +311,7 @@ impl Cluster {
         let layout: BTreeMap<NodeId, usize> =
             (0..self.nodes.len()).map(|node| (self.id(node), node)).collect();
         for (shard, copies) in &planned.assigned {
-            self.shards[shard.0 as usize].copies = copies.iter().map(|node| layout[node]).collect();
+            self.shard_mut(*shard).copies = copies.iter().map(|node| layout[node]).collect();
         }
         let wrong = planned.plan.moves.iter().filter_map(|step| self.carry_out_one(step, &layout).err());
         wrong.collect()
@@ -282,7 +320,7 @@ impl Cluster {
     fn carry_out_one(&mut self, step: &Move, layout: &BTreeMap<NodeId, usize>) -> Result<(), String> {
         let place = |node: &Option<NodeId>| node.as_ref().map(|node| layout[node]);
         let (from, to) = (place(&step.from), place(&step.to));
-        let Shard { copies, lost, .. } = &mut self.shards[step.shard.0 as usize];
+        let Shard { copies, lost, .. } = self.shard_mut(step.shard);
         lost.retain(|node| Some(*node) != to && Some(*node) != from);
         let has = |node: Option<usize>, copies: &[usize]| copies.iter().position(|copy| Some(*copy) == node);
         let (given, taken) = (has(from, copies), has(to, copies));

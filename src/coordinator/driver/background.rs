@@ -16,7 +16,8 @@ use crate::metadata::{Metadata, Op};
 /// The interval of background decisions when nothing changes.
 pub(super) const BACKGROUND_EVERY: Duration = Duration::from_secs(1);
 
-/// The minimum interval of background decisions after a change. They also take at most about a tenth of the time.
+/// The minimum interval of background decisions after a change. They also take at most about a tenth of the time, unless
+/// collections are being created.
 pub(super) const BACKGROUND_AFTER: Duration = Duration::from_millis(50);
 
 /// A future for a background decision and its computation time.
@@ -45,6 +46,10 @@ pub(super) struct Background {
     pub(super) snapshot_revision: Revision,
     /// Whether anything changed since that snapshot.
     pub(super) is_dirty: bool,
+    /// Whether a collection was created since that snapshot. A client waits for its first assignment.
+    has_new_collection: bool,
+    /// When the last decision began.
+    began: Instant,
     /// The earliest time of the next snapshot after a change.
     not_before: Instant,
     /// The time of the next snapshot if nothing changes.
@@ -61,16 +66,30 @@ impl Background {
             base: Revision(0),
             snapshot_revision: Revision(0),
             is_dirty: true,
+            has_new_collection: false,
+            began: now,
             not_before: now,
             by: now,
             took: Duration::ZERO,
         }
     }
 
+    /// Notes what has changed since the last snapshot.
+    pub(super) fn observe(&mut self, metadata: &Metadata) {
+        self.is_dirty |= metadata.decisive_revision() > self.snapshot_revision;
+        self.has_new_collection =
+            metadata.named_collections().any(|row| row.created > self.snapshot_revision);
+    }
+
     /// Returns when the next snapshot is due, or `None` while a decision is in progress or has pending operations.
     pub(super) fn due(&self) -> Option<Instant> {
         let is_idle = self.planning.is_none() && self.waiting.is_empty();
-        is_idle.then_some(if self.is_dirty { self.not_before } else { self.by })
+        let usual = if self.is_dirty { self.not_before } else { self.by };
+        is_idle.then_some(if self.has_new_collection {
+            usual.min(self.began + BACKGROUND_AFTER)
+        } else {
+            usual
+        })
     }
 
     /// Waits for the decision in progress, or forever if there is none. Cancel safe.
@@ -83,6 +102,7 @@ impl Background {
             Ok((decision, took)) => {
                 // The faster of the last two counts, or one stall of the thread would delay planning by ten times its length.
                 let pause = took.min(std::mem::replace(&mut self.took, took)) * 10;
+                self.began = began;
                 self.not_before = began + BACKGROUND_AFTER.max(pause);
                 self.by = began + BACKGROUND_EVERY.max(pause);
                 (self.base, self.waiting) = (base, decision.ops.into());
@@ -110,6 +130,7 @@ impl Background {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::coordinator::tests::world::World;
 
     /// A slow proposal that overlaps a plan must not count as planning time, which delays the next plan tenfold.
     #[tokio::test]
@@ -136,5 +157,24 @@ mod tests {
             background.decided().await;
             assert_eq!(background.due(), Some(began + Duration::from_millis(pause_ms)), "{took_ms}");
         }
+    }
+
+    #[tokio::test]
+    async fn new_collection_does_not_wait_for_the_pause_after_a_slow_decision() {
+        let mut world = World::founded(1, 1);
+        world.join_capable("d1");
+        let (began, took) = (Instant::now(), Duration::from_millis(300));
+        let mut background =
+            Background { took, snapshot_revision: world.revision(), ..Background::new(began) };
+        let decision = Box::pin(std::future::ready(Ok((Decision::default(), took))));
+        background.planning = Some(Planning { began, base: world.revision(), decision });
+        background.decided().await;
+        world.create("docs", 1, 1);
+        background.observe(&world.metadata);
+        assert_eq!(background.due(), Some(began + BACKGROUND_AFTER));
+        background.snapshot_revision = world.revision();
+        world.join_capable("d2");
+        background.observe(&world.metadata);
+        assert_eq!(background.due(), Some(began + took * 10));
     }
 }

@@ -136,7 +136,7 @@ impl Driver {
             let round_began = Instant::now();
             let Some(Urgent { ops, next_expiry, seen }) = self.decide_urgent() else { return };
             let took = round_began.elapsed();
-            background.is_dirty |= published.borrow().decisive_revision() > background.snapshot_revision;
+            background.observe(&published.borrow());
             // Limit deciding to about a tenth of the time, however many nodes there are.
             let rest = (took * 10).min(ROUND_AT_LEAST_EVERY);
             if !self.propose_round(leadership, ops, &mut background, round_began + rest).await {

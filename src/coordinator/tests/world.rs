@@ -13,6 +13,7 @@ use super::super::decide::{Lane, decide};
 use super::super::driver::record_heartbeat;
 use super::super::{LeaderView, Now};
 use crate::liveness::Grant;
+use crate::metadata::collections::CollectionCommand;
 use crate::metadata::{
     Answer, Change, Command, LogEntry, Metadata, MigrationRow, Op, RaiseCheckpoints, Register, Rejection,
     Settings, SettingsCommand, ShardRow, Wish, apply_log_entry, view,
@@ -32,6 +33,10 @@ pub(crate) struct DataNode {
     pub(crate) position: u64,
     /// The faults that its heartbeats report.
     pub(crate) trouble: Trouble,
+    /// If set, its heartbeats report this revision as installed, rather than the latest.
+    pub(crate) installed: Option<Revision>,
+    /// Whether its heartbeats say that it can split shards.
+    pub(crate) can_split: bool,
 }
 
 pub(crate) struct World {
@@ -133,9 +138,27 @@ impl World {
         self.apply(Op::Settings(set));
     }
 
+    /// Registers a node that doesn't support collections.
     pub(crate) fn join(&mut self, name: &str, rack: &str) {
+        self.register(name, rack, |register| Command::Register(register).into());
+    }
+
+    /// Registers a node that supports collections, and holds `default` too.
+    pub(crate) fn join_capable(&mut self, name: &str) {
+        self.register(name, "", |register| {
+            Op::Collection(CollectionCommand::Register { register, named_only: false })
+        });
+    }
+
+    pub(crate) fn join_named_only(&mut self, name: &str) {
+        self.register(name, "", |register| {
+            Op::Collection(CollectionCommand::Register { register, named_only: true })
+        });
+    }
+
+    fn register(&mut self, name: &str, rack: &str, op: impl FnOnce(Register) -> Op) {
         let node = id(name);
-        let answer = self.apply(Command::Register(Register {
+        let answer = self.apply(op(Register {
             node: node.clone(),
             addr: format!("{name}:1"),
             store_id: format!("store-{name}"),
@@ -156,6 +179,8 @@ impl World {
             held: BTreeSet::new(),
             position: 0,
             trouble: Trouble::default(),
+            installed: None,
+            can_split: true,
         };
         let known = self.nodes.entry(node).or_insert(data);
         known.incarnation = row.incarnation;
@@ -285,10 +310,11 @@ impl World {
             writes_per_s: Thousandths(load(*shard).1),
             ..HeldShard::default()
         });
-        let mut request = FullHeartbeat::new(data.incarnation, self.metadata.revision(), held.collect());
+        let installed = data.installed.unwrap_or(self.metadata.revision());
+        let mut request = FullHeartbeat::new(data.incarnation, installed, held.collect());
         request.memory = self.memory.get(node).copied();
         request.partial = self.reports_no_sizes;
-        request.splits = Some(self.splits.get(node).cloned().unwrap_or_default());
+        request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
         let now = self.now();
         let (answer, grant) =
             record_heartbeat(&self.metadata, &mut self.leader_view, node, &request, now).unwrap();
@@ -378,16 +404,15 @@ impl World {
         let racks: BTreeSet<_> =
             self.metadata.nodes().filter(|row| !row.is_down()).map(|row| &row.rack).collect();
         for shard in self.metadata.shards() {
-            if racks.len() >= self.metadata.replication_factor() && shard.migration.is_none() {
+            let factor = self.metadata.replication_factor_of(shard.id);
+            // The tests of collections have no racks.
+            if racks.len() >= factor && shard.migration.is_none() && !self.metadata.has_collections() {
                 let rack = |node: &NodeId| self.metadata.node(node).map(|row| row.rack.clone());
                 let used: Vec<_> =
                     shard.full_copies().filter(|node| self.metadata.is_alive(node)).map(rack).collect();
                 let different: BTreeSet<_> = used.iter().collect();
                 // After the factor was lowered, surplus copies may share a rack.
-                let wanted = self
-                    .metadata
-                    .replication_changed_at()
-                    .map_or(used.len(), |_| self.metadata.replication_factor());
+                let wanted = self.metadata.replication_changed_at().map_or(used.len(), |_| factor);
                 assert!(
                     different.len() >= used.len().min(wanted),
                     "shard {} shares a rack: {used:?}",

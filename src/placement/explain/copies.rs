@@ -3,7 +3,7 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
 
-use super::Case;
+use super::{Case, rounded};
 use crate::leader_view::Fault;
 use crate::metadata::{EventRow, MigrationRow};
 use crate::placement::describe::{Describer, Finding, at, counted};
@@ -130,7 +130,7 @@ impl Case<'_> {
         if let Some(finding) = self.goes_next(index) {
             return finding;
         }
-        let state = self.describer.use_of(index);
+        let state = self.describer.use_for(self.shard, index);
         match self.layout.problem.shards[self.shard].usage {
             ShardUse::Unavailable => {
                 let why = infeasible.map_or("no in-sync copy is reachable", |why| &why.detail);
@@ -269,7 +269,7 @@ impl Case<'_> {
             return ("ordered", detail);
         };
         let share = format!("{name}: {}", self.share(node));
-        let (count, ceil) = (self.layout.count[node], shares.ceil(node));
+        let (count, ceil) = (self.layout.count()[node], shares.ceil(node));
         if count <= ceil {
             return ("even", format!("{share}: nothing to balance{}", self.primaries(node, role)));
         }
@@ -279,7 +279,7 @@ impl Case<'_> {
                 format!("{share}, but balancing is off (the policy's `enabled` is false)"),
             );
         };
-        let is_begun = self.solved.solution.measure.as_ref().is_some_and(|measure| measure.is_begun);
+        let is_begun = self.measure().is_some_and(|measure| measure.is_begun);
         let (upto, name) = match is_begun {
             true => (balancing.stop.upto_thousandths, "balancing stops there: stop_imbalance"),
             false => (balancing.start.upto_thousandths, "balancing starts above that: start_imbalance"),
@@ -288,9 +288,11 @@ impl Case<'_> {
         if count <= high {
             return ("within_thresholds", format!("{share}; the tolerance allows up to {high} ({name})"));
         }
-        let goes = |action| matches!(action, Action::Move { from, .. } if from == node);
-        let others =
-            self.solved.solution.steps.iter().filter(|step| step.why == Why::Balance && goes(step.action));
+        let goes = |step: &Step| {
+            let is_own = self.layout.scope_of(step.shard) == self.layout.scope;
+            is_own && matches!(step.action, Action::Move { from, .. } if from == node)
+        };
+        let others = self.solved.solution.steps.iter().filter(|step| step.why == Why::Balance && goes(step));
         match others.count() as u64 {
             0 => ("no_taker", format!("{share}, but no node below its share can take one of its copies")),
             others => {
@@ -302,12 +304,11 @@ impl Case<'_> {
 
     /// Describes the node's number of primaries and its share, if this copy is the primary.
     fn primaries(&self, node: NodeIndex, role: Role) -> String {
-        let Some(measure) = self.solved.solution.measure.as_ref().filter(|_| role == Role::Primary) else {
+        let Some(measure) = self.measure().filter(|_| role == Role::Primary) else {
             return String::new();
         };
-        let (floor, ceil) = (measure.primaries.floor(node), measure.primaries.ceil(node));
-        let share = if floor == ceil { format!("{floor}") } else { format!("{floor} to {ceil}") };
-        let led = counted(self.layout.primaries[node], "shard", "shards");
+        let share = rounded(&measure.primaries, node);
+        let led = counted(self.layout.primaries()[node], "shard", "shards") + self.in_scope();
         format!("; it is the primary of {led}, and its share is {share}")
     }
 }

@@ -17,7 +17,7 @@ impl Case<'_> {
         let nodes = NodeLoads::of(&self.layout, loads)?;
         let copies = self.layout.copies[self.shard].iter().map(|copy| copy.node);
         let hottest = copies
-            .filter(|node| counts(&self.layout.problem.nodes[*node]))
+            .filter(|node| counts(self.layout.problem, *node))
             .max_by_key(|node| nodes.factor(*node))?;
         let factor = Thousandths(nodes.factor(hottest));
         if factor <= self.describer.policy.start_imbalance {

@@ -23,7 +23,7 @@ impl Case<'_> {
     /// The shard's copies that wait for a grace period, and the log time at which that ends.
     fn absent(&self) -> impl Iterator<Item = (NodeIndex, u64)> {
         let nodes = self.layout.copies[self.shard].iter().map(|copy| copy.node);
-        let away = nodes.filter(|node| self.layout.problem.nodes[*node].usage == NodeUse::Away);
+        let away = nodes.filter(|node| self.layout.problem.usage(self.shard, *node) == NodeUse::Away);
         away.filter_map(|node| Some((node, self.describer.replaced_from_ms(self.describer.row(node)?)?)))
     }
 
@@ -37,7 +37,8 @@ impl Case<'_> {
         let mut names = self.absent().map(|(node, _)| self.describer.name(node));
         let assume_draining: Option<NodeId> = names.find(|node| metadata.is_alive(node)).cloned();
         let options = PlanOptions { now_ms: now_ms.max(options.now_ms), assume_draining, ..options.clone() };
-        let Solved { built, solution, .. } = &Solved::of(metadata, leader_view, policy, &options);
+        let Solved { built, solution, .. } =
+            &Solved::of(metadata, leader_view, policy, &options, Some(self.row.id));
         let Some(unplaced) = solution.unplaced.iter().find(|(of, _)| *of == self.shard) else {
             return Stranded::default();
         };

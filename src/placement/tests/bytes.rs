@@ -15,7 +15,7 @@ const GIB: u64 = 1 << 30;
 /// Plans like the coordinator does when all sizes are known.
 fn plan(problem: &Problem, loads: Option<&Loads>, start: u64) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let balancing = Balancing { start: tolerance(START), stop: tolerance(STOP) };
+    let balancing = Balancing::between(tolerance(START), tolerance(STOP));
     let bytes = Loads::of_bytes(problem);
     let on_load = loads.map_or(OnLoad::Idle, |loads| OnLoad::Balance(by(loads, STOP)));
     let what = What::Bytes { beside: loads };

@@ -19,7 +19,7 @@ fn one_shard((racks, zones): (&[usize], &[usize]), holders: &[usize], factor: us
     let mut problem = fresh(1, racks.iter().map(|rack| node(1_000, *rack)).collect());
     problem.zone_of_rack = zones.to_vec();
     problem.zones = zones.iter().max().unwrap() + 1;
-    problem.replication_factor = factor;
+    problem.classes[0].replication_factor = factor;
     let shard = &mut problem.shards[0];
     shard.copies = holders.iter().map(|node| Copy { node: *node, in_sync: true }).collect();
     (shard.usage, shard.has_primary) = (ShardUse::Open, true);
@@ -33,7 +33,7 @@ fn assert_converges(start: &Problem, balancing: Option<Balancing>, steps: usize)
         let mut solution = solve(&problem, balancing);
         assert_eq!(solution.unplaced, [], "{start:?}");
         if solution.steps.is_empty() {
-            assert_eq!(problem.shards[0].copies.len(), problem.replication_factor, "{start:?}");
+            assert_eq!(problem.shards[0].copies.len(), problem.classes[0].replication_factor, "{start:?}");
             assert_eq!(worst_crowding(&problem, 0), 0, "{start:?}");
             return;
         }
@@ -96,7 +96,7 @@ fn no_plan_leaves_fewer_working_copies_than_the_factor() {
             let mut problem = start.clone();
             carry_out(&mut problem, &solve(&start, balancing));
             assert!(
-                answering(&problem, 0) >= answering(&start, 0).min(start.replication_factor),
+                answering(&problem, 0) >= answering(&start, 0).min(start.classes[0].replication_factor),
                 "{start:?}"
             );
         }

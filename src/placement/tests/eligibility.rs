@@ -25,7 +25,7 @@ fn around(
 /// Whether the hard rules of docs/concepts/placement.md allow a copy of `shard` on `to`, replacing the one on `from` or, without
 /// `from`, in addition.
 fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> bool {
-    let caps = Caps::of(problem);
+    let caps = Caps::of(problem, 0);
     let (spec, target) = (&problem.shards[shard], &problem.nodes[to]);
     let takes = target.usage == NodeUse::Open && target.weight > 0;
     let has_space = target.free_bytes.is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&to);
@@ -39,7 +39,7 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
         in_rack <= caps.rack && in_zone <= caps.zone
     };
     let is_fit = match from {
-        None => before.len() < problem.replication_factor && fits(false),
+        None => before.len() < problem.classes[0].replication_factor && fits(false),
         Some(from) => match problem.nodes[from].usage {
             NodeUse::Maintenance | NodeUse::Away => false,
             NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff => fits(false),

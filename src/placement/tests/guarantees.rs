@@ -42,7 +42,7 @@ fn surplus_copy_stays_if_a_move_of_the_same_plan_makes_it_useful() {
         (0, Full),
     ];
     let mut problem = fresh(1, nodes.map(|(rack, usage)| NodeSpec { usage, ..node(500, rack) }).to_vec());
-    (problem.zone_of_rack, problem.zones, problem.replication_factor) = (vec![0, 1, 0, 1], 2, 3);
+    (problem.zone_of_rack, problem.zones, problem.classes[0].replication_factor) = (vec![0, 1, 0, 1], 2, 3);
     let shard = &mut problem.shards[0];
     shard.copies = [6, 2, 3, 7].into_iter().map(|node| Copy { node, in_sync: true }).collect();
     (shard.usage, shard.has_primary) = (ShardUse::Open, true);
@@ -270,7 +270,7 @@ proptest! {
         }
         for (number, shard) in problem.shards.iter().enumerate() {
             if solution.unplaced.iter().all(|(of, _)| *of != number) {
-                prop_assert_eq!(shard.copies.len(), problem.replication_factor);
+                prop_assert_eq!(shard.copies.len(), problem.classes[0].replication_factor);
                 prop_assert!(shard.copies.iter().all(|copy| problem.nodes[copy.node].usage.keeps()));
             }
         }

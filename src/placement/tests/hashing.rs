@@ -84,7 +84,7 @@ fn every_order_meets_every_usable_node() {
 fn join_and_drain_move_only_that_nodes_copies() {
     for strategy in HASHED {
         let mut problem = fresh(900, vec![node(1_000, 0); 9]);
-        problem.replication_factor = 1;
+        problem.classes[0].replication_factor = 1;
         settle_hashed(&mut problem, strategy);
         problem.nodes.push(node(1_000, 0));
         let joined = moves(&settle_hashed(&mut problem, strategy));
@@ -106,7 +106,7 @@ fn join_and_drain_move_only_that_nodes_copies() {
 fn out_of_sync_copy_is_not_promoted_for_the_hash() {
     for strategy in HASHED {
         let mut problem = fresh(40, vec![node(1_000, 0); 2]);
-        problem.replication_factor = 1;
+        problem.classes[0].replication_factor = 1;
         for shard in &mut problem.shards {
             let copies = [Copy { node: 1, in_sync: true }, Copy { node: 0, in_sync: false }];
             *shard = ShardSpec {
@@ -147,7 +147,7 @@ fn the_oldest_node_is_the_first_bucket_whatever_its_name() {
 fn twice_the_capacity_draws_about_twice_the_copies() {
     for strategy in HASHED {
         let mut problem = fresh(2_000, vec![node(1_000, 0); 20]);
-        problem.replication_factor = 1;
+        problem.classes[0].replication_factor = 1;
         problem.nodes[..10].iter_mut().for_each(|node| node.weight = 2_000);
         settle_hashed(&mut problem, strategy);
         let heavy: u64 = counts(&problem)[..10].iter().sum();
@@ -170,7 +170,7 @@ proptest! {
             let unplaced: Vec<usize> = solution.unplaced.iter().map(|(shard, _)| *shard).collect();
             for (id, shard) in problem.shards.iter().enumerate() {
                 if shard.usage == ShardUse::Open && !unplaced.contains(&id) {
-                    prop_assert_eq!(shard.copies.len(), problem.replication_factor);
+                    prop_assert_eq!(shard.copies.len(), problem.classes[0].replication_factor);
                     let keeps = |node: usize| -> &NodeSpec { &problem.nodes[node] };
                     prop_assert!(shard.copies.iter().all(|copy| keeps(copy.node).usage.keeps()));
                 }

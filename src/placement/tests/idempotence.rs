@@ -33,7 +33,8 @@ fn later_chain_makes_room_for_an_earlier_node() {
     let racks = [2, 2, 1, 0, 5, 0, 3, 2, 3, 5];
     let usages = [Open, Maintenance, Maintenance, Open, Open, Away, Away, Open, Maintenance, Away];
     let shards = "1,3,9 u9,6 8,1 8,6,3 2,5,6 4,8,7 7,4,2,9 0 7,9 4,1,2 u6 0 p1,0,2,7";
-    let mut problem = Problem { replication_factor: 3, ..problem(weights, racks, usages, 1, shards) };
+    let mut problem =
+        Problem { classes: vec![Class::unrestricted(3)], ..problem(weights, racks, usages, 1, shards) };
     assert_ne!(settle(&mut problem).steps, []);
 }
 
@@ -43,7 +44,8 @@ fn surplus_is_removable_only_with_another_primary() {
     let racks = [5, 2, 5, 2, 2, 1, 1, 0, 0, 1, 0];
     let usages = [Maintenance, Full, Maintenance, Open, Open, Open, Open, Open, CutOff, Open, CutOff];
     let shards = "2,3,4,0";
-    let mut problem = Problem { replication_factor: 3, ..problem(weights, racks, usages, 1, shards) };
+    let mut problem =
+        Problem { classes: vec![Class::unrestricted(3)], ..problem(weights, racks, usages, 1, shards) };
     assert_ne!(settle(&mut problem).steps, []);
 }
 
@@ -56,6 +58,7 @@ fn cancelled_transfer_changes_the_shares() {
     let shards = "5 6,5,2 p8,6,0,4 8,2 5,0 10,11 2,0,1 10 1,6 1,2,8,4 1,4,8 4,0,10 6,11,0 11,8,4,10 11 \
                   p10,6,2,1 6,8,7 1,4,2,8 11 1,8,2 8,3 p8,5,3,9 8,2 p8,0,9 p8,0,9 9,8 5,11,10,7 9 6,4 7 \
                   8,2 5,10,3 1";
-    let mut problem = Problem { replication_factor: 2, ..problem(weights, racks, usages, 3, shards) };
+    let mut problem =
+        Problem { classes: vec![Class::unrestricted(2)], ..problem(weights, racks, usages, 3, shards) };
     assert_ne!(settle(&mut problem).steps, []);
 }

@@ -5,11 +5,10 @@ use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::super::balance::Targets;
 use super::super::balance_load::{LoadBalancing, MAX_STEPS, What};
-use super::super::layout::Layout;
+use super::super::layout::{Layout, Unit};
 use super::super::loads::{Loads, NodeLoads};
 use super::super::plan::{PlanOptions, chosen};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
-use super::super::shares::Shares;
 use super::super::solve::{Balancing, OnLoad, Solution, solve, solve_with_load};
 use super::{carry_out, cases, counts, node, primaries, problems, settled};
 
@@ -23,7 +22,7 @@ pub(super) fn by(loads: &Loads, start: u64) -> LoadBalancing<'_> {
 /// Plans like the coordinator, which balances load only if there is nothing else to do.
 fn plan(problem: &Problem, loads: &Loads, start: u64) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let balancing = Balancing { start: tolerance(START), stop: tolerance(STOP) };
+    let balancing = Balancing::between(tolerance(START), tolerance(STOP));
     solve_with_load(problem, Some(balancing), OnLoad::Balance(by(loads, start)))
 }
 
@@ -54,7 +53,7 @@ pub(super) fn hottest(problem: &Problem, loads: &Loads) -> u64 {
 /// hottest primary, and the minimum number of other copies, all with the lowest loads.
 fn least(problem: &Problem, loads: &Loads) -> u64 {
     let (shards, nodes, copies) =
-        (problem.shards.len(), problem.nodes.len() as u64, problem.replication_factor as u64);
+        (problem.shards.len(), problem.nodes.len() as u64, problem.classes[0].replication_factor as u64);
     let all: u64 = (0..shards).map(|shard| loads.reads[shard] + copies * loads.writes[shard]).sum();
     let most = (0..shards).map(|shard| loads.of_copy(shard, true)).max().unwrap();
     let smallest = |values: &[u64], each: u64| -> u64 {
@@ -229,8 +228,8 @@ fn max_moves_takes_both_halves_of_an_exchange_or_none() {
 
 /// Whether a node's number of copies is outside of the stop threshold.
 pub(super) fn are_counts_missed(problem: &Problem) -> bool {
-    let layout = Layout::new(problem);
-    let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
+    let mut layout = Layout::new(problem);
+    let shares = layout.shares(Unit::Copies);
     Targets::of(&layout, &shares, STOP).are_missed(&layout)
 }
 

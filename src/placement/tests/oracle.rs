@@ -96,7 +96,7 @@ pub(super) struct Quality {
 
 /// Returns the optimum over all plans that give each shard its wanted copies, or `None` if there is no such plan.
 pub(super) fn best(problem: &Problem, marks: &[Marks]) -> Option<Quality> {
-    let caps = Caps::of(problem);
+    let caps = Caps::of(problem, 0);
     let mut flow = Flow::default();
     let (source, sink) = (flow.vertex(), flow.vertex());
     let nodes: Vec<usize> = problem.nodes.iter().map(|_| flow.vertex()).collect();
@@ -113,7 +113,7 @@ pub(super) fn best(problem: &Problem, marks: &[Marks]) -> Option<Quality> {
     for shard in &problem.shards {
         assert_eq!(shard.usage, ShardUse::Open);
         let of_shard = flow.vertex();
-        flow.edge(source, of_shard, problem.replication_factor as i64, 0);
+        flow.edge(source, of_shard, problem.classes[0].replication_factor as i64, 0);
         let has = |node: usize| shard.copies.iter().any(|copy| copy.node == node);
         let is_fixed = |node: usize| {
             let usage = problem.nodes[node].usage;
@@ -145,7 +145,7 @@ pub(super) fn best(problem: &Problem, marks: &[Marks]) -> Option<Quality> {
         }
     }
     let (amount, cost) = flow.run(source, sink);
-    if amount != (problem.shards.len() * problem.replication_factor) as i64 {
+    if amount != (problem.shards.len() * problem.classes[0].replication_factor) as i64 {
         return None;
     }
     let cost = cost + kept * KEPT + missing * UNEVEN;

@@ -7,9 +7,8 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 use super::super::balance::Targets;
 use super::super::bound::Marks;
 use super::super::forced::force;
-use super::super::layout::Layout;
-use super::super::problem::{Action, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
-use super::super::shares::Shares;
+use super::super::layout::{Layout, Unit};
+use super::super::problem::{Action, Class, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
 use super::super::solve::{Balancing, Solution, solve};
 use super::oracle::{Quality, best};
 use super::{carry_out, cases, counts, node, same_cases, settled, worst_crowding};
@@ -23,12 +22,12 @@ pub(super) fn transfers(solution: &Solution) -> u64 {
 pub(super) fn marks(problem: &Problem) -> Vec<Marks> {
     let mut layout = Layout::new(problem);
     force(&mut layout);
-    let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
+    let shares = layout.shares(Unit::Copies);
     let targets = Targets::of(&layout, &shares, 1_000);
     let nodes = targets.marks.iter().enumerate();
     nodes
         .map(|(node, marks)| match problem.nodes[node].usage {
-            NodeUse::Full => Marks { low: layout.count[node].min(shares.ceil(node)), ..*marks },
+            NodeUse::Full => Marks { low: layout.count()[node].min(shares.ceil(node)), ..*marks },
             _ => *marks,
         })
         .collect()
@@ -68,9 +67,10 @@ prop_compose! {
                     copies.push(Copy { node, in_sync: true });
                 }
             }
-            ShardSpec { usage: ShardUse::Open, copies, has_primary: true, idle: Vec::new(), barred: Vec::new(), bytes: 1 }
+            ShardSpec { collection: 0, usage: ShardUse::Open, copies, has_primary: true, idle: Vec::new(), barred: Vec::new(), bytes: 1 }
         }).collect();
-        Problem { nodes, zone_of_rack: (0..4).map(|rack| rack % zones).collect(), zones, shards, replication_factor }
+        let classes = vec![Class::unrestricted(replication_factor)];
+        Problem { nodes, zone_of_rack: (0..4).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], classes }
     }
 }
 
@@ -149,8 +149,8 @@ prop_compose! {
 
 /// Whether every node is within one copy of its share.
 pub(super) fn is_even(problem: &Problem) -> bool {
-    let layout = Layout::new(problem);
-    let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
+    let mut layout = Layout::new(problem);
+    let shares = layout.shares(Unit::Copies);
     !Targets::of(&layout, &shares, 1_000).are_missed(&layout)
 }
 

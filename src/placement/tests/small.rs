@@ -95,7 +95,7 @@ fn idle_copy_skipped_by_balancing_is_removed_in_the_same_plan() {
     for (shard, nodes) in problem.shards.iter_mut().zip(copies) {
         shard.copies = nodes.map(|node| Copy { node, in_sync: true }).into_iter().collect();
     }
-    problem.replication_factor = 2;
+    problem.classes[0].replication_factor = 2;
     problem.shards[5].copies.truncate(1);
     problem.shards[5].idle.push(2);
     let solution = settle(&mut problem);
@@ -115,7 +115,7 @@ fn balancing_does_not_move_onto_a_refilled_idle_copy() {
     for (shard, nodes) in problem.shards.iter_mut().zip(copies) {
         shard.copies = nodes.map(|node| Copy { node, in_sync: true }).into_iter().collect();
     }
-    problem.replication_factor = 2;
+    problem.classes[0].replication_factor = 2;
     for shard in 0..6 {
         let mut problem = problem.clone();
         let idle = problem.shards[shard].copies.pop().unwrap().node;
@@ -178,14 +178,14 @@ fn balancing_respects_start_and_stop_thresholds() {
     let mut problem = settled(1_000, vec![node(1_000, 0); 10]);
     problem.nodes.push(node(1_000, 0));
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let balancing = Balancing { start: tolerance(1_100), stop: tolerance(1_050) };
+    let balancing = Balancing::between(tolerance(1_100), tolerance(1_050));
     let solution = solve(&problem, Some(balancing));
     carry_out(&mut problem, &solution);
     let counts = counts(&problem);
     // The share is 272.7: nodes within 5 % of it are left alone.
     assert!(counts.iter().all(|count| (259..=286).contains(count)), "{counts:?}");
     assert!(solve(&problem, Some(balancing)).steps.is_empty());
-    let narrower = Balancing { start: tolerance(1_000), stop: tolerance(1_000) };
+    let narrower = Balancing::between(tolerance(1_000), tolerance(1_000));
     assert!(!solve(&problem, Some(narrower)).steps.is_empty());
 }
 
@@ -200,6 +200,7 @@ fn missing_copy_does_not_wait_for_balancing() {
         idle: idle.to_vec(),
         barred: Vec::new(),
         bytes: 1,
+        collection: 0,
     };
     let problem = Problem {
         nodes: nodes.to_vec(),
@@ -212,7 +213,8 @@ fn missing_copy_does_not_wait_for_balancing() {
             shard(&[2, 4, 3], &[]),
             shard(&[2, 3, 1], &[]),
         ],
-        replication_factor: 3,
+        collections: vec![0],
+        classes: vec![Class::unrestricted(3)],
     };
     let steps = solve(&problem, Some(Balancing::FULL)).steps;
     assert!(steps.iter().filter(|step| step.shard == 0).count() > 1, "it is also balanced: {steps:?}");
@@ -223,7 +225,7 @@ fn missing_copy_does_not_wait_for_balancing() {
 #[test]
 fn a_node_that_still_deletes_a_copy_is_not_planned_to_take_another() {
     let mut problem = fresh(1, vec![node(1_000, 0), node(1_000, 1), node(1_000, 2)]);
-    problem.replication_factor = 2;
+    problem.classes[0].replication_factor = 2;
     let copies = Copies::from_iter([Copy { node: 0, in_sync: true }]);
     problem.nodes[2].usage = NodeUse::Dead;
     problem.shards[0] =
@@ -239,7 +241,7 @@ fn a_node_that_still_deletes_a_copy_is_not_planned_to_take_another() {
 #[test]
 fn node_takes_a_copy_after_its_idle_copy_is_removed() {
     let mut problem = fresh(1, vec![node(500, 1), node(500, 0), node(500, 0)]);
-    problem.replication_factor = 2;
+    problem.classes[0].replication_factor = 2;
     let copies = Copies::from_iter([2, 1].map(|node| Copy { node, in_sync: true }));
     problem.shards[0] =
         ShardSpec { usage: ShardUse::Open, copies, has_primary: true, idle: vec![0], ..unassigned() };

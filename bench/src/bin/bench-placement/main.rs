@@ -2,12 +2,14 @@
 //!
 //! `scripts/bench.sh planner` runs it. It prints a table of the best time of several runs, the transfers and their minimum, and
 //! the copies per node. `--large` adds a million shards on ten thousand nodes. `--strategies` compares the strategies instead.
+//! A last table compares many collections with one, and `--collections` prints only that.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 #[path = "../../../../tests/placement/cluster.rs"]
 #[allow(dead_code, reason = "only the tests use the rest of this module")]
 mod cluster;
+mod collections;
 mod strategies;
 
 use std::hint::black_box;
@@ -180,5 +182,8 @@ fn main() {
         strategies::table();
         return;
     }
-    table(has("--large"));
+    if !has("--collections") {
+        table(has("--large"));
+    }
+    collections::table();
 }
