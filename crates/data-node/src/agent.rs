@@ -17,17 +17,20 @@
 //! - The host stores the cluster's generation, which rises with each restore from a backup. The agent rejects a response with a
 //!   lower generation. If a response has a higher generation, the host persists that generation before the agent acts on the
 //!   response.
+//! - A collection's record is in effect before the assignments that came with it.
 //! - During a shutdown, the node first stops serving as primary in all shards. Only then does the node report that it has
 //!   stopped.
 //!
 //! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
 //! right before responding.
 
+mod collections;
 mod config;
 mod heartbeat;
 mod install;
 mod lease;
 mod memory;
+mod registration;
 mod reports;
 mod seen;
 mod shutdown;
@@ -42,8 +45,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
-use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
-use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
+use ruvector_cluster_protocol::control::{Backoff, ControlClient, ControlError};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::{
     AssignedSplits, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
@@ -51,10 +54,10 @@ use ruvector_cluster_protocol::wire::{
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble,
 };
-use serde::Deserialize;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use collections::{CollectionHost, CollectionShards};
 pub use config::AgentConfig;
 // Public only for the model checker.
 #[doc(hidden)]
@@ -63,6 +66,7 @@ pub use lease::LeaseWatch;
 pub(crate) use reports::OUTCOME_UNKNOWN;
 pub use reports::{Outbox, Reporter};
 
+use collections::AssignedCollections;
 use install::Installer;
 use memory::Memory;
 use seen::Seen;
@@ -230,19 +234,6 @@ pub enum AgentError {
     Host(#[from] HostError),
 }
 
-/// The fields that the agent reads from a registration response.
-#[derive(Deserialize)]
-struct Registered {
-    incarnation: Incarnation,
-    heartbeat_interval_ms: u64,
-    generation: u64,
-    revision: Revision,
-    #[serde(default)]
-    checkpoints: Checkpoints,
-    /// After an accepted data loss: the address of the node's previous process, if that process may still serve.
-    must_stop_addr: Option<String>,
-}
-
 /// Why a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SessionEnd {
@@ -257,6 +248,8 @@ pub struct Agent {
     config: AgentConfig,
     control: ControlClient,
     host: Arc<dyn ShardHost>,
+    /// Set if the node can hold the copies of named collections.
+    collections: Option<Arc<dyn CollectionHost>>,
     clock: Arc<dyn Clock>,
     lease: LeaseWatch,
     outbox: Outbox,
@@ -280,6 +273,8 @@ struct Session<'a> {
     list_all: AtomicBool,
     /// The host has persisted the session's incarnation.
     is_stored: AtomicBool,
+    /// The collections that the last response to a heartbeat listed as purged.
+    purged: watch::Sender<Vec<CollectionId>>,
 }
 
 impl Agent {
@@ -295,7 +290,19 @@ impl Agent {
         let (memory, is_stop_logged, failed_heartbeats) =
             (Memory::default(), AtomicBool::new(false), Recurring::default());
         let seen = Seen::default();
-        Self { config, control, host, clock, lease, outbox, memory, seen, is_stop_logged, failed_heartbeats }
+        Self {
+            config,
+            control,
+            host,
+            collections: None,
+            clock,
+            lease,
+            outbox,
+            memory,
+            seen,
+            is_stop_logged,
+            failed_heartbeats,
+        }
     }
 
     /// Persists the agent's knowledge in `cluster.json` in the existing directory `dir`: the control nodes that the node
@@ -361,6 +368,8 @@ impl Agent {
         // Do this before the host can send reports under the new incarnation, since the reports dropped here never get a result.
         outbox.begin();
         self.lease.begin(incarnation);
+        // Checking the copies opens shards, and that needs their collections.
+        self.admit(&AssignedCollections::from_wire(registered.collections), &SplitsByShard::default()).await;
         self.host.check_copies(&registered.checkpoints).await;
         self.host.begin(incarnation).await;
         let session = Session {
@@ -371,6 +380,7 @@ impl Agent {
             answering: watch::Sender::new(None),
             list_all: AtomicBool::new(false),
             is_stored: AtomicBool::new(false),
+            purged: watch::Sender::default(),
         };
         tokio::select! {
             ended = session.heartbeats_until(shutdown) => ended,
@@ -378,64 +388,8 @@ impl Agent {
             ended = session.send_reports(outbox) => ended,
             never = session.store_incarnation() => match never {},
             never = session.log_outages() => match never {},
+            never = session.maintain_collections() => match never {},
             ended = session.remember_control_nodes() => ended,
-        }
-    }
-
-    /// Registers once. A restored cluster receives the node's history before any heartbeat. So by the time it counts this node as
-    /// returned, it knows which other nodes to wait for.
-    async fn enter(&self, registration: &Call) -> Result<Registered, ControlError> {
-        let mut registered = self.control.send::<Registered>(registration).await?.body;
-        if let Some(addr) = &registered.must_stop_addr {
-            tracing::warn!(
-                node = %self.config.node, %addr,
-                "stop this node's previous process, which had this address; if it still runs, cut off from the control \
-                 cluster, it acknowledges writes that are lost"
-            );
-        }
-        if registered.generation > 1 {
-            let mut history = self.memory.history().await;
-            history.cluster_id = self.host.cluster_id().or(history.cluster_id);
-            history.generation = self.host.generation();
-            let raised = self.control.send_history(&self.config.node, &history).await?;
-            registered.generation = raised.unwrap_or(registered.generation);
-        }
-        Ok(registered)
-    }
-
-    /// Registers, and retries until it succeeds: a node that has not registered can't be a primary.
-    async fn register(&self) -> Result<Registered, AgentError> {
-        let mut backoff = Backoff::new(100, 2_000);
-        let mut call = self.registration().map_err(AgentError::Refused)?;
-        loop {
-            let error = match self.enter(&call).await {
-                Ok(registered) => {
-                    if self.generation_is_current(registered.generation).await {
-                        return Ok(registered);
-                    }
-                    call = self.registration().map_err(AgentError::Refused)?;
-                    format!(
-                        "the control nodes are at generation {}, but this node has already seen generation {}",
-                        registered.generation,
-                        self.host.generation()
-                    )
-                }
-                Err(error) if is_final(&error) => return Err(AgentError::Refused(error)),
-                Err(error) => {
-                    // An unanswered registration may still be committed. If it is retried with the same idempotency key, it takes
-                    // effect once, and can't end a session that a later registration started. A rejected registration gets a new
-                    // key, since the old key would return the rejection again.
-                    if error.status().is_some() {
-                        call = self.registration().map_err(AgentError::Refused)?;
-                    } else {
-                        // Unresponsive control nodes use up the timeout, and must not keep the node from trying the others.
-                        self.control.prefer(self.control.preferred() + 1);
-                    }
-                    error.to_string()
-                }
-            };
-            tracing::warn!(node = %self.config.node, error, "registration failed, retrying");
-            tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }
     }
 
@@ -474,12 +428,6 @@ impl Session<'_> {
             tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
         }
     }
-}
-
-/// Whether retrying the registration is pointless. `node_alive` clears when the old lease expires, and operators can fix other
-/// errors, but 400 and 422 mean that the request itself is wrong.
-fn is_final(error: &ControlError) -> bool {
-    matches!(error.status(), Some(400 | 413 | 422)) || error.code() == Some("last_copy")
 }
 
 /// Whether the control nodes don't know the session's incarnation.

@@ -32,6 +32,7 @@
 
 mod addressing;
 mod admission;
+mod collections;
 mod compat;
 mod content;
 mod damage;
@@ -82,6 +83,7 @@ use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
 
+use collections::Scope;
 #[expect(deprecated, reason = "the released path")]
 pub use compat::CopyError;
 pub use damage::Damage;
@@ -98,7 +100,7 @@ pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
 pub use row::{Row, Space, Stamp, StoreFault};
 pub use sectors::read_around_bad_sectors;
 use shutdown::ServerState;
-pub use store::{ShardStore, View};
+pub use store::{NAMED_ONLY_LAYOUT, ShardStore, View};
 
 /// The path prefix of other data nodes' requests.
 pub const PEER_PATH: &str = "/peer/v1/";
@@ -120,7 +122,7 @@ pub struct NodeConfig {
     pub zone: Option<String>,
     /// The node's rack: a failure domain that contains nodes.
     pub rack: Option<String>,
-    /// Informational labels for operators.
+    /// The node's labels. A collection's placement rules select nodes by them.
     pub labels: BTreeMap<String, String>,
     /// Share of copies relative to other nodes; 1 by default.
     pub capacity: Option<Thousandths>,
@@ -219,6 +221,7 @@ struct Inner<S: ShardStore> {
     copies: Arc<NodeCopies<S>>,
     gateway: Gateway<S>,
     router: Router,
+    control: ControlClient,
     peers: Peers,
     security: Option<Arc<NodeSecurity>>,
     for_agent: Arc<host::NodeHost<S>>,
@@ -227,17 +230,22 @@ struct Inner<S: ShardStore> {
     write_seconds: Histogram,
     /// The node's configuration as text.
     settings: String,
-    store_options: S::Options,
+    store_options: Arc<S::Options>,
 }
 
 /// A handle to a data node, for its HTTP server. Cloning is cheap.
+///
+/// Its reads, writes and searches go to the collection `default`, unless the handle comes from [`DataNode::collection`].
 pub struct DataNode<S: ShardStore> {
     inner: Arc<Inner<S>>,
+    scope: Scope,
+    /// The options of that collection.
+    options: Arc<S::Options>,
 }
 
 impl<S: ShardStore> Clone for DataNode<S> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
+        Self { inner: self.inner.clone(), scope: self.scope.clone(), options: self.options.clone() }
     }
 }
 
@@ -277,7 +285,7 @@ impl<S: ShardStore> DataNode<S> {
     ) -> Result<Option<Epoch>, BatchError> {
         let begun = tokio::time::Instant::now();
         let writes = writes.into_iter().map(|(key, value)| ClientWrite::new(key, value));
-        let written = self.inner.gateway.write(writes.collect(), epoch).await?;
+        let written = self.inner.gateway.write(&self.scope, writes.collect(), epoch).await?;
         self.inner.write_seconds.observe(begun.elapsed().as_secs_f64());
         Ok(written)
     }
@@ -304,7 +312,12 @@ impl<S: ShardStore> DataNode<S> {
         // No write has the default position, and on the wire it means that there is no condition.
         let stamped = keys.into_iter().filter(|(_, position)| *position != Position::default());
         let deletes = stamped.map(|(key, stamp)| ClientWrite { key, value: None, if_stamp: Some(stamp) });
-        self.inner.gateway.write(deletes.collect(), None).await.map(drop).map_err(|failed| failed.error)
+        self.inner
+            .gateway
+            .write(&self.scope, deletes.collect(), None)
+            .await
+            .map(drop)
+            .map_err(|failed| failed.error)
     }
 
     /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
@@ -316,7 +329,7 @@ impl<S: ShardStore> DataNode<S> {
         key: &Key,
         epoch: Option<Epoch>,
     ) -> Result<(Epoch, Option<Value>), RequestError> {
-        self.inner.gateway.read(key, epoch).await.map(|read| (read.epoch, read.value))
+        self.inner.gateway.read(&self.scope, key, epoch).await.map(|read| (read.epoch, read.value))
     }
 
     /// Like [`DataNode::try_read`], but the result also names the node that served the read.
@@ -328,7 +341,7 @@ impl<S: ShardStore> DataNode<S> {
         key: &Key,
         epoch: Option<Epoch>,
     ) -> Result<PointRead, RequestError> {
-        self.inner.gateway.read(key, epoch).await
+        self.inner.gateway.read(&self.scope, key, epoch).await
     }
 
     /// Reads `key` at any in-sync copy of its shard, preferably this node's. The read needs no primary, so it takes no epoch.
@@ -338,7 +351,7 @@ impl<S: ShardStore> DataNode<S> {
     /// # Errors
     /// [`RequestError`], with [`GatewayError::Unavailable`] if no in-sync copy responded in time.
     pub async fn try_read_stale(&self, key: &Key) -> Result<PointRead, RequestError> {
-        self.inner.gateway.read_stale(key).await
+        self.inner.gateway.read_stale(&self.scope, key).await
     }
 
     /// Searches all shards, and returns each shard's result. Never returns partial results.
@@ -367,7 +380,7 @@ impl<S: ShardStore> DataNode<S> {
         query: S::Query,
         options: &SearchOptions,
     ) -> Result<Searched<S::Found>, RequestError> {
-        self.inner.gateway.search(query, options).await
+        self.inner.gateway.search(&self.scope, query, options).await
     }
 
     /// Returns the node's TLS credentials, for its listener. Returns `None` in an open (unsecured) cluster.
@@ -375,7 +388,7 @@ impl<S: ShardStore> DataNode<S> {
         self.inner.security.as_ref().map(|security| security.credentials().clone())
     }
 
-    /// Returns this node's readable copies, ordered by shard.
+    /// Returns this node's readable copies of all collections, ordered by shard.
     pub fn held(&self) -> Vec<HeldCopy> {
         let copies = &self.inner.copies;
         let readable = |(shard, status)| Some(HeldCopy { shard, status, size: copies.size(shard)? });

@@ -161,12 +161,7 @@ impl Session<'_> {
         let cuts = request.splits.as_ref().map(|splits| splits.cuts.clone()).unwrap_or_default();
         acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed) || cuts != acknowledged.cuts;
         acknowledged.cuts = cuts;
-        let full = acknowledged.want_all
-            || acknowledged.full_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(FULL_EVERY_MS))
-            || acknowledged
-                .copies
-                .keys()
-                .any(|shard| now.binary_search_by_key(shard, |held| held.id).is_err());
+        let full = acknowledged.needs_full(&now);
         let shards: Vec<HeldShard> = now
             .iter()
             .filter(|held| full || acknowledged.copies.get(&held.id) != Some(&Some(**held)))
@@ -177,6 +172,13 @@ impl Session<'_> {
         shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
         (request.shards, request.partial) = (Some(shards), !full);
         request.splits.iter_mut().filter(|_| !full).for_each(|splits| splits.cuts.clear());
+        // A restored cluster grants no lease until it has recovered the collections from these records.
+        if let Some((report, host)) = request.collections.as_mut().zip(self.agent.collections.as_ref())
+            && full
+            && self.agent.lease.until_ms() == 0
+        {
+            report.records = host.records();
+        }
         // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();
         let (attempt_ms, call_ms) = self.timeouts_ms();
@@ -197,7 +199,13 @@ impl Session<'_> {
             tracing::info!(%node, times, "heartbeats succeed again");
         }
         let FullHeartbeatResponse {
-            lease: answer, without_quorum, suspected, pending_revision, verify, ..
+            lease: answer,
+            without_quorum,
+            suspected,
+            pending_revision,
+            verify,
+            purged,
+            ..
         } = answered.body;
         let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
@@ -210,6 +218,9 @@ impl Session<'_> {
         }
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         self.agent.host.on_verify(&verify);
+        if *self.purged.borrow() != purged {
+            self.purged.send_replace(purged);
+        }
         acknowledged.set(now, full, answer.want_all);
         Ok((installed < answer.assigned_revision).then_some((answer.assigned_revision, answered.by)))
     }
@@ -228,6 +239,7 @@ impl Session<'_> {
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.splits = self.agent.host.split_report();
+        request.collections = self.agent.collections.as_ref().map(|host| host.report());
         request.integrity = self.agent.host.integrity_report();
         request
     }
@@ -241,6 +253,13 @@ impl Session<'_> {
 }
 
 impl Acknowledged {
+    /// Whether the next heartbeat must list all copies. `now` is sorted by shard.
+    fn needs_full(&self, now: &[HeldShard]) -> bool {
+        self.want_all
+            || self.full_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(FULL_EVERY_MS))
+            || self.copies.keys().any(|shard| now.binary_search_by_key(shard, |held| held.id).is_err())
+    }
+
     /// Returns whether to restart the poll for assignments. The wait doubles each time, so that a slow download still ends.
     fn note_outdated(&mut self, installed: Revision) -> bool {
         let times = if self.outdated.0 == installed { self.outdated.1 + 1 } else { 1 };

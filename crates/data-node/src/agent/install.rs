@@ -1,18 +1,19 @@
 //! Fetches a data node's assignments from the control nodes, using a long poll. This module then *installs* the assignments: it
 //! puts them into effect on the node's copies, one update at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Answered, Backoff, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, FullAssignments, Role};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, MutexGuard, watch};
 
 use super::SplitsByShard;
+use super::collections::{AssignedCollections, without};
 use super::seen::forgotten_cut;
-use super::{AgentError, AssignmentUpdate, Session, SessionEnd, is_unknown};
+use super::{AgentError, AssignmentUpdate, HostError, Session, SessionEnd, is_unknown};
 
 /// The agent exits after this many consecutive failures to install assignments.
 const MAX_INSTALL_FAILURES: u32 = 100;
@@ -27,10 +28,15 @@ pub(super) struct Installer {
 }
 
 #[derive(Default)]
-struct Applied {
+pub(super) struct Applied {
     revision: Revision,
     assignments: Arc<BTreeMap<ShardId, Assignment>>,
     splits: SplitsByShard,
+    pub(super) collections: AssignedCollections,
+    /// The shards of `assignments` that the host has not received, because of an error of their collection.
+    held_back: BTreeSet<ShardId>,
+    /// The host has exactly these assignments. After a failed or cancelled installation, it may have newer ones.
+    is_complete: bool,
     failures: u32,
 }
 
@@ -70,6 +76,11 @@ impl Installer {
     /// Returns the installed assignments.
     pub(super) async fn assignments(&self) -> Arc<BTreeMap<ShardId, Assignment>> {
         self.applied.lock().await.assignments.clone()
+    }
+
+    /// Locks the installed assignments, if the host has exactly those.
+    pub(super) async fn complete(&self) -> Option<MutexGuard<'_, Applied>> {
+        Some(self.applied.lock().await).filter(|applied| applied.is_complete)
     }
 }
 
@@ -153,7 +164,7 @@ impl Session<'_> {
         self.agent.control.assignments_after(node, since, state_id.as_deref(), wait_ms, at).await
     }
 
-    async fn install(&self, response: FullAssignments) -> Result<Installed, AgentError> {
+    async fn install(&self, mut response: FullAssignments) -> Result<Installed, AgentError> {
         let made = response.assigned.full.then(|| self.agent.host.split_report()).flatten();
         let forgotten = made.and_then(|made| forgotten_cut(&response, &made));
         let answer = &response.assigned;
@@ -176,11 +187,15 @@ impl Session<'_> {
             return Ok(Installed::Older);
         }
         let state_id = response.state_id.clone();
+        let entries = std::mem::take(&mut response.collections);
+        let lists_collections = !entries.is_empty();
+        let collections = applied.collections.merge(&response.assigned, entries);
         let (update, splits) = applied.merge(response);
         let is_news = !update.changed.is_empty()
             || !update.removed.is_empty()
             || applied.revision == Revision(0)
-            || splits != applied.splits;
+            || splits != applied.splits
+            || collections != applied.collections;
         if is_news && let Some(state_id) = state_id {
             self.installer.state_id.send_replace(Some(state_id.clone()));
             self.agent.seen.note(state_id);
@@ -188,7 +203,7 @@ impl Session<'_> {
         if is_news {
             self.agent.memory.note_assignments(&self.agent.config.node, &update).await;
         }
-        if is_news && let Err(error) = self.agent.host.install_with_splits(&update, &splits).await {
+        if is_news && let Err(error) = self.deliver(&mut applied, &update, &splits, &collections).await {
             applied.failures += 1;
             tracing::error!(node = %self.agent.config.node, %error, "cannot install assignments");
             return if applied.failures < MAX_INSTALL_FAILURES {
@@ -198,28 +213,61 @@ impl Session<'_> {
             };
         }
         applied.failures = 0;
-        let leads = |all: &BTreeMap<ShardId, Assignment>, shard: &ShardId| {
-            all.get(shard).is_some_and(|assignment| assignment.role == Role::Primary)
-        };
-        let leads_more = update
-            .changed
-            .iter()
-            .any(|shard| leads(&update.all, shard) && !leads(&applied.assignments, shard));
+        let leads_more = applied.leads_more_after(&update);
         // A node that was down gets no lease until it is declared alive, which its assignments show.
         let may_get_lease = is_news && !self.agent.lease.runs();
         applied.revision = update.revision;
         applied.assignments = update.all;
-        applied.splits = splits;
+        (applied.splits, applied.collections) = (splits, collections);
         self.agent.lease.installed(update.revision);
         self.installer.revision.send_replace(update.revision);
-        if leads_more || may_get_lease {
+        // The creation of a collection, and each change of it, waits until its primaries have reported this revision.
+        if leads_more || may_get_lease || lists_collections {
             self.agent.lease.renew_soon();
         }
         Ok(Installed::Yes)
     }
+
+    /// Passes the records to the host, and then the assignments that are not held back.
+    async fn deliver(
+        &self,
+        applied: &mut Applied,
+        update: &AssignmentUpdate,
+        splits: &SplitsByShard,
+        collections: &AssignedCollections,
+    ) -> Result<(), HostError> {
+        applied.is_complete = false;
+        let held_back = collections.shards_in(&self.agent.admit(collections, splits).await, update);
+        // If the installation fails, the next one must still deliver the shards that this one has held back.
+        applied.held_back.extend(&held_back);
+        self.agent.host.install_with_splits(&without(update, &held_back, &applied.held_back), splits).await?;
+        (applied.held_back, applied.is_complete) = (held_back, true);
+        Ok(())
+    }
+
+    /// Delivers the installed assignments again, since the error of a collection may have ended.
+    pub(super) async fn retry_held_back(&self, applied: &mut Applied) {
+        let (all, splits, collections) =
+            (applied.assignments.clone(), applied.splits.clone(), applied.collections.clone());
+        let update =
+            AssignmentUpdate { revision: applied.revision, all, changed: Vec::new(), removed: Vec::new() };
+        if let Err(error) = self.deliver(applied, &update, &splits, &collections).await {
+            tracing::error!(node = %self.agent.config.node, %error, "cannot install the assignments that were held back");
+            // The host has received nothing newer, so the next round may try again.
+            applied.is_complete = true;
+        }
+    }
 }
 
 impl Applied {
+    /// Whether `update` makes the node the primary of another shard.
+    fn leads_more_after(&self, update: &AssignmentUpdate) -> bool {
+        let leads = |all: &BTreeMap<ShardId, Assignment>, shard: &ShardId| {
+            all.get(shard).is_some_and(|assignment| assignment.role == Role::Primary)
+        };
+        update.changed.iter().any(|shard| leads(&update.all, shard) && !leads(&self.assignments, shard))
+    }
+
     /// Merges a response into the installed assignments and their splits. A delta from an older revision works too, since it has
     /// the latest state of each shard that it lists.
     fn merge(&self, response: FullAssignments) -> (AssignmentUpdate, SplitsByShard) {

@@ -3,12 +3,13 @@
 //! The response to a heartbeat grants a lease, which counts from when that heartbeat was sent. The grant carries a revision, and
 //! takes effect only after the node has applied its assignments up to that revision.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::Clock;
-use ruvector_cluster_protocol::ids::{Incarnation, Revision};
+use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::sync::Notify;
 
@@ -93,6 +94,8 @@ pub struct LeaseWatch {
     is_always_required: Arc<AtomicBool>,
     /// Outlasts a session, as the assignments of the copies do.
     min_in_sync: Arc<AtomicU32>,
+    /// The same for the shards of named collections.
+    min_in_sync_by_shard: Arc<RwLock<BTreeMap<ShardId, u32>>>,
 }
 
 impl LeaseWatch {
@@ -104,6 +107,7 @@ impl LeaseWatch {
             renewal: Arc::default(),
             is_always_required: Arc::default(),
             min_in_sync: Arc::new(AtomicU32::new(1)),
+            min_in_sync_by_shard: Arc::default(),
         }
     }
 
@@ -150,14 +154,24 @@ impl LeaseWatch {
         self.held().1.without_quorum = without_quorum;
     }
 
-    /// Returns how many in-sync copies a primary needs to acknowledge a write. The agent updates the value
-    /// before it installs the assignments that came with it.
+    /// Returns how many in-sync copies a primary of the collection `default` needs to acknowledge a write. The agent updates
+    /// the value before it installs the assignments that came with it.
     pub fn min_in_sync(&self) -> u32 {
         self.min_in_sync.load(Ordering::Acquire)
     }
 
     pub(crate) fn set_min_in_sync(&self, copies: u32) {
         self.min_in_sync.store(copies, Ordering::Release);
+    }
+
+    /// Like [`LeaseWatch::min_in_sync`], for an assigned shard of any collection.
+    pub(crate) fn min_in_sync_of(&self, shard: ShardId) -> u32 {
+        let by_shard = self.min_in_sync_by_shard.read().unwrap_or_else(PoisonError::into_inner);
+        by_shard.get(&shard).copied().unwrap_or_else(|| self.min_in_sync())
+    }
+
+    pub(crate) fn set_min_in_sync_by_shard(&self, copies: BTreeMap<ShardId, u32>) {
+        *self.min_in_sync_by_shard.write().unwrap_or_else(PoisonError::into_inner) = copies;
     }
 
     /// Returns the session's incarnation, or 0 if there is no session.

@@ -115,6 +115,8 @@ impl Agent {
         let mut request = FullRegistration::from(self.config.registration.clone());
         let (splits, mut seen) = (self.host.split_report(), SeenState::default());
         request.splits = splits.is_some();
+        request.collections = self.collections.is_some();
+        request.named_only = self.collections.as_ref().is_some_and(|host| host.is_named_only());
         seen.state_id = self.seen.latest.borrow().state_id.clone();
         seen.last_split_off = splits.and_then(|splits| splits.last_split_off());
         if seen != SeenState::default() {

@@ -28,6 +28,12 @@ pub(super) struct Counted {
     reads_and_writes: BTreeMap<ShardId, (u64, u64)>,
 }
 
+impl Counted {
+    pub(super) fn forget(&mut self, shards: &BTreeSet<ShardId>) {
+        self.reads_and_writes.retain(|shard, _| !shards.contains(shard));
+    }
+}
+
 /// Inputs to several tasks that are sent together, each with an acknowledgement.
 pub(super) struct Round<S> {
     inputs: Vec<(Arc<CopyHandle<S>>, TaskInput)>,

@@ -41,6 +41,8 @@ pub(super) struct Splits {
     /// The shards whose assignment is not in effect yet, and since when.
     pub(super) held_back: Mutex<BTreeMap<ShardId, u64>>,
     progress: Mutex<Option<HalvesReport>>,
+    /// The shards whose stores the splitter may be using.
+    in_use: Mutex<BTreeSet<ShardId>>,
 }
 
 /// The assignments of the current session.
@@ -200,13 +202,16 @@ impl<N: NodeStore> Copies<N> {
             if let Err(error) = self.deliver(&mut assignments, Round::new()).await {
                 tracing::error!(%error, "cannot deliver the assignments that waited for a cut");
             }
-            self.next_job(&assignments, division.as_ref().map(|division| division.into))
+            let job = self.next_job(&assignments, division.as_ref().map(|division| division.into));
+            unpoison(&self.splits.in_use).extend(job.iter().flat_map(|job| [job.from, job.into]));
+            job
         };
         if let Some(ended) = division.take_if(|division| job.is_none_or(|job| job.into != division.into)) {
             self.set_progress(None);
             ended.halves.release().await;
             self.stop_if_unused(ended.into).await;
         }
+        *unpoison(&self.splits.in_use) = job.iter().flat_map(|job| [job.from, job.into]).collect();
         let Some(job) = job else {
             self.set_progress(None);
             return RETRY;
@@ -229,6 +234,21 @@ impl<N: NodeStore> Copies<N> {
         report.rows_left = division.as_ref().map_or(1, |division| division.rows_left);
         self.set_progress(Some(report));
         stepped.unwrap_or(RETRY)
+    }
+
+    /// Ends the tasks of `shards`, and returns their stores. Does nothing, and returns `None`, while one of them is assigned or
+    /// being split.
+    pub(crate) async fn remove(&self, shards: &BTreeSet<ShardId>) -> Option<Vec<Arc<N::Copy>>> {
+        let assignments = self.splits.assignments.lock().await;
+        if shards.iter().any(|shard| assignments.all.contains_key(shard))
+            || !unpoison(&self.splits.in_use).is_disjoint(shards)
+        {
+            return None;
+        }
+        unpoison(&self.assigned).retain(|shard| !shards.contains(shard));
+        unpoison(&self.counted).forget(shards);
+        let mut all = unpoison(&self.all);
+        Some(shards.iter().filter_map(|shard| Some(all.remove(shard)?.store.clone())).collect())
     }
 
     /// Ends the tasks of a shard whose split did not happen.

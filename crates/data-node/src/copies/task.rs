@@ -309,7 +309,7 @@ impl CopyTask {
 
     /// Passes the current lease expiry to the replica, if the lease was extended. Also passes the settings.
     fn update_lease(&mut self) {
-        let min_in_sync = self.parts.lease.min_in_sync();
+        let min_in_sync = self.parts.lease.min_in_sync_of(self.shard);
         if self.min_in_sync.replace(min_in_sync) != Some(min_in_sync) {
             self.feed(Input::MinInSync(min_in_sync));
         }

@@ -14,12 +14,14 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::metrics::DiskSpace;
 use ruvector_cluster_protocol::wire::NodeFiles;
 
+use super::collections::files::CollectionFiles;
+use super::store::NAMED_ONLY_LAYOUT;
 use crate::copies::DiskAge;
 use crate::files::{read_with_spare, restore_with_spare, write_with_spare};
 use serde::{Deserialize, Serialize};
 
-/// The format version of the directory. Version 2 added cuts, and version 3 checksums. Opening a directory raises
-/// its version before any copy is touched, since an older build would take the new files for damaged ones.
+/// The format version of the directory. Version 2 added cuts, and version 3 checksums and collections. Opening a
+/// directory raises its version before any copy is touched, since an older build would take the new files for damaged ones.
 const FORMAT: u32 = 3;
 
 const IDENTITY_FILE: &str = "identity.json";
@@ -190,8 +192,9 @@ impl DataDir {
 
     /// Returns the cluster that the copies belong to. Returns `None` if there are no copies: the node may then join any cluster.
     pub fn cluster_id(&self) -> Option<String> {
-        let holds_copies = || self.shards().map_or(true, |shards| !shards.is_empty());
-        self.saved_cluster_id().filter(|_| holds_copies())
+        let holds_default = || self.shards().map_or(true, |shards| !shards.is_empty());
+        let holds_named = || CollectionFiles::new(&self.path).has_copies().unwrap_or(true);
+        self.saved_cluster_id().filter(|_| holds_default() || holds_named())
     }
 
     /// Returns the last saved cluster id, for a node that stores its copies outside this directory.
@@ -240,12 +243,12 @@ impl DataDir {
         Ok(())
     }
 
-    /// Returns the directory of a shard's copy.
+    /// Returns the directory of a shard's copy, if the shard belongs to the collection `default`.
     pub fn shard(&self, shard: u32) -> PathBuf {
         self.path.join("shards").join(format!("{shard:06}"))
     }
 
-    /// Returns the shards that have a directory, in ascending order. Removes leftover files of deleted copies.
+    /// Returns the shards of `default` that have a directory, in ascending order. Removes leftover files of deleted copies.
     ///
     /// # Errors
     /// If the directory can't be read.
@@ -305,7 +308,15 @@ fn open_identity(dir: &Path, node: &NodeId, layout: &str) -> Result<Stored, Data
         write_with_spare(&file, &stored).map_err(failed)?;
         return Ok(stored);
     };
+    // Such a directory has no database that depends on the layout.
+    let gets_layout = stored.identity.layout == NAMED_ONLY_LAYOUT && layout != NAMED_ONLY_LAYOUT;
+    if gets_layout {
+        layout.clone_into(&mut stored.identity.layout);
+    }
     check(dir, &stored.identity, node, layout)?;
+    if gets_layout {
+        write_with_spare(&file, &stored).map_err(failed)?;
+    }
     if stored.identity.format < FORMAT {
         stored.identity.format = FORMAT;
         write_with_spare(&file, &stored).map_err(failed)?;
@@ -407,6 +418,18 @@ mod tests {
         drop(opened);
         let again = DataDir::open(dir.path(), &node("d1"), "4 dimensions").unwrap();
         assert_eq!((again.cluster_id().as_deref(), again.identity().generation), (Some("c1"), 2));
+    }
+
+    #[test]
+    fn named_copies_bind_the_node_to_its_cluster_but_not_to_a_layout() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |layout| DataDir::open(dir.path(), &node("d1"), layout);
+        open(NAMED_ONLY_LAYOUT).unwrap().save_cluster_id("c1").unwrap();
+        fs::create_dir_all(dir.path().join("collections/8/000008.gone")).unwrap();
+        assert_eq!(open(NAMED_ONLY_LAYOUT).unwrap().cluster_id(), None);
+        fs::create_dir(dir.path().join("collections/8/000009")).unwrap();
+        assert_eq!(open("4 dimensions").unwrap().cluster_id().as_deref(), Some("c1"));
+        assert!(matches!(open(NAMED_ONLY_LAYOUT), Err(DataDirError::OtherLayout { .. })));
     }
 
     #[test]

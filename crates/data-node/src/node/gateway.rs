@@ -7,6 +7,9 @@
 //! request survives a handover or failover, provided that the new primary serves before the request's deadline. The exception is
 //! a write that was in flight when its primary died.
 //!
+//! A request stays within one collection. It fails once the map or a primary shows that the collection has lost the request's
+//! name (`collections/fence.rs`).
+//!
 //! A *stale* read or search may return outdated data, so any in-sync copy can serve it. The gateway never waits for a control
 //! node once it has a map.
 
@@ -33,6 +36,7 @@ use crate::replica::wire::Write;
 use crate::replica::{Key, Value};
 use tokio::time::{Instant, timeout_at};
 
+use super::collections::{Collections, Scope};
 use super::limits::{self, Limits, StoreThreads};
 use super::node_store::{self, NodeCopies};
 use super::peers::{Consistency, Peers, ReadCall};
@@ -113,6 +117,7 @@ impl Target {
 /// The attempts of one request, and its deadline.
 #[derive(Clone)]
 struct Attempts {
+    scope: Scope,
     server_state: ServerState,
     deadline: Instant,
     /// The revision of the map that the last attempt was routed by.
@@ -128,8 +133,9 @@ struct Attempts {
 }
 
 impl Attempts {
-    fn new(server_state: &ServerState) -> Self {
+    fn new(scope: &Scope, server_state: &ServerState) -> Self {
         Self {
+            scope: scope.clone(),
             server_state: server_state.clone(),
             deadline: Instant::now() + Duration::from_millis(HOLD_MS),
             seen: None,
@@ -183,24 +189,41 @@ impl<S: ShardStore> Gateway<S> {
         Ok(Self { node, router, copies, lease, peers, threads, server_state, reachability, limits })
     }
 
+    pub(super) fn collections(&self) -> &Collections<S> {
+        &self.copies.node_store().collections
+    }
+
+    /// Fails on a node that holds only named collections. It doesn't know which values `default` takes.
+    pub(super) fn check_serves_default(&self) -> Result<(), RequestError> {
+        let why = "this data node serves only named collections, not `default`";
+        self.peers.layout().map(drop).ok_or_else(|| RequestError::NoCollection(why.to_owned()))
+    }
+
     /// Reads `key` at its shard's primary.
     ///
     /// # Errors
     /// [`RequestError`].
-    pub(super) async fn read(&self, key: &Key, epoch: Option<Epoch>) -> Result<PointRead, RequestError> {
+    pub(super) async fn read(
+        &self,
+        scope: &Scope,
+        key: &Key,
+        epoch: Option<Epoch>,
+    ) -> Result<PointRead, RequestError> {
         let _permit = self.limits.reads.take()?;
-        let mut attempts = Attempts::new(&self.server_state);
-        let mut shard = self.map(&attempts).await?.shard_of_key(key);
+        let mut attempts = Attempts::new(scope, &self.server_state);
+        let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
         while !attempts.is_over() {
             if let Some(target) = self.target(shard, &mut attempts, epoch)? {
-                let (at, consistency) = (&target.at, Consistency::Linearizable);
-                let call = ReadCall { epoch: Some(target.epoch), key: key.clone(), consistency };
+                let (at, consistency, fence) =
+                    (&target.at, Consistency::Linearizable, scope.fence().cloned());
+                let call = ReadCall { epoch: Some(target.epoch), key: key.clone(), fence, consistency };
                 let outcome = if at.node == self.node {
-                    self.read_here(shard, call, attempts.deadline).await
+                    self.read_here(shard, call, attempts.deadline).await?
                 } else {
                     let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
                     let shards = [(shard, call.epoch)];
                     let read = self.forward(at, &shards, AbandonOnce::Superseded, read).await;
+                    scope.check(read.as_ref())?;
                     read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
                 };
                 if let Outcome::Done { epoch, body } = outcome {
@@ -210,22 +233,45 @@ impl<S: ShardStore> Gateway<S> {
                 self.check_not_lost(shard, key)?;
             }
             self.wait_for_map(&mut attempts).await;
-            self.follow_key(key, &mut shard, &mut attempts);
+            self.follow_key(key, &mut shard, &mut attempts)?;
         }
         Err(self.unavailable(shard, Consistency::Linearizable).into())
     }
 
-    /// Updates `shard` if a cut has moved `key`.
-    fn follow_key(&self, key: &str, shard: &mut ShardId, attempts: &mut Attempts) {
-        if let Some(now) = self.router.shard_of_key(key).filter(|now| now != shard) {
+    /// Updates `shard` if a cut has moved `key`. Fails if the collection has lost the request's name.
+    fn follow_key(
+        &self,
+        key: &str,
+        shard: &mut ShardId,
+        attempts: &mut Attempts,
+    ) -> Result<(), RequestError> {
+        let Some(map) = self.router.cache().load() else { return Ok(()) };
+        let now = attempts.scope.view(&map)?.shard_of_key(key);
+        if now != *shard {
             (*shard, attempts.hint) = (now, None);
         }
+        Ok(())
     }
 
-    /// Reads from this node's copy.
-    async fn read_here(&self, shard: ShardId, call: ReadCall, deadline: Instant) -> Outcome<Write> {
-        let read = self.threads.read(node_store::read(&self.copies, shard, call));
-        timeout_at(deadline, read).await.unwrap_or(Outcome::Unavailable)
+    /// Reads from this node's copy, for a client of this node.
+    async fn read_here(
+        &self,
+        shard: ShardId,
+        call: ReadCall,
+        deadline: Instant,
+    ) -> Result<Outcome<Write>, RequestError> {
+        let read = self.threads.read(self.read_fenced(shard, call));
+        timeout_at(deadline, read).await.unwrap_or(Ok(Outcome::Unavailable))
+    }
+
+    /// Reads from this node's copy, unless the collection has lost the call's name.
+    pub(super) async fn read_fenced(
+        &self,
+        shard: ShardId,
+        mut call: ReadCall,
+    ) -> Result<Outcome<Write>, RequestError> {
+        let fence = call.fence.take();
+        self.collections().fenced(fence.as_ref(), || node_store::read(&self.copies, shard, call)).await
     }
 
     /// Handles another node's request, running its store reads on the read pool.
@@ -246,7 +292,8 @@ impl<S: ShardStore> Gateway<S> {
         let known = row.map(|row| row.epoch).unwrap_or_default();
         // A client that doesn't know splits sends the epoch of another shard for the keys of a split-off shard.
         let is_original = held.as_ref().is_some_and(|map| shard.0 < map.num_shards);
-        if let Some(older) = client_epoch.filter(|epoch| is_original && *epoch < known) {
+        let is_comparable = is_original || !attempts.scope.id().is_default();
+        if let Some(older) = client_epoch.filter(|epoch| is_comparable && *epoch < known) {
             tracing::debug!(%shard, %older, %known, "rejected a request with a stale epoch");
             return Err(GatewayError::StaleEpoch(known));
         }
@@ -268,15 +315,17 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Returns the shard map. A node that has just started waits for its first map.
-    async fn map(&self, attempts: &Attempts) -> Result<MapGuard, GatewayError> {
+    async fn map(&self, attempts: &Attempts) -> Result<MapGuard, RequestError> {
+        if attempts.scope.id().is_default() {
+            self.check_serves_default()?;
+        }
         loop {
             if let Some(map) = self.router.cache().load() {
                 return Ok(map);
             }
             if attempts.is_over() {
-                return Err(GatewayError::Unavailable(
-                    "this node has not received the shard map from a control node yet".to_owned(),
-                ));
+                let why = "this node has not received the shard map from a control node yet";
+                return Err(GatewayError::Unavailable(why.to_owned()).into());
             }
             self.router.newer_than(None, attempts.left_ms()).await;
         }
@@ -290,8 +339,10 @@ mod tests {
     #[tokio::test]
     async fn request_follows_a_hand_over_without_waiting() {
         let at = |name| NodeAddr { node: NodeId::new(name).unwrap(), addr: "h:1".to_owned() };
-        let (mut attempts, mut target) =
-            (Attempts::new(&ServerState::default()), Target { at: at("d1"), epoch: Epoch(1) });
+        let (mut attempts, mut target) = (
+            Attempts::new(&Scope::default(), &ServerState::default()),
+            Target { at: at("d1"), epoch: Epoch(1) },
+        );
         let mut refuse = |refusal: Outcome<()>| {
             (attempts.last_epoch, attempts.hint) = (target.epoch, target.after(&refusal));
             target = attempts.hint.clone().unwrap();
@@ -307,7 +358,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn closing_node_abandons_requests_without_primary() {
         let server_state = ServerState::default();
-        let mut attempts = Attempts::new(&server_state);
+        let mut attempts = Attempts::new(&Scope::default(), &server_state);
         attempts.has_failed = true;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(!attempts.is_over(), "a failover may take longer");

@@ -26,6 +26,7 @@
 //! and the database work again. A system error never makes the node report the copy as lost; only corruption does.
 
 mod copy;
+mod discard;
 mod evidence;
 mod halves;
 mod integrity;
@@ -77,6 +78,8 @@ pub struct Kept<S: ShardStore> {
     faults: Mutex<Faults>,
     repairs: integrity::Repairs,
     cuts_of_new_copy: Mutex<Cuts>,
+    /// The collection's directory is being deleted, so no file may be created in it.
+    is_discarded: Mutex<bool>,
     /// Rate-limits the log lines for failed reads and searches.
     pub(super) unreadable: Recurring,
 }
@@ -117,6 +120,7 @@ impl<S: ShardStore> Kept<S> {
             faults: Mutex::default(),
             repairs: integrity::Repairs::default(),
             cuts_of_new_copy: Mutex::default(),
+            is_discarded: Mutex::default(),
             unreadable: Recurring::default(),
         }
     }
@@ -305,6 +309,7 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
 
     fn create(&self) -> Result<(), StoreError> {
         let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
+        self.unless_discarded(|| ())?;
         self.clear()?;
         // The files of the old copy would take the space that the new one needs.
         self.remove_trash()?;

@@ -47,6 +47,9 @@ const HELD_SEARCHES_PER_CORE: usize = 64;
 /// The limit on concurrent reads, and separately on concurrent writes. Most of them wait for a disk or a primary.
 const HELD_REQUESTS: usize = 4_096;
 
+/// The limit on requests that ask the control nodes for an unknown name.
+const LOOK_UPS: usize = 64;
+
 /// The limit on keys being written across all requests: three of the reference data node's largest batches. With more, all of
 /// them would time out.
 const HELD_KEYS: u32 = 32_768;
@@ -136,6 +139,7 @@ pub(super) struct Limits {
     pub(super) writes: Permits,
     /// One permit for each key being written.
     pub(super) keys: Permits,
+    pub(super) look_ups: Permits,
     /// Requests that other nodes forward for their clients.
     forwarded: Permits,
     pub(super) budgets: Budgets,
@@ -153,6 +157,7 @@ impl Limits {
             stale_reads: Permits::new(HELD_REQUESTS, "reads"),
             writes: Permits::new(HELD_REQUESTS, "writes"),
             keys: Permits::new(HELD_KEYS as usize, "writes"),
+            look_ups: Permits::new(LOOK_UPS, "requests for unknown collections"),
             forwarded: Permits::new(HELD_REQUESTS, "forwarded requests"),
             budgets: Budgets::default(),
         }

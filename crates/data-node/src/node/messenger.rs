@@ -41,13 +41,8 @@ impl Messenger for Peers {
         request: Request,
     ) -> Option<Answer> {
         let placeholders = matches!(request, Request::Chunk { .. });
-        let message = Message {
-            from: from.clone(),
-            to: addressee,
-            layout: Some(self.layout_hash()),
-            placeholders,
-            request,
-        };
+        let message =
+            Message { from: from.clone(), to: addressee, layout: self.layout_hash(), placeholders, request };
         let answer =
             self.post(&to.node, &to.addr, &format!("shards/{shard}/messages"), &message, TIMEOUTS).await;
         let log = |error: &PeerError| tracing::debug!(%shard, to = %to.node, %error, "a replication message failed");

@@ -1,7 +1,6 @@
 //! Lists and opens the copies in a data node's data directory, by implementing the trait `NodeStore`. Also runs clients' reads
 //! and searches on a local copy.
 
-use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +13,7 @@ use ruvector_cluster_protocol::control::Backoff;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use tokio::task::spawn_blocking;
 
+use super::collections::Collections;
 use super::dir::DataDir;
 use super::journaled::{Kept, SharedRepairs};
 use super::limits::SearchThreads;
@@ -32,18 +32,20 @@ const MAX_WAIT_MS: u64 = 5_000;
 /// All copies of the node.
 pub(super) type NodeCopies<S> = Copies<Directory<S>>;
 
-/// The data directory, and the options for its databases.
+/// The data directory, and the collections in it.
 pub(super) struct Directory<S: ShardStore> {
     pub(super) dir: Arc<DataDir>,
-    options: S::Options,
+    pub(super) collections: Arc<Collections<S>>,
     pub(super) repairs: Arc<SharedRepairs>,
-    of: PhantomData<fn() -> S>,
 }
 
 impl<S: ShardStore> Directory<S> {
-    /// Creates the store in `dir`.
-    pub(super) fn new(dir: Arc<DataDir>, options: S::Options) -> Self {
-        Self { dir, options, repairs: Arc::default(), of: PhantomData }
+    /// Reads the collections in `dir`. `options` are those of `default`.
+    pub(super) async fn load(dir: Arc<DataDir>, options: S::Options) -> Result<Self, HostError> {
+        let path = dir.path().to_owned();
+        let opened = spawn_blocking(move || Collections::open(&path, options)).await.map_err(failed)?;
+        let unread = |error| HostError(format!("cannot read the collections in the data directory: {error}"));
+        Ok(Self { dir, collections: Arc::new(opened.map_err(unread)?), repairs: Arc::default() })
     }
 }
 
@@ -55,11 +57,16 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         let dir = self.dir.clone();
         let found = spawn_blocking(move || dir.shards()).await.map_err(failed)?;
         let unread = |error| HostError(format!("cannot list the shards in the data directory: {error}"));
-        Ok(found.map_err(unread)?.into_iter().map(ShardId).collect())
+        let mut shards = self.collections.usable_shards();
+        shards.extend(found.map_err(unread)?.into_iter().map(ShardId));
+        shards.sort_unstable();
+        Ok(shards)
     }
 
     async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
-        let (path, options) = (self.dir.shard(shard.0), self.options.clone());
+        let located = self.collections.locate(shard);
+        let (path, options) =
+            located.map_err(|why| HostError(format!("cannot open shard {shard}: {why}")))?;
         let repairs = self.repairs.clone();
         let opened = spawn_blocking(move || Kept::open(path, options).sharing(repairs)).await;
         Ok(Blocking::new(opened.map_err(|error| HostError(format!("cannot open shard {shard}: {error}")))?))
@@ -146,7 +153,7 @@ fn failed(error: impl std::fmt::Display) -> HostError {
 pub(super) async fn read<S: ShardStore>(
     copies: &NodeCopies<S>,
     shard: ShardId,
-    ReadCall { epoch, key, consistency }: ReadCall,
+    ReadCall { epoch, key, consistency, .. }: ReadCall,
 ) -> Outcome<Write> {
     let read = move |store: &Kept<S>| logged(shard, store, store.read(shard, &key)).flatten();
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {

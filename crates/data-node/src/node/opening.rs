@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_security::SecurityError;
 use tokio_util::sync::CancellationToken;
 
+use super::collections::{Collections, Scope};
 use super::gateway::Gateway;
 use super::host::NodeHost;
 use super::integrity::Integrity;
@@ -18,7 +19,7 @@ use super::peers::Peers;
 use super::reachability::Reachability;
 use super::shutdown::ServerState;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
-use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
+use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox, Reporter};
 use crate::control_thread::ControlThread;
 use crate::copies::{Copies, Parts, TokioSpawn};
 use crate::security::{NodeSecurity, SecurityConfig};
@@ -103,17 +104,9 @@ impl<S: ShardStore> DataNode<S> {
         let lease = LeaseWatch::new(clock.clone());
         let (reporter, outbox) = Outbox::new();
         let peers = bind_clients(&dir, &control, &S::layout(&options), security.as_deref())?;
-        let parts = Parts {
-            node: config.node_id.clone(),
-            clock: clock.clone(),
-            lease: lease.clone(),
-            reporter,
-            messenger: Arc::new(peers.clone()),
-            spawn: Arc::new(TokioSpawn),
-        };
-        let store_options = options.clone();
-        let copies =
-            Copies::open(parts, Directory::new(dir.clone(), options)).await.map_err(NodeError::Copies)?;
+        let parts = parts_of(&config, &clock, &lease, reporter, &peers);
+        let directory = Directory::load(dir.clone(), options.clone()).await.map_err(NodeError::Copies)?;
+        let copies = Copies::open(parts, directory).await.map_err(NodeError::Copies)?;
         let stop = CancellationToken::new();
         let router = Router::start(control.clone(), stop.clone());
         peers.follow(control.clone(), router.cache().clone());
@@ -134,7 +127,7 @@ impl<S: ShardStore> DataNode<S> {
         let for_agent = Arc::new(NodeHost {
             dir,
             integrity: Integrity::new(&node_id, &copies, &peers, router.cache()),
-            holds_values_in_memory: S::holds_values_in_memory(&store_options),
+            holds_values_in_memory: S::holds_values_in_memory(&options),
             copies: copies.clone(),
             peers: peers.clone(),
             reachability,
@@ -145,13 +138,15 @@ impl<S: ShardStore> DataNode<S> {
         let agent_config = AgentConfig::new(node_id.clone(), config.registration(store_id));
         let agent =
             Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox)
-                .remembering_in(for_agent.dir.path());
-        let inner = Inner {
+                .remembering_in(for_agent.dir.path())
+                .with_collections(Collections::host(&copies, &lease));
+        let inner = Inner::<S> {
             node_id,
             host,
             copies,
             gateway,
             router,
+            control: control.clone(),
             peers,
             security,
             for_agent,
@@ -159,10 +154,28 @@ impl<S: ShardStore> DataNode<S> {
             readiness: Mutex::default(),
             write_seconds: latencies(),
             settings,
-            store_options,
+            store_options: Arc::new(options),
         };
-        let node = Self { inner: Arc::new(inner) };
+        let node =
+            Self { options: inner.store_options.clone(), inner: Arc::new(inner), scope: Scope::default() };
         Ok((node.clone(), NodeTask { node, agent, server_state, control, gossip, stop }))
+    }
+}
+
+fn parts_of(
+    config: &NodeConfig,
+    clock: &Arc<dyn Clock>,
+    lease: &LeaseWatch,
+    reporter: Reporter,
+    peers: &Peers,
+) -> Parts {
+    Parts {
+        node: config.node_id.clone(),
+        clock: clock.clone(),
+        lease: lease.clone(),
+        reporter,
+        messenger: Arc::new(peers.clone()),
+        spawn: Arc::new(TokioSpawn),
     }
 }
 

@@ -21,9 +21,11 @@ use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::Node;
 
 use super::addressing::{Addressing, Prefix};
+use super::collections::NameFence;
 use super::idle_timeout::IdleTimeout;
 use super::peer_error::{Cause, PeerError};
 use super::reachability::Reachability;
+use super::store::NAMED_ONLY_LAYOUT;
 use crate::copies::{Addressee, Outcome};
 use crate::replica::input::ClientWrite;
 use crate::replica::wire::{Request, Write};
@@ -69,6 +71,9 @@ pub(super) struct WriteCall {
     pub(super) epoch: Option<Epoch>,
     /// The writes, in order. A primary before version 0.1.4 ignores their conditions.
     pub(super) writes: Vec<ClientWrite>,
+    /// The name that the client used. Absent for `default`, unless that was an alias.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fence: Option<NameFence>,
 }
 
 /// Outcomes of writes, in their order.
@@ -98,6 +103,9 @@ pub(super) struct ReadCall {
     pub(super) epoch: Option<Epoch>,
     /// The key to read.
     pub(super) key: Key,
+    /// The name that the client used. Absent for `default`, unless that was an alias.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fence: Option<NameFence>,
     /// Which copies may serve it.
     #[serde(default, skip_serializing_if = "Consistency::is_default")]
     pub(super) consistency: Consistency,
@@ -119,6 +127,9 @@ pub(super) struct SearchCall<Q> {
     /// The search doesn't wait long for a copy that can't serve yet. Older builds ignore this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) partial: bool,
+    /// The name that the client used. Absent for `default`, unless that was an alias.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fence: Option<NameFence>,
     /// The database layout of the calling node; `None` from older builds.
     #[serde(default)]
     pub(super) layout: Option<LayoutHash>,
@@ -258,14 +269,14 @@ impl Peers {
         self.addressing.cluster()
     }
 
-    /// Returns the layout of this node's databases.
-    pub(super) fn layout(&self) -> &str {
-        &self.layout
+    /// Returns the layout of this node's databases of `default`. Returns `None` if the node holds only named collections.
+    pub(super) fn layout(&self) -> Option<&str> {
+        Some(&*self.layout).filter(|layout| *layout != NAMED_ONLY_LAYOUT)
     }
 
     /// Returns the hash of this node's layout.
-    pub(super) fn layout_hash(&self) -> LayoutHash {
-        hash_of_key(&self.layout)
+    pub(super) fn layout_hash(&self) -> Option<LayoutHash> {
+        self.layout().map(hash_of_key)
     }
 
     /// Forwards writes to the primary.
@@ -330,7 +341,7 @@ impl Peers {
             .await
         {
             Ok(Hello { node, .. }) if node != *to => Err(PeerError::NotReached(Cause::Misdirected)),
-            Ok(Hello { layout: Some(theirs), .. }) if *theirs != *self.layout => {
+            Ok(Hello { layout: Some(theirs), .. }) if self.layout().is_some_and(|ours| ours != theirs) => {
                 let ours = self.layout.clone();
                 Err(PeerError::NotReached(Cause::OtherLayout { theirs, ours }))
             }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_protocol::map::{CompactMap, NodeView};
-use ruvector_cluster_protocol::wire::NodeStatus;
+use ruvector_cluster_protocol::map::{CompactMap, NodeView, ShardView};
+use ruvector_cluster_protocol::wire::{CollectionState, NodeStatus};
 use tokio::time::Instant;
 
 use super::DataNode;
@@ -60,8 +60,8 @@ impl<S: ShardStore> DataNode<S> {
         let is_relayed = |node: NodeView<'_>| {
             node.addr().is_some_and(|addr| inner.for_agent.reachability.relay_for(node.id, addr).is_some())
         };
-        for shard in
-            map.shards().filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own))
+        for shard in active_shards(&map)
+            .filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own))
         {
             if shard.in_sync().any(is_own) {
                 // Without a lease the map may be outdated. A primary that stops is the only sign of its successor.
@@ -95,7 +95,7 @@ impl<S: ShardStore> DataNode<S> {
                 && !reached.contains(node.id)
                 && node.status() != Some(NodeStatus::Down)
         };
-        map.shards().any(|shard| shard.in_sync().any(is_missed))
+        active_shards(map).any(|shard| shard.in_sync().any(is_missed))
     }
 
     /// Notices that the node has caught up, even if nobody asks at that time.
@@ -105,6 +105,15 @@ impl<S: ShardStore> DataNode<S> {
             self.is_ready();
         }
     }
+}
+
+/// Iterates over the shards that serve requests. A collection with an invalid config stays `creating`, and must not take its
+/// nodes out of the load balancer.
+fn active_shards(map: &CompactMap) -> impl Iterator<Item = ShardView<'_>> {
+    let active = map.collections().filter(|one| {
+        one.id.is_default() || one.record.is_some_and(|record| record.state == CollectionState::Active)
+    });
+    active.flat_map(|collection| collection.shards())
 }
 
 #[cfg(test)]

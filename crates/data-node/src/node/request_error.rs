@@ -33,7 +33,8 @@ pub struct Misdirected {
     pub cluster: Option<String>,
 }
 
-/// Why a request was rejected or failed. Nothing was done, except in the case of [`RequestError::Failed`].
+/// Why a request was rejected or failed. Nothing was done, except in the cases of [`RequestError::Failed`] and
+/// [`RequestError::CollectionChanged`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
@@ -74,6 +75,16 @@ pub enum RequestError {
         "data node {0} does not support this request, probably because it runs an older version: upgrade it"
     )]
     Unsupported(NodeId),
+    /// No collection has the name, or this node can't serve `default`: 404.
+    #[error("{0}; nothing was done")]
+    NoCollection(String),
+    /// The collection's config is invalid: 422.
+    #[error("{0}; nothing was done")]
+    UnusableCollection(String),
+    /// The collection no longer has the name that this variant carries: 409. Writes may have taken effect in that collection.
+    /// [`DataNode::follow_name`](super::DataNode::follow_name) finds the name's new collection.
+    #[error("{0:?} no longer refers to the same collection")]
+    CollectionChanged(String),
     /// The request was attempted, and failed.
     #[error(transparent)]
     Failed(#[from] GatewayError),
@@ -94,7 +105,9 @@ impl RequestError {
             Self::ForeignPage(_) => StatusCode::FORBIDDEN,
             Self::Denied(denied) => denied.status(),
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
-            Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
+            Self::NoCollection(_) => StatusCode::NOT_FOUND,
+            Self::UnusableCollection(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Self::CollectionChanged(_) | Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
             Self::Failed(GatewayError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed(GatewayError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
         }
@@ -110,7 +123,10 @@ impl RequestError {
             | Self::Undecodable(_)
             | Self::Misdirected(_)
             | Self::ForeignPage(_)
-            | Self::Unsupported(_) => false,
+            | Self::Unsupported(_)
+            | Self::NoCollection(_)
+            | Self::UnusableCollection(_)
+            | Self::CollectionChanged(_) => false,
             Self::Denied(denied) => denied.status().is_server_error(),
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
         }
@@ -151,7 +167,7 @@ impl From<RequestError> for (StatusCode, HeaderMap, String) {
 #[error("{error}")]
 #[non_exhaustive]
 pub struct BatchError {
-    /// The cause. It is [`GatewayError::Unknown`] if `unknown` has any key.
+    /// The cause. It is [`GatewayError::Unknown`] or [`RequestError::CollectionChanged`] if `unknown` has any key.
     pub error: RequestError,
     /// The keys whose write had no effect.
     pub not_written: Vec<Key>,
@@ -168,7 +184,9 @@ impl BatchError {
 
     /// Combines the errors of two parts of a batch.
     pub(super) fn merge(mut self, other: Self) -> Self {
-        if !other.unknown.is_empty() {
+        // After a change of the collection, the whole batch is repeated, whatever happened to its other parts.
+        let has_changed = |part: &Self| matches!(part.error, RequestError::CollectionChanged(_));
+        if !has_changed(&self) && (has_changed(&other) || !other.unknown.is_empty()) {
             self.error = other.error;
         }
         self.not_written.extend(other.not_written);

@@ -8,10 +8,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::collections::NameFence;
 use super::content::Stage;
-use super::node_store;
 use super::peers::relay::{RELAY_PATH, relayed_path};
-use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
+use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, SearchCall, WriteCall};
+use super::request_error::RequestError;
 use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
 use crate::copies::ConfirmCall;
@@ -54,7 +55,7 @@ impl<S: ShardStore> Inner<S> {
         };
         match *words {
             ["hello"] => {
-                let layout = Some(self.peers.layout().to_owned());
+                let layout = self.peers.layout().map(str::to_owned);
                 let padding = read(body).unwrap_or_default();
                 to_json(&Hello { node: self.node_id.clone(), layout, padding })
             }
@@ -88,17 +89,18 @@ impl<S: ShardStore> Inner<S> {
                     "writes" => {
                         let call: WriteCall = read(body)?;
                         self.check_layout(call.layout)?;
-                        self.check_throttle(&call.writes)?;
-                        to_json(&self.gateway.write_here(shard, call).await)
+                        self.check_throttle(shard, &call.writes)?;
+                        to_json(&self.gateway.write_here(shard, call).await.map_err(fenced)?)
                     }
-                    "reads" => to_json(&node_store::read(&self.copies, shard, read::<ReadCall>(body)?).await),
+                    "reads" => to_json(&self.gateway.read_fenced(shard, read(body)?).await.map_err(fenced)?),
                     _ => Err(unknown()),
                 }
             }
             ["search"] => {
                 let call: SearchCall<S::Query> = read_query(body).await?;
                 self.check_layout(call.layout)?;
-                serde_json::to_vec(&self.gateway.search_here(call).await).map_err(unencodable)
+                serde_json::to_vec(&self.gateway.search_here(call).await.map_err(fenced)?)
+                    .map_err(unencodable)
             }
             _ => Err(unknown()),
         }
@@ -107,19 +109,20 @@ impl<S: ShardStore> Inner<S> {
 
 impl<S: ShardStore> Inner<S> {
     fn check_layout(&self, theirs: Option<LayoutHash>) -> Result<(), BadRequest> {
-        if theirs.is_none_or(|theirs| theirs == self.peers.layout_hash()) {
+        if theirs.zip(self.peers.layout_hash()).is_none_or(|(theirs, ours)| theirs == ours) {
             return Ok(());
         }
         let why = format!(
             "this node holds {}, but the sender is configured for different data",
-            self.peers.layout()
+            self.peers.layout().unwrap_or_default()
         );
         Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
     }
 
-    fn check_throttle(&self, writes: &[ClientWrite]) -> Result<(), BadRequest> {
+    fn check_throttle(&self, shard: ShardId, writes: &[ClientWrite]) -> Result<(), BadRequest> {
         let values = writes.iter().filter(|write| write.value.is_some()).count();
-        if values == 0 || S::admit_forwarded(&self.store_options, values) {
+        let admits = |options: &S::Options| S::admit_forwarded(options, values);
+        if values == 0 || self.gateway.collections().with_options(shard, admits) != Some(false) {
             return Ok(());
         }
         let why = "this node throttles writes until its background work has caught up".to_owned();
@@ -181,6 +184,10 @@ async fn read_query<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result
 fn to_json(answer: &impl Serialize) -> Result<Vec<u8>, BadRequest> {
     let mut json = Vec::new();
     encoding::to_json(&mut json, answer).map(|()| json).map_err(unencodable)
+}
+
+fn fenced(error: RequestError) -> BadRequest {
+    BadRequest { status: NameFence::REFUSED, why: error.to_string() }
 }
 
 fn unencodable(error: serde_json::Error) -> BadRequest {

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,6 +18,10 @@ use super::content::{Content, Held};
 use super::damage::{Damage, Guarded};
 use super::row::{Row, Space, Stamp, StoreFault};
 use crate::replica::{Key, Value};
+
+/// The [layout](ShardStore::layout) of a node that holds no copies of the collection `default`. Such a node needs
+/// [`ShardStore::COLLECTIONS`]. It works with nodes of any layout, and its directory can get another layout later.
+pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 
 /// The database of one shard's copy. Calls may block, since they run on threads for blocking calls.
 ///
@@ -27,7 +32,7 @@ use crate::replica::{Key, Value};
 /// - A row stays until `write` removes it. A row that is missing or has changed counts as damaged.
 /// - Only one call at a time changes the database, but any number of reads may run concurrently with it.
 pub trait ShardStore: Sized + Send + Sync + 'static {
-    /// The options of all databases of a node.
+    /// The options of a collection's databases. The node is opened with those of `default`.
     type Options: Clone + Send + Sync + 'static;
     /// A search query.
     type Query: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
@@ -48,6 +53,20 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// either the written bytes or [`Damage`]. Otherwise the node reads each row back after writing it and
     /// after opening the database.
     const VERIFIES_ROWS: bool = false;
+    /// Whether the node holds copies of named collections. If so, implement [`options_for`](ShardStore::options_for).
+    const COLLECTIONS: bool = false;
+
+    /// Returns the options for the databases of a named collection, given the node's `options` and the collection's immutable
+    /// `config`. All nodes must interpret a config alike. This is called for each request, so it must be fast.
+    ///
+    /// # Errors
+    /// If the config is invalid. The node then creates no copies of that collection, and reports the error to the operator.
+    fn options_for(
+        _options: &Self::Options,
+        _config: &CollectionConfig,
+    ) -> Result<Self::Options, StoreFault> {
+        Err("this data node does not support named collections".into())
+    }
 
     /// Describes the options that must not change once data exists, such as "64 dimensions". The data directory is bound to this
     /// description, and other nodes must have the same one.

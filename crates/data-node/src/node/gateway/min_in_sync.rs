@@ -27,7 +27,7 @@ impl<S: ShardStore> Gateway<S> {
 
     /// Returns the reason for an unknown outcome, if `shard` has just lost the copies that a write needs.
     pub(super) async fn recent_shortfall(&self, shard: ShardId) -> Option<String> {
-        if self.lease.min_in_sync() <= 1 {
+        if self.min_in_sync(shard) <= 1 {
             return None;
         }
         let mut maps = self.router.cache().subscribe();
@@ -35,8 +35,17 @@ impl<S: ShardStore> Gateway<S> {
         self.shortfall(shard)
     }
 
+    fn min_in_sync(&self, shard: ShardId) -> u32 {
+        let of_named = || {
+            let map = self.router.cache().load()?;
+            let id = map.collection_of(shard).filter(|id| !id.is_default())?;
+            Some(map.collection_by_id(id)?.record?.min_in_sync)
+        };
+        of_named().unwrap_or_else(|| self.lease.min_in_sync())
+    }
+
     fn shortfall(&self, shard: ShardId) -> Option<String> {
-        let (held, minimum) = (self.router.cache().load()?, self.lease.min_in_sync() as usize);
+        let (held, minimum) = (self.router.cache().load()?, self.min_in_sync(shard) as usize);
         let count = map::shard_of(&held, shard)?.in_sync().count();
         let copies = if count == 1 { "copy" } else { "copies" };
         // An empty set belongs to a shard that is not assigned yet.

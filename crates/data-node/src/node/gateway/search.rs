@@ -11,12 +11,13 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_protocol::map::CompactMap;
+use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
+use crate::node::collections::Scope;
 use crate::node::limits::PERMIT_WAIT;
 use crate::node::node_store;
 use crate::node::peer_error::PeerError;
@@ -45,10 +46,10 @@ impl SearchOptions {
         if self.stale { Consistency::Stale } else { Consistency::Linearizable }
     }
 
-    fn shards(&self, map: &CompactMap) -> BTreeSet<ShardId> {
+    fn shards(&self, collection: CollectionView<'_>) -> BTreeSet<ShardId> {
         match &self.keys {
-            Some(keys) => keys.iter().map(|key| map.shard_of_key(key)).collect(),
-            None => map.shards().map(|shard| shard.id).collect(),
+            Some(keys) => keys.iter().map(|key| collection.shard_of_key(key)).collect(),
+            None => collection.shards().map(|shard| shard.id).collect(),
         }
     }
 }
@@ -157,6 +158,7 @@ impl<S: ShardStore> Gateway<S> {
     /// [`GatewayError::Unavailable`] if a shard could not be searched in time, unless the search is partial.
     pub(in crate::node) async fn search(
         &self,
+        scope: &Scope,
         query: S::Query,
         options: &SearchOptions,
     ) -> Result<Searched<S::Found>, RequestError> {
@@ -165,9 +167,12 @@ impl<S: ShardStore> Gateway<S> {
             Consistency::Stale => (&self.limits.stale_searches, &self.limits.running_stale_searches),
         };
         let _permit = held.take()?;
-        let mut attempts = Attempts::new(&self.server_state);
+        let mut attempts = Attempts::new(scope, &self.server_state);
         let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
-        let mut pending = self.map(&attempts).await.map(|map| routes.plan(&map, options.shards(&map)))?;
+        let mut pending = self
+            .map(&attempts)
+            .await
+            .and_then(|map| Ok(routes.plan(&map, options.shards(scope.view(&map)?))))?;
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
             let permit = permit?;
@@ -176,7 +181,7 @@ impl<S: ShardStore> Gateway<S> {
             let answers = running.run(permit, join_all(calls)).await;
             for (NodeShards { at, shards, .. }, answer) in asked.values().zip(answers) {
                 let ids = shards.iter().map(|(shard, _)| *shard);
-                match answer {
+                match answer? {
                     NodeAnswer::Overloaded => routes.overloaded.extend(ids),
                     NodeAnswer::Unsupported => routes.unsupported.extend(ids.map(|id| (id, at.node.clone()))),
                     NodeAnswer::Searched(outcomes) => {
@@ -205,7 +210,10 @@ impl<S: ShardStore> Gateway<S> {
                 }
                 NextStep::Overloaded | NextStep::BackOff => self.wait_for_map(&mut attempts).await,
             }
-            pending = routes.follow_cuts(&*self.map(&attempts).await?, &pending);
+            if !pending.is_empty() {
+                let map = self.map(&attempts).await?;
+                pending = scope.view(&map).map(|_| routes.follow_cuts(&map, &pending))?;
+            }
         }
         match pending.first() {
             Some(shard) if !options.partial => Err(self.unavailable(*shard, options.consistency()).into()),
@@ -249,11 +257,17 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Searches shards on this node for another node, and returns their outcomes in order.
-    pub(in crate::node) async fn search_here(&self, call: SearchCall<S::Query>) -> Vec<Outcome<S::Found>> {
-        let SearchCall { query, shards, cuts, consistency, partial, .. } = call;
+    pub(in crate::node) async fn search_here(
+        &self,
+        call: SearchCall<S::Query>,
+    ) -> Result<Vec<Outcome<S::Found>>, RequestError> {
+        let SearchCall { query, shards, cuts, consistency, partial, fence, .. } = call;
         let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
-        self.search_until(shards, &cuts, &Arc::new(query), &options, deadline).await
+        let query = Arc::new(query);
+        self.collections()
+            .fenced(fence.as_ref(), || self.search_until(shards, &cuts, &query, &options, deadline))
+            .await
     }
 
     /// Searches shards on this node. A shard that is not searched by `deadline` counts as unavailable.
@@ -282,10 +296,11 @@ impl<S: ShardStore> Gateway<S> {
         query: &Arc<S::Query>,
         options: &SearchOptions,
         attempts: &Attempts,
-    ) -> NodeAnswer<S::Found> {
+    ) -> Result<NodeAnswer<S::Found>, RequestError> {
+        let fence = attempts.scope.fence();
         if at.node == self.node {
-            let outcomes = self.search_until(shards.clone(), cuts, query, options, attempts.deadline).await;
-            return NodeAnswer::Searched(outcomes);
+            let search = || self.search_until(shards.clone(), cuts, query, options, attempts.deadline);
+            return self.collections().fenced(fence, search).await.map(NodeAnswer::Searched);
         }
         let call = SearchCall {
             query: &**query,
@@ -293,7 +308,8 @@ impl<S: ShardStore> Gateway<S> {
             cuts: cuts.clone(),
             consistency: options.consistency(),
             partial: options.partial,
-            layout: Some(self.peers.layout_hash()),
+            fence: fence.cloned(),
+            layout: self.peers.layout_hash(),
         };
         // Giving up early helps only a search that can do without this node. Any other would run there a second time.
         let (abandon, timeout_ms) = match options.stale || options.partial {
@@ -301,12 +317,14 @@ impl<S: ShardStore> Gateway<S> {
             false => (AbandonOnce::Superseded, attempts.left_ms()),
         };
         let search = self.peers.search(&at.node, &at.addr, &call, timeout_ms);
-        match self.forward(at, shards, abandon, search).await {
+        let response = self.forward(at, shards, abandon, search).await;
+        attempts.scope.check(response.as_ref())?;
+        Ok(match response {
             Some(Ok(outcomes)) => NodeAnswer::Searched(outcomes),
             Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => NodeAnswer::Overloaded,
             Some(Err(PeerError::Status(StatusCode::BAD_REQUEST))) => NodeAnswer::Unsupported,
             None | Some(Err(_)) => NodeAnswer::Searched(Vec::new()),
-        }
+        })
     }
 }
 

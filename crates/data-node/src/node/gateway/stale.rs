@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{AbandonOnce, Attempts, Gateway, PointRead};
 use crate::copies::Outcome;
+use crate::node::collections::Scope;
 use crate::node::peers::{Consistency, ReadCall};
 use crate::node::request_error::RequestError;
 use crate::node::store::ShardStore;
@@ -28,18 +29,22 @@ impl<S: ShardStore> Gateway<S> {
     ///
     /// # Errors
     /// [`RequestError`].
-    pub(in crate::node) async fn read_stale(&self, key: &Key) -> Result<PointRead, RequestError> {
+    pub(in crate::node) async fn read_stale(
+        &self,
+        scope: &Scope,
+        key: &Key,
+    ) -> Result<PointRead, RequestError> {
         let _permit = self.limits.stale_reads.take()?;
-        let mut attempts = Attempts::new(&self.server_state);
-        let mut shard = self.map(&attempts).await?.shard_of_key(key);
+        let mut attempts = Attempts::new(scope, &self.server_state);
+        let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
         while !attempts.is_over() {
             let untried = self.copies_to_try(shard, &mut attempts);
             if let Some(read) = self.read_any(untried, shard, key, &attempts).await {
-                return Ok(read);
+                return read;
             }
             self.check_not_lost(shard, key)?;
             self.wait_for_map(&mut attempts).await;
-            self.follow_key(key, &mut shard, &mut attempts);
+            self.follow_key(key, &mut shard, &mut attempts)?;
         }
         Err(self.unavailable(shard, Consistency::Stale).into())
     }
@@ -61,7 +66,7 @@ impl<S: ShardStore> Gateway<S> {
         shard: ShardId,
         key: &Key,
         attempts: &Attempts,
-    ) -> Option<PointRead> {
+    ) -> Option<Result<PointRead, RequestError>> {
         let mut in_flight = FuturesUnordered::new();
         while let Some(at) = untried.pop() {
             in_flight.push(self.read_copy(at, shard, key, attempts));
@@ -83,16 +88,23 @@ impl<S: ShardStore> Gateway<S> {
         shard: ShardId,
         key: &Key,
         attempts: &Attempts,
-    ) -> Option<PointRead> {
+    ) -> Option<Result<PointRead, RequestError>> {
         // The call names no epoch, since a released build would hold or refuse it if its own epoch differs.
-        let call = ReadCall { epoch: None, key: key.clone(), consistency: Consistency::Stale };
+        let (fence, consistency) = (attempts.scope.fence().cloned(), Consistency::Stale);
+        let call = ReadCall { epoch: None, key: key.clone(), fence, consistency };
         let outcome = if at.node == self.node {
             self.read_here(shard, call, attempts.deadline).await
         } else {
             let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
-            self.forward(&at, &[], AbandonOnce::Suspected, read).await?.ok()?
+            let read = self.forward(&at, &[], AbandonOnce::Suspected, read).await?;
+            attempts.scope.check(Some(&read)).map(|()| read.unwrap_or(Outcome::Unavailable))
         };
-        let Outcome::Done { epoch, body } = outcome else { return None };
-        Some(PointRead { value: body.value, epoch, served_by: at.node })
+        match outcome {
+            Ok(Outcome::Done { epoch, body }) => {
+                Some(Ok(PointRead { value: body.value, epoch, served_by: at.node }))
+            }
+            Ok(_) => None,
+            Err(changed) => Some(Err(changed)),
+        }
     }
 }

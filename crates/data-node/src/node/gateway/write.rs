@@ -14,13 +14,14 @@ use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::map::MapGuard;
+use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use tokio::time::{Instant, timeout_at};
 
 use super::{AbandonOnce, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
+use crate::node::collections::Scope;
 use crate::node::peer_error::PeerError;
-use crate::node::peers::{Consistency, WriteCall};
+use crate::node::peers::{Consistency, WriteCall, WriteOutcomes};
 use crate::node::request_error::{BatchError, GatewayError, RequestError};
 use crate::node::store::ShardStore;
 use crate::replica::Key;
@@ -49,10 +50,11 @@ impl<S: ShardStore> Gateway<S> {
     /// [`BatchError`].
     pub(in crate::node) async fn write(
         &self,
+        scope: &Scope,
         points: Vec<ClientWrite>,
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, BatchError> {
-        let attempts = Attempts::new(&self.server_state);
+        let attempts = Attempts::new(scope, &self.server_state);
         let refused = |error: RequestError| {
             BatchError::new(error, points.iter().map(|write| write.key.clone()).collect(), Vec::new())
         };
@@ -63,8 +65,11 @@ impl<S: ShardStore> Gateway<S> {
         if points.is_empty() {
             return Ok(None);
         }
-        let map = self.map(&attempts).await.map_err(|error| refused(error.into()))?;
-        self.write_shards(by_shard(map, points), epoch, attempts).await
+        let by_shard = {
+            let map = self.map(&attempts).await.map_err(refused)?;
+            by_shard(&map, scope.view(&map).map_err(refused)?, points)
+        };
+        self.write_shards(by_shard, epoch, attempts).await
     }
 
     /// The future is boxed because this is recursive: a shard's writes are routed again if the shard splits.
@@ -92,12 +97,25 @@ impl<S: ShardStore> Gateway<S> {
     pub(in crate::node) async fn write_here(
         &self,
         shard: ShardId,
-        WriteCall { epoch, writes, .. }: WriteCall,
-    ) -> Vec<Outcome<Position>> {
+        WriteCall { epoch, writes, fence, .. }: WriteCall,
+    ) -> Result<WriteOutcomes, RequestError> {
         if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
-            return vec![Outcome::Unavailable; writes.len()];
+            return Ok(vec![Outcome::Unavailable; writes.len()]);
         }
-        self.copies.submit_writes(shard, epoch, writes).await
+        self.collections().fenced(fence.as_ref(), || self.copies.submit_writes(shard, epoch, writes)).await
+    }
+
+    /// Takes the `pending` writes and routes them again, if their shard has split since it had `cut_count` cuts. Fails if the
+    /// collection has lost the request's name.
+    fn reroute(
+        &self,
+        scope: &Scope,
+        (shard, cut_count): (ShardId, usize),
+        pending: &mut Vec<ClientWrite>,
+    ) -> Result<Option<ByShard>, RequestError> {
+        let Some(map) = self.router.cache().load() else { return Ok(None) };
+        let collection = scope.view(&map)?;
+        Ok((map.cut_count(shard) != cut_count).then(|| by_shard(&map, collection, std::mem::take(pending))))
     }
 
     async fn write_shard(
@@ -112,17 +130,19 @@ impl<S: ShardStore> Gateway<S> {
             if pending.is_empty() {
                 return Ok(Some(last));
             }
-            if let Some(map) = self.router.cache().load().filter(|map| map.cut_count(shard) != cut_count) {
-                return self
-                    .write_shards(by_shard(map, pending), None, Attempts { hint: None, ..attempts })
-                    .await;
+            match self.reroute(&attempts.scope, (shard, cut_count), &mut pending) {
+                Ok(Some(parts)) => {
+                    return self.write_shards(parts, None, Attempts { hint: None, ..attempts }).await;
+                }
+                Ok(None) => {}
+                Err(changed) => break changed,
             }
             if attempts.is_over() {
-                break self.timed_out(shard, throttling);
+                break self.timed_out(shard, throttling).into();
             }
             let target = match self.target(shard, &mut attempts, epoch) {
                 Ok(target) => target,
-                Err(error) => break error,
+                Err(error) => break error.into(),
             };
             let is_suspected = |target: &&Target| self.is_suspected(&target.at);
             if let Some(suspect) = target.as_ref().filter(is_suspected) {
@@ -134,28 +154,26 @@ impl<S: ShardStore> Gateway<S> {
                 continue;
             }
             let later = pending.split_off(count_at_a_time(&pending));
-            let outcomes = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
+            let tried = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
+            let outcomes = match tried {
+                Ok(outcomes) => outcomes,
+                Err(changed) => {
+                    // The primary may have refused the name after it had executed the writes.
+                    unknown.extend(std::mem::replace(&mut pending, later).into_iter().map(|write| write.key));
+                    break changed;
+                }
+            };
             throttling = outcomes.as_ref().err().cloned();
             let outcomes = outcomes.unwrap_or_else(|_| vec![Outcome::Unavailable; pending.len()]);
-            let mut refused = None;
-            for (write, outcome) in std::mem::take(&mut pending).into_iter().zip(outcomes) {
-                match outcome {
-                    Outcome::Done { epoch, .. } => last = last.max(epoch),
-                    Outcome::Unknown => unknown.push(write.key),
-                    outcome => {
-                        pending.push(write);
-                        refused = Some(outcome);
-                    }
-                }
-            }
+            let refused = sort_out(outcomes, &mut pending, &mut unknown, &mut last);
             pending.extend(later);
             if !unknown.is_empty() {
-                break GatewayError::Unknown;
+                break GatewayError::Unknown.into();
             }
             if refused == Some(Outcome::Unavailable)
                 && let Some(why) = self.lasting_shortfall(shard, &attempts)
             {
-                break GatewayError::Unavailable(why);
+                break GatewayError::Unavailable(why).into();
             }
             if let Some(refused) = refused {
                 attempts.hint = target.and_then(|target| target.after(&refused));
@@ -170,13 +188,14 @@ impl<S: ShardStore> Gateway<S> {
     async fn batch_error(
         &self,
         shard: ShardId,
-        error: GatewayError,
+        error: RequestError,
         not_written: Vec<ClientWrite>,
         unknown: Vec<Key>,
     ) -> BatchError {
-        let why_unknown = if unknown.is_empty() { None } else { self.recent_shortfall(shard).await };
+        let is_unknown = error == GatewayError::Unknown.into();
+        let why_unknown = if is_unknown { self.recent_shortfall(shard).await } else { None };
         let not_written = not_written.into_iter().map(|write| write.key).collect();
-        BatchError { why_unknown, ..BatchError::new(error.into(), not_written, unknown) }
+        BatchError { why_unknown, ..BatchError::new(error, not_written, unknown) }
     }
 
     fn timed_out(&self, shard: ShardId, throttling: Option<Throttling>) -> GatewayError {
@@ -189,26 +208,30 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Sends writes to the target once. Without a response, each outcome is `Unavailable` or `Unknown`, depending on the failure.
+    /// Fails if the target refuses the request's name.
     async fn try_writes(
         &self,
         shard: ShardId,
         writes: &[ClientWrite],
         attempts: &Attempts,
         target: Option<&Target>,
-    ) -> Result<Vec<Outcome<Position>>, Throttling> {
+    ) -> Result<Result<WriteOutcomes, Throttling>, RequestError> {
         let none_done = || Ok(vec![Outcome::Unavailable; writes.len()]);
         let all_unknown = || Ok(vec![Outcome::Unknown; writes.len()]);
-        let Some(target) = target else { return none_done() };
-        let timeout_ms = attempts.left_ms() + SETTLE_MS;
+        let Some(target) = target else { return Ok(none_done()) };
+        let (timeout_ms, fence) = (attempts.left_ms() + SETTLE_MS, attempts.scope.fence());
         if target.at.node == self.node {
-            let written = self.copies.submit_writes(shard, Some(target.epoch), writes.to_vec());
+            let write = || self.copies.submit_writes(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
-            return timeout_at(until, written).await.map_or_else(|_| all_unknown(), Ok);
+            let written = timeout_at(until, self.collections().fenced(fence, write)).await;
+            return written.map_or_else(|_| Ok(all_unknown()), |written| written.map(Ok));
         }
-        let layout = Some(self.peers.layout_hash());
-        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
+        let (layout, fence) = (self.peers.layout_hash(), fence.cloned());
+        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec(), fence };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
-        match self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await {
+        let response = self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await;
+        attempts.scope.check(response.as_ref())?;
+        Ok(match response {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => Ok(outcomes),
             Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
                 Err(Throttling(target.at.node.clone()))
@@ -216,20 +239,41 @@ impl<S: ShardStore> Gateway<S> {
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),
             None | Some(Ok(_) | Err(PeerError::NoAnswer(_) | PeerError::Status(_))) => all_unknown(),
-        }
+        })
     }
 }
 
 /// Writes by their shard and its number of cuts.
 type ByShard = BTreeMap<(ShardId, usize), Vec<ClientWrite>>;
 
-fn by_shard(map: MapGuard, writes: Vec<ClientWrite>) -> ByShard {
+fn by_shard(map: &CompactMap, collection: CollectionView<'_>, writes: Vec<ClientWrite>) -> ByShard {
     let mut by_shard = ByShard::new();
     for write in writes {
-        let shard = map.shard_of_key(&write.key);
+        let shard = collection.shard_of_key(&write.key);
         by_shard.entry((shard, map.cut_count(shard))).or_default().push(write);
     }
     by_shard
+}
+
+/// Leaves only the refused writes in `pending`, and returns the last refusal. Raises `last` to the epoch of those that are done.
+fn sort_out(
+    outcomes: WriteOutcomes,
+    pending: &mut Vec<ClientWrite>,
+    unknown: &mut Vec<Key>,
+    last: &mut Epoch,
+) -> Option<Outcome<Position>> {
+    let mut refused = None;
+    for (write, outcome) in std::mem::take(pending).into_iter().zip(outcomes) {
+        match outcome {
+            Outcome::Done { epoch, .. } => *last = epoch.max(*last),
+            Outcome::Unknown => unknown.push(write.key),
+            outcome => {
+                pending.push(write);
+                refused = Some(outcome);
+            }
+        }
+    }
+    refused
 }
 
 /// Returns how many of the first `writes` to send in one batch: at least one, since `writes` is not empty.

@@ -162,7 +162,7 @@ impl<S: ShardStore> Kept<S> {
         let (dir, rows, ids) = (self.dir.display(), keys.len(), sample(keys.iter()));
         if rows > 0 && stage == Stage::Lost {
             tracing::error!(%dir, rows, ?ids, "no copy has these damaged rows, so they are lost: write them again, or delete them");
-            if let Err(error) = evidence::list_lost(&self.dir, &keys) {
+            if let Ok(Err(error)) = self.unless_discarded(|| evidence::list_lost(&self.dir, &keys)) {
                 tracing::error!(%dir, %error, ?keys, "cannot write the list of lost rows");
             }
         } else if rows > 0 {

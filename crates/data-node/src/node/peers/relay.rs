@@ -59,7 +59,7 @@ impl Peers {
             self.post_through(relay, to, "hello", "null".into(), Timeouts::total(timeout_ms)).await;
         let hello = response.ok().and_then(|json| serde_json::from_slice::<Hello>(&json).ok());
         hello.is_some_and(|hello| {
-            hello.node == *to && hello.layout.is_none_or(|theirs| theirs == self.layout())
+            hello.node == *to && hello.layout.zip(self.layout()).is_none_or(|(theirs, ours)| theirs == ours)
         })
     }
 

@@ -1,0 +1,114 @@
+//! Registers a data node with the control nodes, which starts a session.
+
+use std::time::Duration;
+
+use ruvector_cluster_protocol::control::{Backoff, Call, ControlError};
+use ruvector_cluster_protocol::ids::{Incarnation, Revision};
+use ruvector_cluster_protocol::wire::{AssignedCollection, Checkpoints, Problem};
+use serde::Deserialize;
+
+use super::{Agent, AgentError};
+
+/// The fields that the agent reads from a registration response.
+#[derive(Deserialize)]
+pub(super) struct Registered {
+    pub(super) incarnation: Incarnation,
+    pub(super) heartbeat_interval_ms: u64,
+    pub(super) generation: u64,
+    pub(super) revision: Revision,
+    #[serde(default)]
+    pub(super) checkpoints: Checkpoints,
+    #[serde(default)]
+    pub(super) collections: Vec<AssignedCollection>,
+    /// After an accepted data loss: the address of the node's previous process, if that process may still serve.
+    must_stop_addr: Option<String>,
+    /// The fields of the request that the control node doesn't know.
+    #[serde(default)]
+    ignored: Vec<String>,
+}
+
+impl Agent {
+    /// Registers once. A restored cluster receives the node's history before any heartbeat. So by the time it counts this node as
+    /// returned, it knows which other nodes to wait for.
+    async fn enter(&self, registration: &Call) -> Result<Registered, ControlError> {
+        let mut registered = self.control.send::<Registered>(registration).await?.body;
+        if registered.ignored.iter().any(|field| field == "named_only") {
+            return Err(self.named_only_is_unsupported());
+        }
+        if let Some(addr) = &registered.must_stop_addr {
+            tracing::warn!(
+                node = %self.config.node, %addr,
+                "stop this node's previous process, which had this address; if it still runs, cut off from the control \
+                 cluster, it acknowledges writes that are lost"
+            );
+        }
+        if registered.generation > 1 {
+            let mut history = self.memory.history().await;
+            history.cluster_id = self.host.cluster_id().or(history.cluster_id);
+            history.generation = self.host.generation();
+            let raised = self.control.send_history(&self.config.node, &history).await?;
+            registered.generation = raised.unwrap_or(registered.generation);
+        }
+        Ok(registered)
+    }
+
+    /// Registers, and retries until it succeeds: a node that has not registered can't be a primary.
+    pub(super) async fn register(&self) -> Result<Registered, AgentError> {
+        let mut backoff = Backoff::new(100, 2_000);
+        let mut call = self.registration().map_err(AgentError::Refused)?;
+        loop {
+            let error = match self.enter(&call).await {
+                Ok(registered) => {
+                    if self.generation_is_current(registered.generation).await {
+                        return Ok(registered);
+                    }
+                    call = self.registration().map_err(AgentError::Refused)?;
+                    format!(
+                        "the control nodes are at generation {}, but this node has already seen generation {}",
+                        registered.generation,
+                        self.host.generation()
+                    )
+                }
+                Err(error) if is_final(&error) => return Err(AgentError::Refused(error)),
+                Err(error) => {
+                    // An unanswered registration may still be committed. If it is retried with the same idempotency key, it takes
+                    // effect once, and can't end a session that a later registration started. A rejected registration gets a new
+                    // key, since the old key would return the rejection again.
+                    if error.status().is_some() {
+                        call = self.registration().map_err(AgentError::Refused)?;
+                    } else {
+                        // Unresponsive control nodes use up the timeout, and must not keep the node from trying the others.
+                        self.control.prefer(self.control.preferred() + 1);
+                    }
+                    error.to_string()
+                }
+            };
+            tracing::warn!(node = %self.config.node, error, "registration failed, retrying");
+            tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
+        }
+    }
+
+    /// Returns the refusal that an older control node can't make itself. It would assign shards of `default` to this node.
+    fn named_only_is_unsupported(&self) -> ControlError {
+        ControlError::Refused(Box::new(Problem {
+            r#type: "urn:ruvector-cluster:problem:invalid".to_owned(),
+            title: "invalid".to_owned(),
+            status: 422,
+            detail: format!(
+                "this data node holds only named collections, which need all control nodes to run 0.1.12 or later: upgrade \
+                 them, or configure {} for the collection `default`; they list the node until it is removed",
+                self.config.node
+            ),
+            code: "invalid".to_owned(),
+            retryable: false,
+            leader_url: None,
+            request_id: String::new(),
+        }))
+    }
+}
+
+/// Whether retrying the registration is pointless. `node_alive` clears when the old lease expires, and operators can fix other
+/// errors, but 400 and 422 mean that the request itself is wrong.
+fn is_final(error: &ControlError) -> bool {
+    matches!(error.status(), Some(400 | 413 | 422)) || error.code() == Some("last_copy")
+}
