@@ -4,6 +4,7 @@
 
 mod batch;
 mod body;
+mod collections;
 mod delete;
 mod list;
 mod narrowing;
@@ -53,7 +54,7 @@ pub const SERVED_BY: &str = "x-served-by";
 const MAX_ID_BYTES: usize = 512;
 const OPENAPI: &str = include_str!("../openapi.json");
 
-/// Shared state of the handlers.
+/// Shared state of the handlers. As an extractor, its `node` and `options` are those of the request's collection.
 struct Service<S: Store> {
     node: DataNode<S>,
     options: StoreOptions,
@@ -88,11 +89,6 @@ impl<S: Store> Service<S> {
             options: SearchOptions::default(),
             reservation: self.responses.reservation(),
         }
-    }
-
-    /// Returns how many of this node's vectors are in an index, and how many wait for one.
-    fn index_counts(&self) -> (u64, u64) {
-        self.options.indexer().map_or((0, 0), |indexer| (indexer.indexed(), indexer.backlog()))
     }
 }
 
@@ -187,6 +183,12 @@ struct Info {
     index_backlog: u64,
 }
 
+/// The path parameter of a point.
+#[derive(Deserialize)]
+struct PointPath {
+    id: String,
+}
+
 /// The query parameters of reads and searches.
 #[derive(Deserialize)]
 struct ReadParameters {
@@ -226,6 +228,7 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
         .route("/readyz", get(ready))
         .route("/livez", get(|| async { "ok" }))
         .route("/peer/v1/{*path}", post(answer_peer))
+        .merge(collections::routes(&service))
         .fallback(async || ApiError::not_found("such path"))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::disable())
@@ -233,10 +236,11 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
         .with_state(service)
 }
 
-async fn info<S: Store>(State(service): State<Service<S>>) -> Json<Info> {
+async fn info<S: Store>(service: Service<S>) -> Json<Info> {
     let StoreOptions { dimensions, metric, .. } = service.options;
     let index = if service.options.indexer().is_some() { "hnsw" } else { "flat" };
-    let (indexed, index_backlog) = service.index_counts();
+    let (indexed, index_backlog) =
+        service.options.indexer().map_or((0, 0), |_| service.options.index_counts());
     Json(Info { version: env!("CARGO_PKG_VERSION"), dimensions, metric, index, indexed, index_backlog })
 }
 
@@ -245,7 +249,7 @@ async fn debug<S: Store>(State(service): State<Service<S>>) -> Response {
 }
 
 async fn metrics<S: Store>(State(service): State<Service<S>>, headers: HeaderMap) -> Response {
-    let (indexed, backlog) = service.index_counts();
+    let (indexed, backlog) = service.options.index_counts();
     let response = service.node.metrics_with(&headers, |scrape| {
         scrape.gauge("node_indexed_vectors", "Vectors in this data node's search indexes", indexed);
         scrape.gauge(
@@ -273,7 +277,7 @@ async fn answer_peer<S: Store>(State(service): State<Service<S>>, head: Parts, b
 }
 
 async fn write_points<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     effect: Effect,
     headers: HeaderMap,
     body: Bytes,
@@ -282,7 +286,7 @@ async fn write_points<S: Store>(
     let take = move |body: RawWriteRequest| Ok((effect.and(body.dry_run), Batch::of_points(body, &options)?));
     let ((effect, batch), ignored) = parse_change(&headers, body, take).await?;
     if let Some(indexer) = service.options.indexer().filter(|_| effect == Effect::Real) {
-        let copies = service.node.router().cache().load().map_or(1, |map| map.replication_factor);
+        let copies = collections::replication_factor(&service.node);
         if !indexer.admit(batch.len() as u64 * u64::from(copies)).await {
             return Err(ApiError::index_behind(indexer.backlog()));
         }
@@ -292,12 +296,12 @@ async fn write_points<S: Store>(
 }
 
 async fn read_point<S: Store>(
-    State(service): State<Service<S>>,
-    id: Result<Path<String>, PathRejection>,
+    service: Service<S>,
+    path: Result<Path<PointPath>, PathRejection>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let Path(id) = id?;
+    let Path(PointPath { id }) = path?;
     check_id(&id)?;
     let (key, epoch) = (Key::from(id.as_str()), requested_epoch(&headers)?);
     let read = match requested_consistency(&uri)? {

@@ -19,16 +19,26 @@ pub struct CommandLine {
     /// are lost. Stop the previous process first, and pass this flag for one start only.
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// How the distance between vectors is measured. Must be the same on all data nodes, and can't change once they have data.
+    /// How the distance between vectors is measured in the collection `default`. Must be the same on all data nodes that hold it,
+    /// and can't change once they have data.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     pub metric: Metric,
-    /// How searches find the nearest vectors. May differ between nodes, and change at a restart.
+    /// How searches find the nearest vectors in the collection `default`. May differ between nodes, and change at a restart.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     pub index: Index,
     /// With --index hnsw, a shard gets an index once it has this many vectors. Defaults to the size at which an index is faster
     /// than a scan: about 2,400 vectors of 384 dimensions.
     #[arg(long, value_name = "VECTORS")]
     pub index_threshold: Option<usize>,
+    /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    pub labels: Vec<(String, String)>,
+}
+
+fn label(text: &str) -> Result<(String, String), String> {
+    let parts = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = parts.ok_or("expected KEY=VALUE, such as disk=ssd")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 /// How a node searches its shards.
@@ -50,6 +60,26 @@ impl From<Options> for CommandLine {
             metric: Metric::default(),
             index: Index::default(),
             index_threshold: None,
+            labels: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dimensions_are_optional_and_labels_repeat() {
+        let parse = |flags: &str| {
+            let line = format!("vector-node --node-id d1 --coordinators a:1 --data-dir D {flags}");
+            CommandLine::try_parse_from(line.split_whitespace())
+        };
+        let line = parse("--label disk=ssd --label query=a=b").unwrap();
+        assert_eq!(line.options.dimensions, 0);
+        assert_eq!(line.labels, [("disk".into(), "ssd".into()), ("query".into(), "a=b".into())]);
+        for flags in ["--dimensions 0", "--dimensions 65537", "--label ssd", "--label =ssd"] {
+            assert!(parse(flags).is_err(), "{flags}");
         }
     }
 }

@@ -99,6 +99,10 @@ impl Store for Vectors {
     fn reply(found: Vec<Found>) -> Reply {
         Reply::Hits(vec![found])
     }
+
+    fn options(dimensions: &usize) -> StoreOptions {
+        StoreOptions::new(*dimensions, Metric::Euclidean)
+    }
 }
 
 /// The arguments of [`router`].

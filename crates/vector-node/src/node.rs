@@ -98,14 +98,26 @@ pub async fn serve(
     line: CommandLine,
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    let CommandLine { options, accept_data_loss, metric, index, index_threshold } = line;
+    let CommandLine { options, accept_data_loss, metric, index, index_threshold, labels } = line;
     let addr = options.advertised().map_err(NodeError::Options)?;
-    let store = StoreOptions::new(options.dimensions as usize, metric);
+    let mut config = NodeConfig::new(options.node_id, addr, options.coordinators, options.data_dir);
+    for (key, value) in labels {
+        if config.labels.insert(key.clone(), value).is_some() {
+            return Err(NodeError::Options(format!(
+                "--label {key} is given twice, but a label has one value"
+            )));
+        }
+    }
+    let store = startup::check_directory(&config, StoreOptions::new(options.dimensions as usize, metric))?;
+    if store.is_named_only() && (metric, index, index_threshold) != Default::default() {
+        tracing::warn!(
+            "--metric, --index and --index-threshold configure only the collection `default`, which needs --dimensions"
+        );
+    }
     let store = match index {
         Index::Flat => store,
         Index::Hnsw => store.with_hnsw(index_threshold).map_err(node::NodeError::Serving)?,
     };
-    let mut config = NodeConfig::new(options.node_id, addr, options.coordinators, options.data_dir);
     config.zone = options.zone;
     config.rack = options.rack;
     config.capacity = options.capacity;
@@ -128,9 +140,10 @@ pub async fn serve(
 
 /// Rewrites a rejected registration to name this program's options instead of the API's fields.
 fn with_option_names(mut error: node::NodeError) -> node::NodeError {
-    const OPTIONS: [(&str, &str); 5] = [
+    const OPTIONS: [(&str, &str); 6] = [
         ("set accept_data_loss", "start vector-node once with --accept-data-loss"),
         ("field `addr`", "--advertise"),
+        ("field `labels`", "--label"),
         ("field `zone`", "--zone"),
         ("field `rack`", "--rack"),
         ("field `capacity`", "--capacity"),

@@ -7,6 +7,9 @@ use clap::Parser;
 use ruvector_cluster_process::arguments::{host_port, listen_address, switch};
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
 
+/// The maximum number of components of a vector.
+pub(crate) const MAX_DIMENSIONS: u32 = 65_536;
+
 const AFTER_HELP: &str = "\
 `vector-node import FILE` and `vector-node export FILE` copy points to and from a running cluster; each has its own --help.
 
@@ -44,8 +47,10 @@ pub struct Options {
     /// The directory that stores this node's shards. No other node may use it.
     #[arg(long)]
     pub data_dir: PathBuf,
-    /// The number of components of each vector. Must be the same on all data nodes.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    /// The number of components of each vector in the collection `default`. Must be the same on all data nodes that hold it.
+    /// Without this flag, a new node holds only named collections, and any other keeps the settings of its data directory.
+    // The field is released, so 0 stands for an absent flag.
+    #[arg(long, default_value = "none", hide_default_value = true, value_parser = dimensions)]
     pub dimensions: u32,
     /// The node's zone: a failure domain that contains racks.
     #[arg(long)]
@@ -95,6 +100,14 @@ impl Options {
 fn advertised_address(addr: &str) -> Result<String, String> {
     let addr = host_port(addr);
     check_host_port(addr).map(|()| addr.to_owned())
+}
+
+fn dimensions(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(count @ 1..=MAX_DIMENSIONS) => Ok(count),
+        _ if text == "none" => Ok(0),
+        _ => Err(format!("expected an integer from 1 to {MAX_DIMENSIONS}")),
+    }
 }
 
 fn gossip(text: &str) -> Result<Gossip, String> {

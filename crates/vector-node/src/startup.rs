@@ -8,17 +8,40 @@ use std::path::Path;
 use std::time::Duration;
 
 use ruvector_cluster_data_node::node::{
-    self, DataDir, DataNode, NodeConfig, NodeTask, OpenError, SecurityConfig, ShardStore,
+    self, DataDir, DataDirError, DataNode, NodeConfig, NodeTask, OpenError, SecurityConfig, ShardStore,
 };
 use ruvector_cluster_data_node::security::NodeSecurity;
 use ruvector_cluster_process::supervisor;
 
 use crate::node::NodeError;
-use crate::store::{Points, StoreOptions};
+use crate::store::{Metric, Points, StoreOptions};
 
 /// How long a node tries to join with a systemd credential before it exits. systemd copies credentials only when a unit starts, so
 /// the node would never see a new join token.
 const JOIN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Checks the data directory against the `given` options of `default`. If those have no dimensions, but the directory has, returns
+/// the directory's.
+pub(crate) fn check_directory(
+    config: &NodeConfig,
+    given: StoreOptions,
+) -> Result<StoreOptions, node::NodeError> {
+    let Err(error) = DataDir::open(&config.data_dir, &config.node_id, &Points::layout(&given)) else {
+        return Ok(given);
+    };
+    if let DataDirError::OtherLayout { held, .. } = &error
+        && given.is_named_only()
+        && let Some(stored) = StoreOptions::of_layout(held)
+        && [stored.metric, Metric::default()].contains(&given.metric)
+    {
+        tracing::info!(
+            settings = held,
+            "--dimensions is absent, so the collection `default` keeps the data directory's settings"
+        );
+        return Ok(stored);
+    }
+    Err(error.into())
+}
 
 /// Opens the node. At its first start in a secure cluster, that waits for a certificate.
 pub(crate) async fn open(
@@ -26,8 +49,6 @@ pub(crate) async fn open(
     security: SecurityConfig,
     store: StoreOptions,
 ) -> Result<(DataNode<Points>, NodeTask<Points>), NodeError> {
-    let layout = Points::layout(&store);
-    drop(DataDir::open(&config.data_dir, &config.node_id, &layout).map_err(node::NodeError::from)?);
     has_to_join(&config, &security)?;
     supervisor::notify_ready();
 

@@ -10,6 +10,7 @@
 //! The HNSW index is built in the background (`indexer`), and saved next to the rows. It is only a cache, so it may differ between
 //! the copies of a shard.
 
+mod config;
 mod content;
 mod conversion;
 mod graph;
@@ -25,17 +26,23 @@ mod tests;
 use std::path::Path;
 use std::sync::Arc;
 
-use ruvector_cluster_data_node::node::{Damage, Row, ShardStore, Space, Stamp, StoreFault, View};
+use parking_lot::Mutex;
+use ruvector_cluster_data_node::node::{
+    Damage, NAMED_ONLY_LAYOUT, Row, ShardStore, Space, Stamp, StoreFault, View,
+};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::command_line::Index;
 #[expect(deprecated, reason = "the released path")]
 pub use crate::compat::Vectors;
 pub use crate::metric::Metric;
 use crate::query::Request;
 pub use crate::query::{Query, Response};
 use crate::value;
+use config::Config;
 pub(crate) use content::Content;
 use graph::Saved;
 pub(crate) use indexer::Indexer;
@@ -71,20 +78,26 @@ pub struct Found {
     pub score: f32,
 }
 
-/// The options of all shards of a node.
+/// The options of the shards of one collection. A node is opened with those of `default`.
 #[derive(Clone)]
 pub struct StoreOptions {
+    /// 0 if the node holds only named collections.
     pub(crate) dimensions: usize,
     pub(crate) metric: Metric,
+    /// The options come from a collection's config, and not from flags.
+    pub(crate) is_named: bool,
     /// The node's indexer, and the number of vectors at which a shard gets an index.
     index: Option<(Arc<Indexer>, usize)>,
+    /// The indexer that all collections of the node share, once one of them needs it.
+    shared: Arc<Mutex<Option<Arc<Indexer>>>>,
 }
 
 impl StoreOptions {
-    /// Creates options for shards that are searched exactly, by scanning.
+    /// Creates options for shards that are searched exactly, by scanning. With 0 `dimensions`, the node holds only named
+    /// collections.
     #[must_use]
     pub fn new(dimensions: usize, metric: Metric) -> Self {
-        Self { dimensions, metric, index: None }
+        Self { dimensions, metric, is_named: false, index: None, shared: Arc::default() }
     }
 
     /// Gives an HNSW index to each shard that has at least `threshold` vectors, and starts the threads that build them. By
@@ -94,7 +107,29 @@ impl StoreOptions {
     /// If the threads can't be started.
     pub fn with_hnsw(self, threshold: Option<usize>) -> std::io::Result<Self> {
         let threshold = threshold.unwrap_or(SCANNED_COMPONENTS / (self.dimensions + SCAN_OVERHEAD));
-        Ok(Self { index: Some((Indexer::start()?, threshold)), ..self })
+        let indexer = match &mut *self.shared.lock() {
+            Some(indexer) => indexer.clone(),
+            unstarted => unstarted.insert(Indexer::start()?).clone(),
+        };
+        Ok(Self { index: Some((indexer, threshold)), ..self })
+    }
+
+    /// Returns the options that a data directory with this layout was created for.
+    pub(crate) fn of_layout(layout: &str) -> Option<Self> {
+        let dimensions = layout.split(' ').find_map(|word| word.parse().ok())?;
+        let candidates = <Metric as clap::ValueEnum>::value_variants().iter();
+        candidates
+            .map(|metric| Self::new(dimensions, *metric))
+            .find(|options| Points::layout(options) == layout)
+    }
+
+    pub(crate) fn is_named_only(&self) -> bool {
+        self.dimensions == 0
+    }
+
+    /// Returns how many of the node's vectors are in an index, and how many wait for one, in all collections.
+    pub(crate) fn index_counts(&self) -> (u64, u64) {
+        self.shared.lock().as_ref().map_or((0, 0), |indexer| (indexer.indexed(), indexer.backlog()))
     }
 
     pub(crate) fn indexer(&self) -> Option<&Indexer> {
@@ -174,10 +209,22 @@ impl ShardStore for Points {
     // Below this size, a write's fixed cost exceeds that of a journal record.
     const MIN_DIRECT_BYTES: u64 = 256 << 10;
     const VERIFIES_ROWS: bool = true;
+    const COLLECTIONS: bool = true;
+
+    fn options_for(node: &StoreOptions, config: &CollectionConfig) -> Result<StoreOptions, StoreFault> {
+        let Config { dimensions, metric, index, index_threshold } = Config::parse(config)?;
+        let options =
+            StoreOptions { dimensions, metric, is_named: true, index: None, shared: node.shared.clone() };
+        Ok(match index {
+            Index::Flat => options,
+            Index::Hnsw => options.with_hnsw(index_threshold)?,
+        })
+    }
 
     /// Names the metric only if it is not Euclidean, since the directories of older versions name none.
     fn layout(StoreOptions { dimensions, metric, .. }: &StoreOptions) -> String {
         match metric {
+            _ if *dimensions == 0 => NAMED_ONLY_LAYOUT.to_owned(),
             Metric::Euclidean => format!("vectors of {dimensions} dimensions"),
             Metric::Cosine | Metric::Dot => {
                 format!("vectors of {dimensions} dimensions with --metric {metric}")
@@ -186,7 +233,7 @@ impl ShardStore for Points {
     }
 
     fn open(path: &Path, options: &StoreOptions) -> Result<Self, StoreFault> {
-        let StoreOptions { dimensions, metric, ref index } = *options;
+        let StoreOptions { dimensions, metric, ref index, .. } = *options;
         let rows = conversion::open(path)?;
         let file = path.with_added_extension("hnsw");
         let loaded = if index.is_some() { Saved::load(&file, dimensions, metric) } else { Ok(None) };

@@ -20,7 +20,7 @@ use serde_path_to_error::Track;
 
 use super::batch::id_at;
 use super::narrowing::{self, Effect, Rule};
-use super::{ApiError, Service, Store, parsing};
+use super::{ApiError, Service, Store, collections, parsing};
 
 /// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
@@ -61,7 +61,8 @@ pub(super) async fn receive<S: Store>(
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path();
-    let is_read = matches!(path, "/v1/search" | "/v1/search/batch" | "/v1/get" | "/v1/count" | "/v1/scroll");
+    let operation = collections::operation_of(path);
+    let is_read = matches!(operation, Some("search" | "search/batch" | "get" | "count" | "scroll"));
     let received = match path {
         // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
@@ -74,7 +75,7 @@ pub(super) async fn receive<S: Store>(
     let is_from_client = has_json && !path.starts_with(PEER_PATH);
     let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
     let is_forwarded_query = path.starts_with(PEER_PATH) && path.ends_with("/search");
-    let _parsed = if is_read || path == "/v1/delete" || is_forwarded_query {
+    let _parsed = if is_read || operation == Some("delete") || is_forwarded_query {
         let (budget, json) = (if is_forwarded_query { forwarded_queries } else { queries }, received.clone());
         Some(off_runtime(json.len(), move || Ok(budget.reserve(&json)?)).await?)
     } else {

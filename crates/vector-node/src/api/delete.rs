@@ -2,11 +2,13 @@
 //!
 //! A dry run is decided on the node that receives the request. Other nodes get only reads for it, so an
 //! older node can't mistake it for a delete.
+//!
+//! A delete by filter stays with the collection that it began in. If its name moves, it fails and leaves the new target alone.
 
 use axum::Json;
 use axum::body::Bytes;
+use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::{DataNode, GatewayError, RequestError};
@@ -22,7 +24,7 @@ use super::list::List;
 use super::narrowing::{self, Effect};
 use super::points::parse_filter;
 use super::shards::{Shards, Store};
-use super::{ApiError, DeleteResponse, Service, check_id, requested_epoch, with_epoch};
+use super::{ApiError, DeleteResponse, PointPath, Service, check_id, requested_epoch, with_epoch};
 use crate::filter::Filter;
 use crate::query::With;
 
@@ -79,13 +81,13 @@ impl DeleteBody {
 }
 
 pub(super) async fn one<S: Store>(
-    State(service): State<Service<S>>,
-    id: Result<Path<String>, PathRejection>,
+    service: Service<S>,
+    path: Result<Path<PointPath>, PathRejection>,
     mut effect: Effect,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let Path(id) = id?;
+    let Path(PointPath { id }) = path?;
     check_id(&id)?;
     // The route needs no body, but a client may put its options there.
     if body.trim_ascii_start().starts_with(b"{") {
@@ -103,7 +105,7 @@ pub(super) async fn one<S: Store>(
 }
 
 pub(super) async fn many<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     effect: Effect,
     headers: HeaderMap,
     body: Bytes,
@@ -114,20 +116,30 @@ pub(super) async fn many<S: Store>(
         Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?, effect).await?,
         Deletion::Matching(filter) => {
             reject_unknown(&ignored, "`filter` or `all`, and `dry_run`")?;
-            let (mut shards, mut deleted) = (service.primaries(), 0);
-            if let Some(filter) = &filter {
-                reject_mistaken_paths(&shards, filter).await?;
-            }
-            if effect == Effect::DryRun {
-                deleted = count_matching(&mut shards, filter.as_ref()).await?;
-            } else {
-                let done = delete_matching(&mut shards, filter.as_ref(), &mut deleted).await;
-                done.map_err(|error| error.after_deleting(deleted))?;
-            }
+            let mut deleted = 0;
+            let done = by_filter(service.primaries(), filter.as_ref(), effect, &mut deleted).await;
+            done.map_err(|error| error.without_repeat().after_deleting(deleted))?;
             (deleted, None)
         }
     };
     Ok(with_epoch(epoch, Json(Changed::new(DeleteResponse { deleted }, ignored, effect))))
+}
+
+/// Deletes the matching points, and counts them in `deleted`. A dry run only counts them.
+async fn by_filter<S: Store>(
+    mut shards: Shards<'_, S>,
+    filter: Option<&Filter>,
+    effect: Effect,
+    deleted: &mut usize,
+) -> Result<(), ApiError> {
+    if let Some(filter) = filter {
+        reject_mistaken_paths(&shards, filter).await?;
+    }
+    if effect == Effect::DryRun {
+        *deleted = count_matching(&mut shards, filter).await?;
+        return Ok(());
+    }
+    delete_matching(&mut shards, filter, deleted).await
 }
 
 /// Deletes without a condition. If an outcome is unknown for a known reason, the error names that.

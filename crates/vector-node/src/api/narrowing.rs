@@ -5,6 +5,7 @@
 //! So such names are refused. They are compared without case, `_` and `-`.
 
 use axum::extract::{FromRequestParts, Query};
+use axum::http::Uri;
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
 use serde::Deserialize;
@@ -18,6 +19,7 @@ use super::ApiError;
 enum Kind {
     Filter,
     DryRun,
+    Collection,
     Namespace,
     Scope,
     Container,
@@ -30,10 +32,11 @@ impl Kind {
         Some(match name.replace(['_', '-'], "").to_ascii_lowercase().as_str() {
             "filter" | "filters" | "where" | "queryfilter" | "expr" => Self::Filter,
             "dryrun" | "dry" | "validateonly" | "simulate" | "noop" | "whatif" => Self::DryRun,
+            "collection" | "collectionname" => Self::Collection,
             "namespace" => Self::Namespace,
-            "namespaces" | "tenant" | "tenantid" | "collection" | "collectionname" | "partition"
-            | "partitions" | "partitionname" | "partitionnames" | "partitionkey" | "partitiontag"
-            | "shardkey" | "shardkeys" | "shardkeyselector" | "routing" => Self::Scope,
+            "namespaces" | "tenant" | "tenantid" | "partition" | "partitions" | "partitionname"
+            | "partitionnames" | "partitionkey" | "partitiontag" | "shardkey" | "shardkeys"
+            | "shardkeyselector" | "routing" => Self::Scope,
             "ns" | "db" | "dbname" | "database" | "index" | "indexname" | "class" | "classname" | "table"
             | "tablename" => Self::Container,
             "q" | "query" | "match" | "selector" | "selection" | "predicate" | "condition" | "prefix"
@@ -53,8 +56,10 @@ impl Kind {
                  a search (in a batch, inside each search)"
             }
             Self::DryRun => "for a dry run of the whole request, send `dry_run`",
+            Self::Collection => "the name of a collection belongs in the path, after /v1/collections/",
             Self::Namespace | Self::Scope | Self::Container => {
-                "all points share one set of ids, so store the name in `metadata`, and use a `filter` on it"
+                "all points share one set of ids, so store the name in `metadata`, and use a `filter` on it, or use a \
+                 collection in the path"
             }
             Self::Condition => "writes are unconditional, and a delete takes only `ids`, `filter` or `all`",
             Self::Selector => "points are selected in the body or the path",
@@ -113,20 +118,34 @@ impl<S: Sync> FromRequestParts<S> for Effect {
     }
 }
 
+/// Rejects a query that names a collection. The request would otherwise be served by another one.
+pub(super) fn reject_collection_parameter(uri: &Uri) -> Result<(), ApiError> {
+    let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(uri)
+        .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
+    match parameters.iter().find(|(name, _)| Kind::of(name) == Some(Kind::Collection)) {
+        Some((name, _)) => {
+            Err(unsupported(&format!("query parameter `{name:.64}`"), Kind::Collection.hint()))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Returns what to send instead of an unknown field, if the field must not be ignored.
 pub(super) type Rule = fn(&Path<'_>) -> Option<&'static str>;
 
 /// The [`Rule`] for requests that only read.
 pub(super) fn of_read(field: &Path<'_>) -> Option<&'static str> {
     let Path::Map { key, .. } = field else { return None };
-    Kind::of(key).filter(|kind| matches!(kind, Kind::Filter | Kind::Namespace)).map(Kind::hint)
+    Kind::of(key)
+        .filter(|kind| matches!(kind, Kind::Filter | Kind::Collection | Kind::Namespace))
+        .map(Kind::hint)
 }
 
 /// The [`Rule`] for requests that change data.
 pub(super) fn of_change(field: &Path<'_>) -> Option<&'static str> {
     let Path::Map { parent, key } = field else { return None };
     let narrows = |kind: &Kind| match kind {
-        Kind::DryRun | Kind::Namespace | Kind::Scope => true,
+        Kind::DryRun | Kind::Collection | Kind::Namespace | Kind::Scope => true,
         // Within a point, these are more likely columns of the client's table than options.
         Kind::Filter | Kind::Container | Kind::Condition => matches!(parent, Path::Root),
         // The body has selected its points already, and `id` may name the request.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::ids::CollectionId;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -25,8 +25,10 @@ use crate::value;
 
 /// The number of points in a page, unless the request sets `limit`.
 const DEFAULT_LIMIT: usize = 100;
-/// Starts each cursor, so that an id given as a cursor is noticed.
+/// Starts each cursor of `default`, so that an id given as a cursor is noticed.
 const CURSOR_PREFIX: &str = "c1.";
+/// Starts each cursor of a named collection. The collection's id and a dot follow.
+const NAMED_CURSOR_PREFIX: &str = "c2.";
 pub(super) const WHOLE: With = With { vector: true, metadata: true };
 
 /// An element of `with`.
@@ -90,7 +92,7 @@ struct GetResponse {
 }
 
 pub(super) async fn get<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -124,7 +126,7 @@ struct CountResponse {
 }
 
 pub(super) async fn count<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -155,16 +157,17 @@ struct ScrollResponse {
 }
 
 pub(super) async fn scroll<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let take = |ScrollBody { cursor, limit, filter, with }| {
+    let collection = service.node.collection_id();
+    let take = move |ScrollBody { cursor, limit, filter, with }| {
         let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_POINTS).contains(limit));
         let limit =
             limit.ok_or_else(|| ApiError::invalid(format!("field `limit` must be 1 to {MAX_POINTS}")))?;
-        let after = cursor.as_deref().map(id_of_cursor).transpose()?;
+        let after = cursor.as_deref().map(|cursor| id_of_cursor(cursor, collection)).transpose()?;
         Ok((after, limit, parse_filter(filter)?, with.as_deref().map_or(WHOLE, with_of)))
     };
     let ((after, limit, filter, with), ignored) = parse_request(&headers, body, take).await?;
@@ -179,19 +182,55 @@ pub(super) async fn scroll<S: Store>(
             let points =
                 intact.iter().map(|point| PointJson::new(point.key.to_string(), point.value.as_ref(), with));
             let lost = lost.into_iter().map(|point| point.key).collect();
-            let next_cursor = last.map(|id| format!("{CURSOR_PREFIX}{}", URL_SAFE_NO_PAD.encode(&*id)));
+            let next_cursor = last.map(|id| cursor_of(&id, collection));
             Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor, lost })
         })
         .await
 }
 
-fn id_of_cursor(cursor: &str) -> Result<Key, ApiError> {
-    let bytes = cursor.strip_prefix(CURSOR_PREFIX).and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
-    let id = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-    id.map(Key::from).ok_or_else(|| {
-        ApiError::invalid(
+fn cursor_of(id: &str, collection: CollectionId) -> String {
+    let encoded = URL_SAFE_NO_PAD.encode(id);
+    match collection.is_default() {
+        true => format!("{CURSOR_PREFIX}{encoded}"),
+        false => format!("{NAMED_CURSOR_PREFIX}{collection}.{encoded}"),
+    }
+}
+
+/// Returns the id that a cursor continues after, if the cursor belongs to `collection`.
+fn id_of_cursor(cursor: &str, collection: CollectionId) -> Result<Key, ApiError> {
+    let decode = || {
+        let (owner, encoded) = match cursor.strip_prefix(NAMED_CURSOR_PREFIX) {
+            Some(rest) => rest.split_once('.')?,
+            None => ("0", cursor.strip_prefix(CURSOR_PREFIX)?),
+        };
+        Some((
+            CollectionId(owner.parse().ok()?),
+            String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?,
+        ))
+    };
+    match decode() {
+        Some((owner, id)) if owner == collection => Ok(Key::from(id)),
+        Some((owner, _)) => Err(ApiError::foreign_cursor(owner, collection)),
+        None => Err(ApiError::invalid(
             "field `cursor` must be the `next_cursor` of the previous page; omit it for the first page"
                 .to_owned(),
-        )
-    })
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_is_bound_to_its_collection() {
+        let (default, named) = (CollectionId::DEFAULT, CollectionId(8));
+        assert_eq!(cursor_of("a", default), "c1.YQ", "released nodes continue it");
+        for (own, other) in [(default, named), (named, default), (named, CollectionId(9))] {
+            let cursor = cursor_of("a.b", own);
+            assert_eq!(id_of_cursor(&cursor, own).unwrap(), "a.b".into());
+            assert_eq!(id_of_cursor(&cursor, other).unwrap_err().into_response().status(), 409);
+        }
+        assert_eq!(id_of_cursor("c2.YQ", named).unwrap_err().into_response().status(), 422);
+    }
 }

@@ -5,7 +5,7 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::node::{GatewayError, RequestError};
-use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch};
 use ruvector_cluster_protocol::wire::Problem;
 use serde::Serialize;
 
@@ -20,6 +20,16 @@ pub struct ApiError {
     detail: String,
     epoch: Option<Epoch>,
     progress: Option<Progress>,
+    repeat: Option<Repeat>,
+}
+
+/// Marks the response to a request that may succeed in the collection that its name has moved to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Repeat {
+    /// The name has moved.
+    Always,
+    /// This node rejected the request by its own map, which may be outdated.
+    IfMoved,
 }
 
 /// A problem with the extension members of a failed batch.
@@ -33,7 +43,7 @@ struct BatchProblem {
 
 impl ApiError {
     fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, code, detail, epoch: None, progress: None }
+        Self { status, code, detail, epoch: None, progress: None, repeat: None }
     }
 
     /// The request can't be parsed.
@@ -43,7 +53,27 @@ impl ApiError {
 
     /// The request is well-formed but invalid.
     pub(crate) fn invalid(detail: String) -> Self {
-        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
+        Self {
+            repeat: Some(Repeat::IfMoved),
+            ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
+        }
+    }
+
+    /// A scroll's cursor is from the collection `owner`, but the request goes to `collection`.
+    pub(super) fn foreign_cursor(owner: CollectionId, collection: CollectionId) -> Self {
+        let detail = format!(
+            "the cursor belongs to collection @{owner}, but this path now refers to @{collection}: start the scroll again, \
+             or continue it under /v1/collections/@{owner}/"
+        );
+        Self {
+            repeat: Some(Repeat::IfMoved),
+            ..Self::new(StatusCode::CONFLICT, "collection_changed", detail)
+        }
+    }
+
+    /// Keeps the request from being repeated in another collection.
+    pub(super) fn without_repeat(self) -> Self {
+        Self { repeat: None, ..self }
     }
 
     /// A value is over the limit.
@@ -125,6 +155,11 @@ impl From<RequestError> for ApiError {
             StatusCode::MISDIRECTED_REQUEST => "misdirected",
             StatusCode::SERVICE_UNAVAILABLE => "unavailable",
             StatusCode::NOT_IMPLEMENTED => "unsupported",
+            StatusCode::NOT_FOUND => "no_collection",
+            StatusCode::UNPROCESSABLE_ENTITY => "invalid",
+            StatusCode::CONFLICT if matches!(error, RequestError::CollectionChanged(_)) => {
+                "collection_changed"
+            }
             StatusCode::CONFLICT => "stale_epoch",
             StatusCode::GATEWAY_TIMEOUT => "outcome_unknown",
             StatusCode::UNAUTHORIZED => "unauthenticated",
@@ -135,6 +170,7 @@ impl From<RequestError> for ApiError {
         let response = Self::new(status, code, detail);
         match error {
             RequestError::Failed(GatewayError::StaleEpoch(epoch)) => response.with_epoch(epoch),
+            RequestError::CollectionChanged(_) => Self { repeat: Some(Repeat::Always), ..response },
             _ => response,
         }
     }
@@ -161,6 +197,9 @@ impl IntoResponse for ApiError {
         };
         let mut response =
             (self.status, Json(BatchProblem { problem, progress: self.progress })).into_response();
+        if let Some(repeat) = self.repeat {
+            response.extensions_mut().insert(repeat);
+        }
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if retryable {

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::{GatewayError, RequestError};
@@ -75,7 +74,7 @@ struct BatchResults {
 }
 
 pub(super) async fn search<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
@@ -88,7 +87,7 @@ pub(super) async fn search<S: Store>(
 }
 
 pub(super) async fn search_batch<S: Store>(
-    State(service): State<Service<S>>,
+    service: Service<S>,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,

@@ -16,7 +16,7 @@ use super::ApiError;
 use super::response::Reservation;
 use crate::filter::Filter;
 use crate::query::{Query, Reply, Request, Search, With};
-use crate::store::{Found, Points, nearest_of};
+use crate::store::{Found, Points, StoreOptions, nearest_of};
 use round::{ROUND_BYTES, Round};
 
 /// A store that the API can query.
@@ -24,6 +24,7 @@ pub(crate) trait Store: ShardStore {
     /// Converts a query, if the store supports it.
     fn query(query: Query) -> Option<Self::Query>;
     fn reply(found: Self::Found) -> Reply;
+    fn options(options: &Self::Options) -> StoreOptions;
 }
 
 impl Store for Points {
@@ -34,12 +35,16 @@ impl Store for Points {
     fn reply(found: Self::Found) -> Reply {
         found.0
     }
+
+    fn options(options: &StoreOptions) -> StoreOptions {
+        options.clone()
+    }
 }
 
 /// Points by id, as in a [`Page`](crate::query::Page).
 pub(super) type Values = BTreeMap<Key, Write>;
 
-/// The shards of the cluster, as one request queries them.
+/// The shards of a collection, as one request queries them.
 pub(super) struct Shards<'a, S: Store> {
     pub(super) node: &'a DataNode<S>,
     pub(super) options: SearchOptions,
@@ -66,7 +71,10 @@ impl<S: Store> Shards<'_, S> {
     }
 
     pub(super) fn count_of_shards(&self) -> usize {
-        self.node.router().cache().load().map_or(1, |map| map.shard_count()).max(1)
+        let map = self.node.router().cache().load();
+        map.and_then(|map| Some(map.collection_by_id(self.node.collection_id())?.shard_count()))
+            .unwrap_or(1)
+            .max(1)
     }
 
     pub(super) async fn search(&self, searches: &[Search]) -> Result<Hits, ApiError> {

@@ -18,14 +18,20 @@ impl Components {
     /// 422 if a node with these options can't store or compare the vector.
     pub(super) fn validate(self, options: &StoreOptions) -> Result<Vec<f32>, ApiError> {
         let (Self(vector), dimensions) = (self, options.dimensions);
+        let source =
+            |name| if options.is_named { format!("the collection's `{name}`") } else { format!("--{name}") };
         let why = if vector.len() != dimensions {
             let noun = if dimensions == 1 { "component" } else { "components" };
-            format!("the vector must have {dimensions} {noun} (--dimensions), but has {}", vector.len())
+            format!(
+                "the vector must have {dimensions} {noun} ({}), but has {}",
+                source("dimensions"),
+                vector.len()
+            )
         } else if let Some(at) = vector.iter().position(|component| !component.is_finite()) {
             let what = if vector[at].is_nan() { "NaN" } else { "beyond the range of a 32-bit float" };
             format!("vector[{at}] is {what}")
         } else if options.metric == Metric::Cosine && vector.iter().all(|component| *component == 0.0) {
-            "the vector is zero, so it has no cosine distance to any other (--metric)".to_owned()
+            format!("the vector is zero, so it has no cosine distance to any other ({})", source("metric"))
         } else {
             return Ok(vector);
         };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode, header};
 use ruvector_cluster_process::arguments::{duration_ms, host_port, is_https};
 use ruvector_cluster_protocol::causes::with_causes;
-use ruvector_cluster_protocol::ids::check_host_port;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, check_host_port};
 use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SendError, TOKEN_VARIABLE, send};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,6 +30,9 @@ pub(super) struct Connection {
     /// The address of any data node, as HOST:PORT or a URL.
     #[arg(long, default_value = "127.0.0.1:7100", value_parser = node_url)]
     pub(super) url: String,
+    /// The collection: its name, an alias or @ID. Defaults to the collection `default`.
+    #[arg(long, value_name = "NAME", value_parser = collection_name)]
+    pub(super) collection: Option<String>,
     /// An access file with the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
     #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
     pub(super) access: Option<PathBuf>,
@@ -40,6 +43,14 @@ pub(super) struct Connection {
 
 fn node_url(text: &str) -> Result<String, String> {
     check_host_port(host_port(text)).map(|()| text.to_owned())
+}
+
+fn collection_name(text: &str) -> Result<String, String> {
+    let is_name = NodeId::new(text).is_ok() && text.bytes().any(|byte| byte != b'.');
+    let is_valid = is_name || CollectionId::from_reference(text).is_some();
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected 1 to 64 characters from A-Z a-z 0-9 . _ -, or @ID".to_owned())
 }
 
 /// Why a request failed.
@@ -56,12 +67,16 @@ pub(super) enum RequestError {
     Transient(String),
 }
 
+/// The body of a response, and the id of the collection that its header names.
+type Served = (Bytes, Option<u32>);
+
 /// A client of one data node. Clones share the connections.
 #[derive(Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
     tls: Option<Https>,
     address: String,
+    collection: Option<String>,
     retry_for: Duration,
 }
 
@@ -87,21 +102,39 @@ impl Client {
             http: http.connect_timeout(CONNECT_TIMEOUT).build()?,
             tls,
             address: host_port(&connection.url).to_owned(),
+            collection: connection.collection.clone(),
             retry_for: Duration::from_millis(connection.retry_for_ms),
         })
     }
 
+    /// Returns the path of an operation on the collection, such as `scroll`.
+    pub(super) fn path(&self, operation: &str) -> String {
+        match &self.collection {
+            Some(name) => format!("/v1/collections/{name}/{operation}"),
+            None => format!("/v1/{operation}"),
+        }
+    }
+
+    /// Sends all later requests to the collection that has served `info`, even if its name moves.
+    pub(super) async fn pin_collection(&mut self) -> Result<(), RequestError> {
+        if self.collection.is_some() {
+            let (_, id) = self.request(Method::GET, &self.path("info"), Bytes::new()).await?;
+            self.collection = id.map(|id| format!("@{id}")).or(self.collection.take());
+        }
+        Ok(())
+    }
+
     /// Returns the body of the response.
     pub(super) async fn get(&self, path: &str) -> Result<Bytes, RequestError> {
-        self.request(Method::GET, path, Bytes::new()).await
+        self.request(Method::GET, path, Bytes::new()).await.map(|(body, _)| body)
     }
 
     /// Sends a JSON body, and returns the body of the response.
     pub(super) async fn post(&self, path: &str, json: Vec<u8>) -> Result<Bytes, RequestError> {
-        self.request(Method::POST, path, json.into()).await
+        self.request(Method::POST, path, json.into()).await.map(|(body, _)| body)
     }
 
-    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
         let (started, mut first_failure, mut delay) = (Instant::now(), None, FIRST_DELAY);
         loop {
             let why = match timeout(ATTEMPT_TIMEOUT, self.attempt(method.clone(), path, body.clone())).await {
@@ -126,7 +159,7 @@ impl Client {
         }
     }
 
-    async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+    async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
         let no_response = |error: &dyn std::error::Error| {
             let causes = with_causes(error);
             let root_cause = causes.rsplit(": ").next().unwrap_or_default();
@@ -140,20 +173,31 @@ impl Client {
             error => no_response(&error),
         })?;
         let status = response.status();
+        let collection =
+            response.headers().get("x-collection-id").and_then(|id| id.to_str().ok()?.parse().ok());
         let body = response.bytes().await.map_err(|error| no_response(&error))?;
-        if status == StatusCode::OK { Ok(body) } else { Err(self.error_of(status, path, &body)) }
+        if status == StatusCode::OK {
+            Ok((body, collection))
+        } else {
+            Err(self.error_of(status, path, &body))
+        }
     }
 
     fn error_of(&self, status: StatusCode, path: &str, body: &[u8]) -> RequestError {
         let summary = format!("{} responded to {path} with {status}", self.address);
-        let problem = serde_json::from_slice::<Problem>(body).ok().map(|problem| problem.detail);
-        let detail = match (status.as_u16(), problem) {
+        let problem = serde_json::from_slice::<Problem>(body).ok();
+        let lacks_collection = problem.as_ref().is_some_and(|problem| problem.code == "no_collection");
+        let detail = match (status.as_u16(), problem.map(|problem| problem.detail)) {
             (408 | 429 | 503 | 504, Some(detail)) => {
                 return RequestError::Transient(format!("{summary}: {detail}"));
             }
             (408 | 429 | 503 | 504, None) => return RequestError::Transient(summary),
             (400 | 413 | 422, Some(detail)) => detail,
             (401 | 403, _) if self.tls.is_none() => format!("{summary}: pass --access for a secure cluster"),
+            (404, Some(detail)) if lacks_collection && self.collection.is_some() => detail,
+            (404, _) if lacks_collection => {
+                format!("{} holds only named collections: pass --collection", self.address)
+            }
             (404, _) => {
                 format!("{summary}: pass the address of a data node in --url, and upgrade it if it is older")
             }
@@ -179,7 +223,7 @@ pub(super) mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = listener.local_addr().unwrap().to_string();
         tokio::spawn(axum::serve(listener, router).into_future());
-        Client::new(&Connection { url, access: None, retry_for_ms }).unwrap()
+        Client::new(&Connection { url, collection: None, access: None, retry_for_ms }).unwrap()
     }
 
     /// Returns a router that responds to `GET /` with each status in turn.
@@ -207,7 +251,12 @@ pub(super) mod tests {
 
     #[test]
     fn https_requires_an_access_file() {
-        let connection = Connection { url: "https://127.0.0.1:1".to_owned(), access: None, retry_for_ms: 0 };
+        let connection = Connection {
+            url: "https://127.0.0.1:1".to_owned(),
+            collection: None,
+            access: None,
+            retry_for_ms: 0,
+        };
         assert!(Client::new(&connection).is_err_and(|error| error.is::<UsageError>()));
     }
 }

@@ -127,9 +127,12 @@ async fn copy_points(
     output: &mut Output,
     progress: &mut Progress,
 ) -> anyhow::Result<Vec<String>> {
+    // A switch of an alias would otherwise end the scroll.
+    let mut client = client.clone();
+    client.pin_collection().await?;
     let (mut request, mut lost) = (ScrollRequest { limit: PAGE_POINTS, filter, cursor: None }, Vec::new());
     loop {
-        let body = match client.post("/v1/scroll", serde_json::to_vec(&request)?).await {
+        let body = match client.post(&client.path("scroll"), serde_json::to_vec(&request)?).await {
             Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail })
                 if filter.is_some() && request.cursor.is_none() =>
             {

@@ -77,8 +77,10 @@ impl Import {
     }
 
     async fn write_all(&mut self, points: Points) -> anyhow::Result<()> {
+        // A switch of an alias must not divide the file between two collections.
+        self.client.pin_collection().await?;
         // A node without this route does not accept base64 either. If the rejection has another cause, the first write reports it.
-        let encoding = match self.client.get("/v1/info").await {
+        let encoding = match self.client.get(&self.client.path("info")).await {
             Ok(_) => Encoding::Base64,
             Err(RequestError::Rejected { .. }) => Encoding::Array,
             Err(error) => return Err(error.into()),
@@ -115,7 +117,7 @@ impl Import {
 
     fn send(&mut self, mut batch: Batch) {
         let (client, body) = (self.client.clone(), batch.take_body());
-        let task = tokio::spawn(async move { client.post("/v1/vectors", body).await });
+        let task = tokio::spawn(async move { client.post(&client.path("vectors"), body).await });
         self.in_flight.push_back(Request { batch, response: AbortOnDropHandle::new(task) });
     }
 

@@ -42,7 +42,7 @@ fn search_at(store: &Kept<Points>, vector: Vec<f32>, k: usize) -> Vec<Found> {
 
 /// Options with an index for every shard, and without threads, so that the test decides when vectors are indexed.
 fn indexed(dimensions: usize, metric: Metric) -> StoreOptions {
-    StoreOptions { dimensions, metric, index: Some((Arc::default(), 1)) }
+    StoreOptions { index: Some((Arc::default(), 1)), ..StoreOptions::new(dimensions, metric) }
 }
 
 /// Returns reproducible components between -1 and 1.
