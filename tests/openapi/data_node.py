@@ -101,7 +101,7 @@ class Node:
         """Retries while the node is busy. Returns the body of the response, which must have `status`."""
 
         def attempt() -> Response | None:
-            response = send(self.addr, method, path.format(id=id) + query, body, headers or {})
+            response = send(self.addr, method, path.format(id=id, collection="default") + query, body, headers or {})
             return None if response.status in (429, 503, 504) else response
 
         response = wait_for(f"{method} {path}", attempt)
@@ -129,10 +129,11 @@ def examples(part: Any) -> dict[str, Any]:
 def check_routes(document: Document) -> None:
     """The document has exactly the client routes of the router, with the roles that tests/security/roles.rs verifies."""
     routed = set()
-    for path, handlers in re.findall(r'\.route\(\s*"([^"]+)",(.*?)(?=\.route\(|\.fallback\()', (CRATE / "src/api.rs").read_text(), re.S):
+    routers = (CRATE / "src/api.rs").read_text() + (CRATE / "src/api/collections.rs").read_text()
+    for path, handlers in re.findall(r'\.route\(\s*"([^"]+)",(.*?)(?=\.route\(|\.route_layer\(|\.fallback\()', routers, re.S):
         if not path.startswith("/peer/"):
             routed |= {(method.upper(), path) for method in re.findall(r"\b(get|put|post|patch|delete)\(", handlers)}
-    assert routed == set(document.operations), f"only in one of api.rs and openapi.json: {routed ^ set(document.operations)}"
+    assert routed == set(document.operations), f"only in one of the router and openapi.json: {routed ^ set(document.operations)}"
 
     table = (ROOT / "tests/security/roles.rs").read_text().split("const DATA_NODE")[1].split('"')[1]
     weakest = {(method, path): caller for method, path, caller, *_ in map(str.split, table.strip().splitlines())}

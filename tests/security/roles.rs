@@ -102,6 +102,16 @@ const DATA_NODE: &str = "
     POST   /v1/vectors                    writer admin control
     POST   /v1/delete                     writer admin control
     DELETE /v1/vectors/{id}               writer admin control
+    GET    /v1/collections/{collection}/vectors/{id}  reader writer operator admin control
+    POST   /v1/collections/{collection}/search        reader writer operator admin control
+    POST   /v1/collections/{collection}/search/batch  reader writer operator admin control
+    POST   /v1/collections/{collection}/get           reader writer operator admin control
+    POST   /v1/collections/{collection}/count         reader writer operator admin control
+    POST   /v1/collections/{collection}/scroll        reader writer operator admin control
+    GET    /v1/collections/{collection}/info          reader writer operator admin control
+    POST   /v1/collections/{collection}/vectors       writer admin control
+    POST   /v1/collections/{collection}/delete        writer admin control
+    DELETE /v1/collections/{collection}/vectors/{id}  writer admin control
     POST   /peer/v1/{*path}               own other control";
 
 /// The value that replaces `{*path}`.
@@ -121,9 +131,11 @@ fn tables_cover_every_route() {
     let known: BTreeSet<_> = rows(CONTROL_NODE).map(|(method, path, _)| (method, path)).collect();
     assert_eq!(known, ROUTES.iter().map(|route| (route.method, route.path)).collect());
     let mut served = BTreeSet::new();
-    for line in
-        include_str!("../../crates/vector-node/src/api.rs").lines().filter(|line| line.contains(".route("))
-    {
+    let routers = [
+        include_str!("../../crates/vector-node/src/api.rs"),
+        include_str!("../../crates/vector-node/src/api/collections.rs"),
+    ];
+    for line in routers.into_iter().flat_map(str::lines).filter(|line| line.contains(".route(")) {
         let has = |method: &&str| line.contains(&format!("{}(", method.to_lowercase()));
         let path = line.split('"').nth(1).unwrap();
         served.extend(
@@ -140,6 +152,7 @@ fn tables_cover_every_route() {
 async fn try_all(table: &str, api: &Api, caller: &str) {
     for (method, path, allowed) in rows(table) {
         let query = if path == "/v1/watch" { "?from=0&wait_ms=1" } else { "" };
+        let path = path.replace("{collection}", "default");
         let paths = PEER_CALLS.map(|call| path.replace("{id}", "7").replace("{*path}", call) + query);
         let methods = [method].into_iter().chain((method == "GET").then_some("HEAD"));
         for (method, path) in
