@@ -243,6 +243,14 @@ class DataNodes(Scripted):
         self.refuse = lambda node, asked: problem(404, "not_found")
         self.assertRaisesRegex(Unsupported, "only the collection `default`", self.user.vectors_in("other").get, "a")
 
+    def test_node_without_default_is_skipped_for_default(self) -> None:
+        self.map = {**self.map, "collections": []}
+        self.refuse = lambda node, asked: node == "d3" and problem(404, "no_collection")
+        self.assertEqual({self.user.vectors.count({"a": 1}) for _ in range(30)}, {1})
+        self.assertRaises(NoCollection, self.user.vectors.info, "d3")
+        self.refuse = lambda node, asked: problem(404, "no_collection")
+        self.assertRaises(NoCollection, self.user.vectors.count)
+
     def test_list_and_array_are_written_again_after_a_switch(self) -> None:
         ids = [point.id for point in points(4_000)]
         for write in (lambda: self.live.put_many(list(points(4_000))), lambda: self.live.put_array(np.array(ids), np.ones((4_000, 1)))):

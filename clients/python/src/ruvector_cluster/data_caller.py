@@ -9,8 +9,8 @@ cluster id, since another node may have taken over the address.
 
 The map only chooses the node. A collection's name is sent as the caller gave it, and the data nodes resolve and fence it.
 
-`GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request. For a
-named collection, it also shows which collection the node resolves the name to.
+`GET /v1/info` serves as a probe. It shows whether a node accepts base64, and that a node responds before it gets a slow request. Before
+a bound request, the collection's own `info` shows which collection the node resolves the name to.
 
 Caveat: data nodes store no idempotency keys. An attempt that timed out may still take effect after the one that succeeded.
 """
@@ -75,7 +75,7 @@ class DataCall:
     deadline_s: Optional[float] = None
     #: A name, an alias or an `@ID`.
     collection: str = DEFAULT_COLLECTION
-    #: Whether a slow request must not be retried in another collection than the one that it may have changed.
+    #: Whether a slow request to a named collection must not be retried in another one than it may have changed.
     is_bound: bool = False
 
     @property
@@ -141,7 +141,7 @@ class DataCaller:
                 failures.append(result)
                 attempts[f"{node.id} at {node.addr}"] = result.why
                 if call.is_write and result.may_be_done:
-                    may_be_done, bound = True, result.collection if call.is_bound else None
+                    may_be_done, bound = True, result.collection
                     on_unknown()
                 if time.monotonic() >= attempt_until and not is_short:
                     # The request may be large, or wait for a failover.
@@ -186,8 +186,8 @@ class DataCaller:
         if call.node is not None:
             named = held.node(call.node)
             return None if named in tried else named
-        if route is None and call.is_named:
-            # A small collection is on few nodes, and any other node would have to forward the request.
+        if route is None and held.has_named_collections():
+            # A small collection is on few nodes, and any other node would have to forward the request, or may be unable to.
             route = next(iter(held.routes([str(self._caller.chance.random())], call.collection) or ()), None)
         if route is not None and call.is_stale:
             serving = held.in_sync(route.shard)
@@ -211,7 +211,7 @@ class DataCaller:
             probed = self._probe(node, origin, call, timeout_s, until)
             if not isinstance(probed, Answer):
                 return probed
-            resolved = _collection_of(probed) if call.is_named else None
+            resolved = _collection_of(probed) if call.is_bound else None
             if bound is not None and resolved != bound:
                 return collection_changed(call.collection, bound, resolved)
         if call.is_slow:
@@ -224,19 +224,17 @@ class DataCaller:
 
     def _probe(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Refused, Elsewhere]:
         """Returns the probe's response if the request may follow it."""
-        probed = self._exchange(node, origin, replace(_PROBE, collection=call.collection), timeout_s, until)
+        probed = self._exchange(node, origin, replace(_PROBE, collection=call.collection) if call.is_bound else _PROBE, timeout_s, until)
         if isinstance(probed, Elsewhere):
             return replace(probed, may_be_done=False)
-        if probed.status == 404 and code_of(probed) == "no_collection":
-            return problem_of(probed)
-        if not call.is_named:
-            self._versions.note_info_status(node, probed.status)
-        if probed.status == 404 and (call.needs_search_api or call.is_named):
-            return _too_old(node, call)
-        if probed.status != 200 and call.is_named and call.is_bound:
-            failure = judge(probed)
+        if call.is_bound and probed.status != 200:
+            failure = self._failure(node, call, probed)
             return replace(failure, may_be_done=False) if isinstance(failure, Elsewhere) else failure
-        return probed
+        # A node without `default` has no `/v1/info`, but is not old.
+        if call.is_named or (probed.status == 404 and code_of(probed) == "no_collection"):
+            return probed
+        self._versions.note_info_status(node, probed.status)
+        return _too_old(node, call) if call.needs_search_api and probed.status == 404 else probed
 
     def _outcome(
         self, node: NodeAddr, origin: Origin, call: DataCall, route: Optional[Route], response: Answer
@@ -251,13 +249,18 @@ class DataCaller:
                 return replace(success_of(origin, response), collection=collection)
             except ValueError:
                 return Elsewhere("200 with a body that is not JSON", may_be_done=True)
+        # A 404 without an epoch means an unknown path: the node has a different API.
+        is_missing = response.status == 404 and _EPOCH in response.headers and not call.needs_search_api
+        if response.status == 204 or (is_missing and code_of(response) != "no_collection"):
+            return Success(response.status, origin.url, None, None, collection=collection)
+        return self._failure(node, call, response)
+
+    def _failure(self, node: NodeAddr, call: DataCall, response: Answer) -> Union[Refused, Elsewhere]:
         problem = problem_of(response)
+        if isinstance(problem, NoCollection) and call.node is None and self._router.held.is_default_elsewhere(call.collection, node.id):
+            return Elsewhere(str(problem))
         if isinstance(problem, (NoCollection, Unsupported)) or problem.code == "damaged":
             return problem
-        # A 404 without an epoch means an unknown path: the node has a different API.
-        is_missing_point = response.status == 404 and _EPOCH in response.headers and not call.needs_search_api
-        if response.status == 204 or is_missing_point:
-            return Success(response.status, origin.url, None, None, collection=collection)
         if response.status == 404 and (call.needs_search_api or call.is_named):
             return _too_old(node, call)
         return judge(response)
@@ -277,7 +280,7 @@ class DataCaller:
 
     def _exchange(self, node: NodeAddr, origin: Origin, call: DataCall, timeout_s: float, until: float) -> Union[Answer, Elsewhere]:
         headers = {"Content-Type": "application/json", "X-Node-Id": node.id}
-        request = Request(call.method, call.target(), headers, call.body, may_resend=not (call.is_bound and call.is_named))
+        request = Request(call.method, call.target(), headers, call.body, may_resend=not call.is_bound)
         try:
             response = self._pool.exchange(origin, self._caller.identity.addressed(request), min(until, time.monotonic() + timeout_s))
         except ExchangeFailed as error:

@@ -190,6 +190,17 @@ class HeldMap:
         """Resolves a name, an alias or an `@ID`. Returns None if the map lacks it."""
         return self._names.get(collection)
 
+    def has_named_collections(self) -> bool:
+        return len(self._spaces) > 1
+
+    def is_default_elsewhere(self, collection: str, node: str) -> bool:
+        """Whether `collection` is a name of `default`, and only other nodes hold that. `node` may then hold only named collections."""
+        with self._lock:
+            space = self.key_space(collection)
+            rows = [self._rows[shard] for shard in space.shards()] if space is not None and space.id == 0 else []
+        holders = {name for row in rows for name in (row.primary, *row.replicas) if name is not None}
+        return bool(holders) and node not in holders
+
     def routes(self, keys: Iterable[str], collection: str = DEFAULT_COLLECTION) -> Optional[list[Route]]:
         """Returns the routes of `keys` from one revision, or None if there is no map, or it lacks the collection."""
         keys, key_space = list(keys), self.key_space(collection)

@@ -19,6 +19,7 @@ from .data_caller import DataCall, DataCaller
 from .errors import ConfigError
 from .lookups import Lookups, read_call
 from .model import Collection, CollectionRecord, Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
+from .model.collections import DEFAULT_COLLECTION
 from .paths import Consistency, collection_path, encoded, number
 from .queries import fields_of, filter_members, members_of, object_json, queries_of, query_of
 from .router import Router
@@ -235,7 +236,7 @@ class Vectors:
             # Older nodes reject this field beside `filter` or `all`. In the query, they would ignore it and delete.
             members = [*members, *members_of({"dry_run": True})]
         call = DataCall("POST", "/v1/delete", None, object_json(members), is_write=not dry_run, needs_search_api=True, is_slow=True)
-        call = replace(call, deadline_s=bound("deadline", deadline), is_bound=True)
+        call = replace(call, deadline_s=bound("deadline", deadline), is_bound=self._collection != DEFAULT_COLLECTION)
         deleted: int = self._binding().call(call).read_part("deleted", int)
         return deleted
 

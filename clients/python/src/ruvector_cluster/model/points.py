@@ -85,7 +85,7 @@ class NodeInfo:
     metric: str
     #: `flat` or `hnsw`.
     index: str
-    #: How many of this node's vectors are in an index.
+    #: How many of this node's vectors are in an index, in all collections.
     indexed: int
     #: How many of this node's vectors wait to be indexed. Searches find them too.
     index_backlog: int
