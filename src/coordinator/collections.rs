@@ -26,7 +26,7 @@ pub(crate) struct CollectionReports {
 
 impl CollectionReports {
     /// Records an accepted heartbeat.
-    pub(super) fn observe(&mut self, state: &Metadata, node: &NodeId, heartbeat: &FullHeartbeat) {
+    pub(crate) fn observe(&mut self, state: &Metadata, node: &NodeId, heartbeat: &FullHeartbeat) {
         let Some(new) = heartbeat.collections.as_ref().filter(|_| heartbeat.splits.is_some()) else { return };
         if state.supports_collections(node) {
             self.unrecorded.remove(node);
