@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    Assignment, AssignmentsResponse, FullHeartbeat, HeartbeatResponse, HeldShard, InSyncMember,
-    InSyncProposal, NodeAddr, Phase, RegisterResponse, Report, ReportsRequest, ReportsResponse, Role,
-    Trouble,
+    Assignment, AssignmentsResponse, CollectionsReport, FullHeartbeat, HeartbeatResponse, HeldShard,
+    InSyncMember, InSyncProposal, NodeAddr, Phase, RegisterResponse, Report, ReportsRequest, ReportsResponse,
+    Role, Trouble,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::control::ControlCluster;
@@ -32,6 +32,8 @@ struct State {
     /// The reads and writes per second, in thousandths, that it reports for the shards whose primary it is.
     load: BTreeMap<ShardId, (u64, u64)>,
     trouble: Trouble,
+    /// What it reports about collections, if it supports them.
+    collections: Option<CollectionsReport>,
 }
 
 /// A data node without a process.
@@ -58,9 +60,21 @@ impl ScriptedNode {
 
     /// Like [`Self::start`], with these control nodes.
     pub async fn start_at(apis: Vec<Api>, name: &str, rack: Option<&str>) -> Self {
+        Self::start_with(apis, name, json!({"rack": rack})).await
+    }
+
+    /// Like [`Self::start_at`], for a node with these labels that holds only named collections.
+    #[allow(dead_code, reason = "not every test binary that shares this file has collections")]
+    pub async fn start_named_only(apis: Vec<Api>, name: &str, labels: Value) -> Self {
+        let fields = json!({"splits": true, "collections": true, "named_only": true, "labels": labels});
+        Self::start_with(apis, name, fields).await
+    }
+
+    /// Registers with these `fields`, besides an address and a store id.
+    async fn start_with(apis: Vec<Api>, name: &str, fields: Value) -> Self {
         let id = NodeId::new(name).unwrap();
         let client = Client { id: id.clone(), apis, state: Arc::default() };
-        client.register(rack, &format!("store-of-{name}")).await;
+        client.register(fields).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(client.clone().send_heartbeats());
         tasks.spawn(client.clone().carry_out());
@@ -104,6 +118,12 @@ impl ScriptedNode {
         self.client.state.lock().unwrap().trouble = trouble;
     }
 
+    /// Sets the field `collections` of its heartbeats. While that has errors, the node installs no assignments.
+    #[allow(dead_code, reason = "not every test binary that shares this file has collections")]
+    pub fn tell_collections(&self, report: Value) {
+        self.client.state.lock().unwrap().collections = Some(serde_json::from_value(report).unwrap());
+    }
+
     /// Sends these reports, regardless of its assignments.
     ///
     /// # Errors
@@ -114,13 +134,15 @@ impl ScriptedNode {
 }
 
 impl Client {
-    async fn register(&self, rack: Option<&str>, store_id: &str) {
-        let body = json!({"addr": format!("{}.invalid:1", self.id), "store_id": store_id, "rack": rack});
+    async fn register(&self, mut body: Value) {
+        body["addr"] = format!("{}.invalid:1", self.id).into();
+        body["store_id"] = format!("store-of-{}", self.id).into();
         let path = format!("/v1/nodes/{}", self.id);
         let registered: RegisterResponse =
             wait_for("the registration", DEADLINE, async || self.apis[0].put_as(&path, &body).await).await;
         let mut state = self.state.lock().unwrap();
         state.incarnation = registered.incarnation;
+        state.collections = (body["collections"] == true).then(CollectionsReport::default);
     }
 
     async fn send_heartbeats(self) {
@@ -145,6 +167,8 @@ impl Client {
                     state.held.iter().map(held).collect(),
                 );
                 request.trouble = state.trouble.clone();
+                request.collections = state.collections.clone();
+                request.splits = state.collections.as_ref().map(|_| Default::default());
                 request
             };
             let body = serde_json::to_value(&request).unwrap();
@@ -173,7 +197,8 @@ impl Client {
 
     fn install(&self, response: AssignmentsResponse) -> Vec<Report> {
         let mut state = self.state.lock().unwrap();
-        if response.revision < state.installed || response.incarnation != state.incarnation {
+        let has_errors = state.collections.as_ref().is_some_and(|report| !report.errors.is_empty());
+        if has_errors || response.revision < state.installed || response.incarnation != state.incarnation {
             return Vec::new();
         }
         state.installed = response.revision;
