@@ -4,7 +4,9 @@
 //! The commands share the connection options (`target.rs`), the output modes (`output.rs`) and the exit codes (`failure.rs`).
 //! Results go to stdout, and everything else goes to stderr.
 
+mod aliases;
 mod cluster;
+mod collections;
 mod connected;
 mod debug;
 mod drain;
@@ -50,6 +52,10 @@ enum Group {
     Events(Single<events::Events>),
     /// Manage data nodes: list, update, drain, put into maintenance, remove
     Nodes(Invocation<nodes::Verb>),
+    /// Manage collections, the named sets of shards: list, create, change, drop, undrop
+    Collections(Invocation<collections::Verb>),
+    /// Manage the aliases of collections: list, create, switch, remove
+    Aliases(Invocation<aliases::Verb>),
     /// List or split shards, explain their placement, or force a primary
     Shards(Invocation<shards::Verb>),
     /// Manage migrations of shard copies between data nodes: list, start, cancel, watch
@@ -163,6 +169,8 @@ impl Group {
             Self::Events(Single { verb, target }) => verb.run(&target).await,
             Self::Route(Single { verb, target }) => verb.run(&target).await,
             Self::Nodes(Invocation { verb, target }) => verb.run(&target).await,
+            Self::Collections(Invocation { verb, target }) => verb.run(&target).await,
+            Self::Aliases(Invocation { verb, target }) => verb.run(&target).await,
             Self::Shards(Invocation { verb, target }) => verb.run(&target).await,
             Self::Migrations(Invocation { verb, target }) => verb.run(&target).await,
             Self::Rebalance(Invocation { verb, target }) => verb.run(&target).await,

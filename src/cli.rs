@@ -53,6 +53,7 @@ RUVECTOR_CLUSTER_ACCESS. Each control node serves a dashboard at /ui/.
 
 Common tasks:
   check the cluster              ruvector-cluster status
+  create a collection            ruvector-cluster collections create docs --dimensions 384
   drain a data node              ruvector-cluster nodes drain d4 --wait
   replace a dead control node    ruvector-cluster members add n4 --replaces n3
   why is shard 7 not on d6       ruvector-cluster shards explain 7 --node d6

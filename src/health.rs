@@ -9,6 +9,7 @@
 //! - No remedy says to start a node that is running. A node that doesn't respond may be running behind a broken link.
 //! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
 //!   scripts that wait for a healthy cluster.
+//! - The findings cover all collections. The shards of a collection that is `creating` or `dropped` cause only notices.
 
 pub(crate) mod certificates;
 pub(crate) mod cluster;
@@ -30,8 +31,10 @@ pub(crate) mod returns;
 pub(crate) mod rolled_back;
 pub(crate) mod safe_to_stop;
 pub(crate) mod security;
+mod shards;
 pub(crate) mod splits;
 pub(crate) mod state;
+mod targets;
 #[cfg(test)]
 mod tests;
 pub(crate) mod vectors;

@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
-use ruvector_cluster::admin;
 use ruvector_cluster::backup::{self, Backup};
 use ruvector_cluster::cli::{self, Action, CliError};
 use ruvector_cluster::config::{self, Config, Extras, LogFormat};
 use ruvector_cluster::restore::{self, Restored};
 use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts};
+use ruvector_cluster::{admin, unstable};
 use ruvector_cluster_data_node::node::raise_open_files;
 use ruvector_cluster_process::{Format, Log, filter, signals, supervisor};
 use tokio::net::TcpSocket;
@@ -137,7 +137,8 @@ fn inspect(from: &Path) -> Result<(), Failure> {
         ("opened_shards", opened.to_string()),
         ("active_migrations", state.active_migrations().count().to_string()),
     ];
-    for (name, value) in lines {
+    let collections = unstable::describe_collections(&state).into_iter().map(|line| ("collection", line));
+    for (name, value) in lines.into_iter().chain(collections) {
         writeln!(stdout, "{name}: {value}").context("cannot write to stdout")?;
     }
     Ok(())

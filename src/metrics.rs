@@ -1,5 +1,5 @@
-//! Defines the metrics that a running control node accumulates. `api/handlers/scrape.rs` adds the metrics for health and for each
-//! data node. All metrics are exposed as OpenMetrics text. The encoder appends the unit to a metric's name, and `_total` to a
+//! Defines the metrics that a running control node accumulates. `api/handlers/scrape.rs` adds the metrics for health, and for each
+//! data node and collection. All metrics are exposed as OpenMetrics text. The encoder appends the unit to a metric's name, and `_total` to a
 //! counter's name.
 //!
 //! Metric names have the form `ruvector_cluster_<what>_<unit>`. The label values in this module come from closed sets (routes,
@@ -186,6 +186,17 @@ impl Troubles {
     }
 }
 
+/// Returns each value of the label `status`, with its number of shards.
+pub(crate) fn by_status(shards: ShardCounts) -> [(&'static str, u64); 5] {
+    [
+        ("active", shards.active),
+        ("degraded", shards.degraded),
+        ("migrating", shards.migrating),
+        ("unavailable", shards.unavailable),
+        ("unassigned", shards.unassigned),
+    ]
+}
+
 /// Returns buckets that double from 0.5 ms to 16 s, from a stale read to a slow forwarded write. Long polls fall into the last.
 fn latency_buckets() -> Histogram {
     Histogram::new(std::iter::successors(Some(0.000_5), |bound| Some(bound * 2.0)).take(16))
@@ -360,14 +371,7 @@ impl Metrics {
         for (kind, count) in [("control", levels.gossip_control), ("data", levels.gossip_data)] {
             self.gossip_members.get_or_create(&Kind { kind }).set(count);
         }
-        let shards = levels.shards;
-        for (status, count) in [
-            ("active", shards.active),
-            ("degraded", shards.degraded),
-            ("migrating", shards.migrating),
-            ("unavailable", shards.unavailable),
-            ("unassigned", shards.unassigned),
-        ] {
+        for (status, count) in by_status(levels.shards) {
             self.shards.get_or_create(&Status { status }).set(count);
         }
         let mut text = String::new();

@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::wire::{Lineage, ResumeResponse};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::collections::catalog::Catalog;
 use super::connected::{Connected, typed};
 use super::failure::Failure;
 use super::output::{View, list};
@@ -71,6 +72,23 @@ struct Progress {
     #[serde(default)]
     must_stop: Vec<NodeId>,
     surplus_copies: Option<u64>,
+    /// A sentence for each collection that differs from the backup.
+    #[serde(default)]
+    collections: Vec<String>,
+    /// Whether the cluster has named collections. It is looked up only if some shards have no copy.
+    #[serde(skip)]
+    has_named: bool,
+}
+
+impl Progress {
+    /// Lists the changes of collections below `heading`, with a newline after each line. Empty if there are none.
+    fn collection_lines(&self, heading: &str) -> String {
+        let lines = self.collections.iter().map(|line| format!("  {line}\n"));
+        self.collections
+            .first()
+            .map(|_| format!("{heading}\n{}", lines.collect::<String>()))
+            .unwrap_or_default()
+    }
 }
 
 impl Verb {
@@ -109,7 +127,8 @@ impl Resume {
     async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let mut dry_run = self.request();
         dry_run["dry_run"] = true.into();
-        let (json, before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
+        let (json, mut before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
+        before.has_named = before.resumed.unheld_total > 0 && Catalog::fetch(cluster).await?.has_named();
         if let Some(count) = before.surplus_copies {
             let set = target.aimed("ruvector-cluster settings set replication_factor=N");
             note(&format!(
@@ -139,8 +158,10 @@ impl Resume {
             Ok((not_serving == 0).then_some(()))
         })
         .await?;
-        let text =
-            format!("The cluster is serving. Replicas are catching up. To wait for them:\n  {health} --wait");
+        let changes = typed::<Progress>(&json)?.collection_lines("Taken from the data nodes:");
+        let text = format!(
+            "{changes}The cluster is serving. Replicas are catching up. To wait for them:\n  {health} --wait"
+        );
         target.output.print(&json, &View::text(&text))
     }
 
@@ -189,9 +210,14 @@ impl Resume {
                 self.command(target, missing, "")
             ))
         } else if !unheld.is_empty() && !self.accept_data_loss {
+            let purged = if progress.has_named {
+                " If their collection (see `shards list`) was purged after the backup, purge it again with `collections drop --purge`."
+            } else {
+                ""
+            };
             Some(format!(
                 "No reconnected data node has a full copy of these shards that is at least as recent as the backup: {}. Start the nodes \
-                 that held them. If those are permanently lost, resume with the remaining data, which may leave shards empty:\n  {}",
+                 that held them.{purged} If those are permanently lost, resume with the remaining data, which may leave shards empty:\n  {}",
                 list(unheld),
                 self.command(target, &[], " --accept-data-loss")
             ))
@@ -209,8 +235,10 @@ impl Resume {
     fn view(&self, target: &Target, json: &Value, progress: &Progress) -> Result<View, Failure> {
         let ResumeResponse { heard, missing, unheld_total, .. } = &progress.resumed;
         let missing: Vec<&str> = missing.iter().map(NodeId::as_str).collect();
+        let changes =
+            progress.collection_lines("Resuming takes these changes of collections from the data nodes:");
         let View { above, .. } = View::text(&format!(
-            "The cluster is suspended.\nReconnected data nodes: {}\nMissing data nodes: {}\nNumber of shards without a full copy: {unheld_total}",
+            "The cluster is suspended.\nReconnected data nodes: {}\nMissing data nodes: {}\nNumber of shards without a full copy: {unheld_total}\n{changes}",
             list(heard),
             if missing.is_empty() { "none".to_owned() } else { missing.join(", ") },
         ));

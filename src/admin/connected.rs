@@ -67,7 +67,8 @@ impl Connected {
         self.read(&Call::write(Method::POST, path, body)?.unkeyed()).await
     }
 
-    async fn read<T: DeserializeOwned>(&self, call: &Call) -> Result<(Value, T), Failure> {
+    /// Sends a call that changes nothing, and returns the response like `get`.
+    pub(super) async fn read<T: DeserializeOwned>(&self, call: &Call) -> Result<(Value, T), Failure> {
         let json: Value = self.control.send(call).await?.body;
         typed(&json).map(|typed| (json, typed))
     }

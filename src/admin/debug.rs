@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_security::{Https, NodeKind, send};
 use serde_json::{Value, json};
 
+use super::collections::catalog::{Catalog, all_shards};
 use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
 use super::new_file::NewFile;
@@ -47,10 +48,18 @@ impl Verb {
         };
         if status.cluster_id.is_some() {
             let stale = [("consistency", (!status.from_leader).then(|| "stale".to_owned()))];
-            for name in ["nodes", "shards", "migrations", "events"] {
+            for name in ["nodes", "migrations", "events"] {
                 let listed =
                     cluster.first_of(name, &filtered(&format!("/v1/{name}"), &stale), usize::MAX).await;
                 bundle[name] = listed.map_or_else(|why| missing(name, &why), Value::from);
+            }
+            let shards = all_shards(&cluster, &filtered("/v1/shards", &stale)).await;
+            bundle["shards"] =
+                shards.map_or_else(|why| missing("shards", &why), |(mut json, _)| json["shards"].take());
+            match Catalog::fetch_with(&cluster, stale[0].1.as_deref().unwrap_or("linearizable")).await {
+                Ok(catalog) if catalog.has_named() => bundle["collections"] = json!(catalog.0),
+                Ok(_) => {}
+                Err(why) => bundle["collections"] = missing("collections", &why),
             }
             let policy = cluster.control.send(&filtered("/v1/rebalance/policy", &stale)).await;
             bundle["policy"] =

@@ -30,7 +30,7 @@ pub(super) struct Events {
     #[arg(long, short, conflicts_with = "until")]
     follow: bool,
     /// Only events whose kind contains one of these words: policy, paused, drain, maintenance, down, failover, migration, split,
-    /// token, ...; -WORD excludes a kind
+    /// collection, token, ...; -WORD excludes a kind
     #[arg(long, value_name = "WORD,...", allow_hyphen_values = true)]
     kind: Vec<String>,
     /// Only events about this data node

@@ -9,6 +9,8 @@ pub(super) const EXIT_CODES: &str = "\
 Exit codes: 0 success; 1 rejected or failed; 2 usage error; 3 unhealthy or not finished; 4 cluster unreachable or
 no leader; 5 TLS or permission error; 6 outcome unknown (the error shows the command to retry).";
 
+const OLDER: &str = "the control node is older than this command";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
     Failed = 1,
@@ -42,6 +44,16 @@ impl Failure {
         Self::new(Exit::Failed, text)
     }
 
+    /// Whether the cluster rejected the request with this error code.
+    pub(super) fn is(&self, code: &str) -> bool {
+        self.code.as_deref() == Some(code)
+    }
+
+    /// Whether the control node's build lacks the request's path, or one of its parameters.
+    pub(super) fn is_unsupported(&self) -> bool {
+        self.text.starts_with(OLDER)
+    }
+
     /// Returns the process's exit code.
     pub fn exit_code(&self) -> u8 {
         self.exit as u8
@@ -69,10 +81,7 @@ impl From<ControlError> for Failure {
                 if problem.detail == "there is no such path"
                     || problem.detail.starts_with("unknown query parameter") =>
             {
-                Self::failed(format!(
-                    "the control node is older than this command: upgrade it ({})",
-                    problem.detail
-                ))
+                Self::failed(format!("{OLDER}: upgrade it ({})", problem.detail))
             }
             ControlError::Refused(problem) => {
                 Self { code: Some(problem.code), ..Self::failed(problem.detail) }

@@ -2,7 +2,7 @@
 //!
 //! With `--wait`, the command returns once the node is safe to stop. That requires two things. First, the node is not the primary
 //! of any shard. Second, stopping the node would leave each of its shards at most one copy short of
-//! the replication factor, and with at least `min_in_sync` copies.
+//! the replication factor, and with at least `min_in_sync` copies. Each collection has its own values of both settings.
 
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use ruvector_cluster_protocol::wire::{
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::collections::catalog::{Catalog, all_shards};
 use super::connected::{Connected, typed};
 use super::failure::Failure;
 use super::output::{View, list, maybe, time};
 use super::target::Target;
 use super::waiting::{self, Wait};
 use crate::config::parse_duration_ms;
-use crate::health::safe_to_stop::{self, Shortfall};
+use crate::health::safe_to_stop::{self, Redundancy, Shortfall};
 
 /// Primaries that have not moved for this long are diagnosed. Each diagnosis costs a full plan.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
@@ -73,8 +74,7 @@ impl Maintenance {
 
     async fn until_safe(&self, cluster: &Connected) -> Result<Value, Failure> {
         let (id, mut unchanged) = (&self.id, (u64::MAX, Instant::now()));
-        let shards =
-            async || cluster.list::<ShardDetails>("shards", &Call::get("/v1/shards").query("node", id)).await;
+        let shards = async || all_shards(cluster, &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             let (json, NodeDetails { node, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
@@ -114,11 +114,20 @@ async fn missing_copies(cluster: &Connected, shards: &[ShardDetails]) -> Result<
         response => response?.body.min_in_sync.unwrap_or(1),
     };
     let (_, nodes) = cluster.list::<NodeDetails>("nodes", &Call::get("/v1/nodes")).await?;
-    let shortfall = safe_to_stop::first_shortfall(shards, &nodes, replication_factor, min_in_sync);
+    let has_named = shards.iter().any(|shard| shard.collection.is_some());
+    let catalog = if has_named { Catalog::fetch(cluster).await? } else { Catalog::default() };
+    let redundancy_of = |shard: &ShardDetails| match catalog.of_shard(shard) {
+        Some(own) => Redundancy { replication_factor: own.replication_factor, min_in_sync: own.min_in_sync },
+        None => Redundancy { replication_factor, min_in_sync },
+    };
+    let shortfall = safe_to_stop::first_shortfall(shards, &nodes, redundancy_of);
     let Some(Shortfall { shard, remaining, unavailable }) = shortfall else { return Ok(None) };
+    let Redundancy { replication_factor, min_in_sync } = redundancy_of(shard);
+    let of = shard.collection.map(|_| format!(" of {}", catalog.name_of(shard))).unwrap_or_default();
     let mut text = format!(
-        "Shard {shard} would be left with {remaining} of {replication_factor} copies. Down, out of sync or \
+        "Shard {}{of} would be left with {remaining} of {replication_factor} copies. Down, out of sync or \
          in maintenance: {}",
+        shard.shard.id,
         list(unavailable)
     );
     if min_in_sync > 1 && remaining < min_in_sync as usize {

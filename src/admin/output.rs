@@ -50,8 +50,10 @@ impl View {
 
     /// Transposes a one-row table into one line per column.
     pub(super) fn upright(self) -> Self {
-        let cells = self.columns.iter().chain(self.wide_columns).zip(self.rows.iter().flatten());
-        let above = cells.map(|(name, cell)| format!("{:11}{cell}", name.to_lowercase() + ":")).collect();
+        let names = self.columns.iter().chain(self.wide_columns);
+        let width = names.clone().map(|name| name.len() + ": ".len()).fold(11, usize::max);
+        let cells = names.zip(self.rows.iter().flatten());
+        let above = cells.map(|(name, cell)| format!("{:width$}{cell}", name.to_lowercase() + ":")).collect();
         Self { above, rows: self.rows, ..Self::default() }
     }
 

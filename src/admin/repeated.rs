@@ -61,6 +61,17 @@ impl Removal<'_> {
     }
 }
 
+/// Returns whether the event log has an event of this kind whose detail satisfies `matches`.
+pub(super) async fn has_event(
+    cluster: &Connected,
+    kind: &str,
+    matches: impl Fn(&str) -> bool,
+) -> Result<bool, Failure> {
+    let (_, events) =
+        cluster.list::<EventDetails>("events", &Call::get("/v1/events").query("kind", kind)).await?;
+    Ok(events.iter().any(|details| matches(&details.event.detail)))
+}
+
 /// Starts a migration, or returns an identical active one. Returns `None` if the copy is already where `request` wants it.
 pub(super) async fn start_migration(
     cluster: &Connected,

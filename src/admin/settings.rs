@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
 use serde_json::{Value, json};
 
+use super::collections::catalog::Catalog;
 use super::connected::typed;
 use super::failure::Failure;
 use super::output::View;
@@ -45,7 +46,10 @@ Settings:
   split_bytes=1GiB|off       split the shards that are larger; a split can't be undone
   split_hot=on|off           split the shards that have more load than any node's share
   split_interval_ms=10m      wait this long before splitting a shard again automatically
-  without_quorum=serve|stop  what data nodes do while the control cluster has no quorum")]
+  without_quorum=serve|stop  what data nodes do while the control cluster has no quorum
+
+The settings for copies and splits are those of the collection `default`, and the defaults for new collections.
+`collections set` changes those of another collection.")]
     Set {
         /// The settings to change, all at once
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = setting)]
@@ -93,8 +97,9 @@ impl Verb {
                     && Some(new) >= request[MIN_IN_SYNC].as_u64().or(current.min_in_sync.map(u64::from))
                     && new < u64::from(old)
                 {
+                    let of = if Catalog::fetch(&cluster).await?.has_named() { " of `default`" } else { "" };
                     consent.confirm(&format!(
-                        "Each shard keeps only {new} of its {old} copies. The others are deleted."
+                        "Each shard{of} keeps only {new} of its {old} copies. The others are deleted."
                     ))?;
                 }
                 cluster.write(Method::PATCH, PATH, &request).await?

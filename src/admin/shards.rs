@@ -2,6 +2,7 @@
 //! primary. `route` looks up a key's shard, and the nodes that hold that shard.
 
 use http::Method;
+use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{
@@ -9,6 +10,8 @@ use ruvector_cluster_protocol::wire::{
     RouteRequest, RouteResponse, ShardDetails,
 };
 
+use super::collections::catalog::{Catalog, all_shards};
+use super::collections::reference;
 use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
@@ -20,8 +23,11 @@ use crate::text::bytes;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List the shards
+    /// List the shards of all collections
     List {
+        /// Only shards of this collection: its name, an alias or @ID
+        #[arg(long, value_name = "NAME", value_parser = reference)]
+        collection: Option<String>,
         /// Only shards with a copy on this data node
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
@@ -74,7 +80,7 @@ impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let cluster = target.connect().await?;
         match self {
-            Self::List { node, rack, zone, status, splitting } => {
+            Self::List { collection, node, rack, zone, status, splitting } => {
                 let filters = [
                     ("node", node.map(String::from)),
                     ("rack", rack),
@@ -82,14 +88,19 @@ impl Verb {
                     ("status", status),
                     ("splitting", splitting.then(|| "true".to_owned())),
                 ];
-                let (json, shards) = cluster.list("shards", &filtered("/v1/shards", &filters)).await?;
-                target.output.print(&json, &view(&shards))
+                let call = filtered("/v1/shards", &filters);
+                let (json, shards) = match collection {
+                    Some(name) => cluster.list("shards", &call.query("collection", name)).await?,
+                    None => all_shards(&cluster, &call).await?,
+                };
+                target.output.print(&json, &view(&shards, &Catalog::fetch(&cluster).await?))
             }
             Self::Show { id } => {
                 let (json, shard) = cluster.get::<ShardDetails>(&format!("/v1/shards/{id}")).await?;
                 let below = shard.waiting_for.iter().map(waiting_line).chain(splits::line(&shard));
                 let below = below.chain(newest_copy::comparison(&shard)).collect();
-                target.output.print(&json, &View { below, ..view(&[shard]).upright() })
+                let catalog = catalog_for(&cluster, &shard).await?;
+                target.output.print(&json, &View { below, ..view(&[shard], &catalog).upright() })
             }
             Self::Split(split) => split.run(target, &cluster).await,
             Self::Verify(verify) => verify.run(target, &cluster).await,
@@ -102,7 +113,8 @@ impl Verb {
                 if !details.must_stop.is_empty() {
                     require_not_down(&cluster, &node).await?;
                 }
-                consent.confirm(&consequences(&details, &node))?;
+                let catalog = catalog_for(&cluster, &details).await?;
+                consent.confirm(&consequences(&details, &catalog, &node))?;
                 let request = ForcePrimaryRequest { node: node.clone(), accept_data_loss };
                 let json = match cluster
                     .write(Method::POST, &format!("/v1/shards/{id}/force-primary"), &request)
@@ -117,14 +129,19 @@ impl Verb {
                     }
                     result => result?,
                 };
-                target.output.print(&json, &view(&[typed(&json)?]))
+                target.output.print(&json, &view(&[typed(&json)?], &catalog))
             }
         }
     }
 }
 
+/// Fetches the collections only if `shard` belongs to a named one.
+async fn catalog_for(cluster: &Connected, shard: &ShardDetails) -> Result<Catalog, Failure> {
+    if shard.collection.is_some() { Catalog::fetch(cluster).await } else { Ok(Catalog::default()) }
+}
+
 /// Describes what is lost if `node` is forced to become the primary.
-fn consequences(details: &ShardDetails, node: &NodeId) -> String {
+fn consequences(details: &ShardDetails, catalog: &Catalog, node: &NodeId) -> String {
     let ShardDetails { shard, candidates, must_stop, .. } = details;
     let loss = if shard.replicas.contains(node) || candidates.iter().any(|copy| copy.node == *node) {
         "It overwrites all other copies: the writes that it lacks will be lost permanently".to_owned()
@@ -136,7 +153,9 @@ fn consequences(details: &ShardDetails, node: &NodeId) -> String {
         format!("It is not one of the replicas ({}): the shard may start EMPTY", list(&shard.replicas))
     };
     let (id, status, stop) = (shard.id, word(&shard.status), must_stop::warning(must_stop));
-    let mut lines = vec![format!("Shard {id} is {status}. {node} will become its primary. {loss}.{stop}")];
+    let of = details.collection.map(|_| format!(" of {}", catalog.name_of(details))).unwrap_or_default();
+    let mut lines =
+        vec![format!("Shard {id}{of} is {status}. {node} will become its primary. {loss}.{stop}")];
     lines.extend(newest_copy::comparison(details));
     lines.extend(newest_copy::newer_than(details, node).map(|newest| {
         format!("WARNING: the newer copy on {newest} will be overwritten. To keep it, use --node={newest}.")
@@ -163,9 +182,12 @@ pub(super) fn waiting_line(awaited: &AwaitedReport) -> String {
     format!("Waiting: {}.", awaited.detail)
 }
 
-fn view(shards: &[ShardDetails]) -> View {
-    let row = |ShardDetails { shard, from, into, .. }: &ShardDetails| {
-        vec![
+/// The table has a column for the collection only if `catalog` has named collections.
+fn view(shards: &[ShardDetails], catalog: &Catalog) -> View {
+    let has_named = catalog.has_named();
+    let row = |details: &ShardDetails| {
+        let ShardDetails { shard, from, into, .. } = details;
+        let mut cells = vec![
             shard.id.to_string(),
             word(&shard.status),
             maybe(shard.primary.as_ref()),
@@ -177,10 +199,18 @@ fn view(shards: &[ShardDetails]) -> View {
             shard.epoch.to_string(),
             maybe(*from),
             list(into),
-        ]
+        ];
+        if has_named {
+            cells.insert(1, catalog.name_of(details));
+        }
+        cells
     };
     View {
-        columns: &["SHARD", "STATUS", "PRIMARY", "REPLICAS", "IN-SYNC", "VECTORS", "SIZE"],
+        columns: if has_named {
+            &["SHARD", "COLLECTION", "STATUS", "PRIMARY", "REPLICAS", "IN-SYNC", "VECTORS", "SIZE"]
+        } else {
+            &["SHARD", "STATUS", "PRIMARY", "REPLICAS", "IN-SYNC", "VECTORS", "SIZE"]
+        },
         wide_columns: &["FILLING", "EPOCH", "PARENT", "SPLIT-OFF"],
         rows: shards.iter().map(row).collect(),
         below: shards
@@ -232,12 +262,17 @@ pub(super) struct Keys {
     /// The vector keys to look up
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<String>,
+    /// The collection: its name, an alias or @ID [default: default]
+    #[arg(long, value_name = "NAME", value_parser = reference)]
+    collection: Option<String>,
 }
 
 impl Keys {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let request = RouteRequest { keys: self.keys };
-        let (json, RouteResponse { routes, .. }) = target.connect().await?.ask("/v1/route", &request).await?;
+        let call = Call::write(Method::POST, "/v1/route", &request)?.unkeyed();
+        let call = self.collection.into_iter().fold(call, |call, name| call.query("collection", name));
+        let (json, RouteResponse { routes, .. }) = target.connect().await?.read(&call).await?;
         let row = |route: Route| {
             let (id, address) = route.primary.map(|primary| (primary.id, primary.addr)).unzip();
             let replicas = list(route.replicas.iter().map(|replica| &replica.id));

@@ -60,8 +60,11 @@ impl Save {
         let Backup { head, state } = backup::read(file.temporary_path()).map_err(|error| unsaved(&error))?;
         file.persist()?;
         progress.clear();
+        let named = Some(state.named_collections().count()).filter(|count| *count > 0);
+        let named =
+            named.map(|count| format!(", {}", counted(count, "named collection"))).unwrap_or_default();
         let text = format!(
-            "Saved and verified {} ({}): revision {}, {}, {}.\nIt contains the cluster's metadata, but no vectors. Copy it to another machine.",
+            "Saved and verified {} ({}): revision {}, {}, {}{named}.\nIt contains the cluster's metadata, but no vectors. Copy it to another machine.",
             self.file.display(),
             bytes(size),
             head.revision,

@@ -3,17 +3,20 @@
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails, VectorCount};
-use ruvector_cluster_protocol::wire::{Intent, NodeStatus, ShardDetails};
+use ruvector_cluster_protocol::wire::{CollectionState, Intent, NodeStatus};
 
+use super::collections::catalog::{Catalog, all_shards};
 use super::failure::{Exit, Failure};
 use super::output::{Mode, View, counted, maybe, time, time_left};
 use super::target::Target;
-use super::{drain, health, members, nodes, splits};
+use super::{collections, drain, health, members, nodes, splits};
 use crate::health::splits::SHARDS_SPLITTING;
 use crate::text::{MAX_NAMED, bytes, some};
 
 /// The maximum number of data nodes shown. Those that need attention come first.
 const MAX_NODES: usize = 12;
+/// The same for collections.
+const MAX_COLLECTIONS: usize = 12;
 
 pub(super) async fn run(target: &Target) -> Result<(), Failure> {
     let cluster = target.connect_to_survivor().await?;
@@ -40,13 +43,20 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
     if status.health.reasons.iter().any(|reason| reason.code == SHARDS_SPLITTING) {
         // If this request fails, the health notice still names the shards.
         let call = Call::get("/v1/shards").query("splitting", true);
-        let (_, shards) = cluster.list::<ShardDetails>("shards", &call).await.unwrap_or_default();
+        let (_, shards) = all_shards(&cluster, &call).await.unwrap_or_default();
         summary.below.extend(shards.iter().filter_map(splits::line).take(MAX_NAMED));
+    }
+    // If this request fails, health still names the collections that have problems.
+    let consistency = if status.from_leader { "linearizable" } else { "stale" };
+    let catalog = Catalog::fetch_with(&cluster, consistency).await.unwrap_or_default();
+    if catalog.has_named() {
+        json["collections"] = serde_json::json!(catalog.0);
     }
     let views = [
         health::view(target, &status.health),
         members::view(&status),
         data_nodes(target, &status, nodes),
+        named_collections(target, catalog),
         summary,
     ];
     target.output.print_all(&json, &views)?;
@@ -70,6 +80,23 @@ fn data_nodes(target: &Target, status: &ClusterStatus, mut all: Vec<NodeDetails>
         below: vec![format!("... and {hidden} more: `nodes list` shows all.")],
         ..nodes::view(&all[..MAX_NODES])
     }
+}
+
+/// The view is empty if the cluster has only `default`.
+fn named_collections(target: &Target, catalog: Catalog) -> View {
+    if !catalog.has_named() {
+        return View::default();
+    }
+    let Catalog(mut all) = catalog;
+    all.retain(|one| one.shards > 0);
+    let hidden = all.len().saturating_sub(MAX_COLLECTIONS);
+    if hidden == 0 || target.output == Mode::Wide {
+        return collections::view(&all);
+    }
+    all.sort_by_key(|one| (one.error.is_none(), one.record.state == CollectionState::Dropped));
+    let mut view = collections::view(&all[..MAX_COLLECTIONS]);
+    view.below.push(format!("... and {hidden} more: `collections list --dropped` shows all."));
+    view
 }
 
 fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::operator::{DrainProgress, Finding, HealthReport, Moving};
 use ruvector_cluster_protocol::wire::{HealthStatus, Member};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{self, TlsReport};
 use super::control_links::ControlLinks;
-use super::{control_nodes, damage, data_nodes, drains, newest_copy, splits, state};
+use super::targets::Targets;
+use super::{collections, control_nodes, damage, data_nodes, drains, newest_copy, splits, state};
+use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::storage_reports::StorageReports;
 use crate::leader_view::{HeardOf, LeaderView, Now};
 use crate::metadata::Metadata;
@@ -25,9 +27,12 @@ pub(crate) struct LeaderReport {
     pub(crate) stopped: Vec<NodeId>,
     #[serde(default)]
     pub(crate) moving: Moving,
-    /// How many data nodes can receive copies.
+    /// How many data nodes can receive copies of `default`.
     #[serde(rename = "takers")]
     pub(crate) eligible_targets: Option<usize>,
+    /// The same for each named collection.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) collection_targets: BTreeMap<CollectionId, usize>,
     /// Names the newest copies of unavailable shards.
     pub(crate) newest_copies: Option<String>,
 }
@@ -38,7 +43,7 @@ impl LeaderReport {
         state: &Metadata,
         leader_view: &LeaderView,
         draining: &BTreeMap<NodeId, DrainProgress>,
-        storage: &StorageReports,
+        (storage, reports): (&StorageReports, &CollectionReports),
         now: Now,
     ) -> Self {
         let mut findings = data_nodes::findings(state, leader_view);
@@ -49,10 +54,14 @@ impl LeaderReport {
         findings.extend(drains::stalled_migrations(state, leader_view, now));
         findings.extend(splits::findings(state, leader_view, now));
         findings.extend(damage::findings(state, leader_view, storage, now.wall_ms));
+        findings.extend(collections::findings::from_reports(state, reports));
+        let targets = Targets::count(state, leader_view);
+        let active = state.shards().filter(|row| collections::is_active(state, row.id));
         Self {
             findings,
-            eligible_targets: Some(data_nodes::eligible_targets(state, leader_view)),
-            newest_copies: newest_copy::summary(state, leader_view, state.shards()),
+            eligible_targets: Some(targets.of_default),
+            collection_targets: targets.of_named,
+            newest_copies: newest_copy::summary(state, leader_view, active),
             stopped: data_nodes::stopped(state, leader_view),
             moving: drains::moving(state, leader_view),
         }
@@ -78,9 +87,10 @@ pub(crate) fn assess(
 ) -> HealthReport {
     let heard_of = heard_of.without(&from_leader.stopped);
     // Without the leader's count, only the replicated state can exclude a node.
-    let targets = from_leader
-        .eligible_targets
-        .unwrap_or_else(|| data_nodes::eligible_targets(state, &LeaderView::default()));
+    let targets = match from_leader.eligible_targets {
+        Some(of_default) => Targets { of_default, of_named: from_leader.collection_targets },
+        None => Targets::count(state, &LeaderView::default()),
+    };
     let reported = (from_leader.findings, targets);
     let mut health =
         state::assess(state, leader.as_ref().ok().cloned(), members, links, &heard_of, reported, now_ms);

@@ -1,11 +1,18 @@
-//! Describes a collection with what the leader has observed of it.
+//! Describes a collection with what the leader has observed of it, and names collections in findings and their remedies.
 
-use ruvector_cluster_protocol::wire::Collection;
+pub(super) mod findings;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Collection, CollectionState};
 
 use crate::coordinator::collections::{CollectionReports, unsettled_primaries};
 use crate::leader_view::LeaderView;
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, ShardRow, view};
+use crate::text::some;
 
 /// Returns a collection. Its soft fields are null without `leader_view`.
 pub(crate) fn describe(
@@ -28,4 +35,53 @@ pub(crate) fn describe(
     collection.error = reports.errors(state, row.id).next().map(|(node, cause)| format!("{node}: {cause}"));
     collection.waiting_for = Some(unsettled_primaries(state, leader_view, row));
     collection
+}
+
+/// Whether the cluster has a collection besides `default`. If not, findings don't mention collections.
+pub(super) fn has_named(state: &Metadata) -> bool {
+    state.named_collections().next().is_some()
+}
+
+/// Iterates over all collections, including dropped ones. Omits `default` if no data node holds it.
+pub(crate) fn in_use(state: &Metadata) -> impl Iterator<Item = Arc<CollectionRow>> {
+    state.collections().filter(|row| !(row.id.is_default() && state.is_default_unused()))
+}
+
+/// Whether the shard's collection is `active`. Only then may its problems affect the health status.
+pub(super) fn is_active(state: &Metadata, shard: ShardId) -> bool {
+    state.named_collection_of(shard).is_none_or(|row| row.state() == CollectionState::Active)
+}
+
+/// Returns the collections that have copies on any of `nodes`. Without named collections, that is always `default`.
+pub(super) fn on_nodes(state: &Metadata, nodes: &[NodeId]) -> BTreeSet<CollectionId> {
+    if !has_named(state) {
+        return BTreeSet::from([CollectionId::DEFAULT]);
+    }
+    nodes.iter().flat_map(|node| state.shards_of(node)).map(|shard| state.collection_of(shard)).collect()
+}
+
+/// Names a collection in a sentence. Another collection may have the name of a dropped one.
+pub(super) fn label(row: &CollectionRow) -> String {
+    if row.is_dropped { format!("@{} (dropped, was {})", row.id, row.name) } else { row.name.clone() }
+}
+
+/// Names a collection in a command. A name may look like an option.
+pub(super) fn argument(row: &CollectionRow) -> String {
+    if row.is_dropped || row.name.starts_with('-') { format!("@{}", row.id) } else { row.name.clone() }
+}
+
+/// Returns `shard 7`, or `shard 7 of docs` for a shard of a named collection.
+pub(super) fn shard_label(state: &Metadata, shard: ShardId) -> String {
+    let of = state.named_collection_of(shard).map(|row| format!(" of {}", label(row)));
+    format!("shard {shard}{}", of.unwrap_or_default())
+}
+
+/// Returns a clause that names the collections of `shards`, to append to a finding's detail.
+pub(super) fn naming(state: &Metadata, shards: impl IntoIterator<Item = ShardId>) -> String {
+    if !has_named(state) {
+        return String::new();
+    }
+    let ids: BTreeSet<CollectionId> = shards.into_iter().map(|shard| state.collection_of(shard)).collect();
+    let labels = ids.into_iter().filter_map(|id| state.collection(id)).map(|row| label(&row));
+    format!("; affected collections: {}", some(labels))
 }

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailab
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::collections::{is_active, naming};
 use crate::coordinator::storage_reports::StorageReports;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
@@ -67,13 +68,19 @@ impl Problem {
     fn finding(&self, state: &Metadata, reports: &StorageReports) -> Option<Finding> {
         let copies: Vec<_> = reports.unresolved().filter(|(_, copy)| (self.rows)(copy).0 > 0).collect();
         let remedy = format!("shards verify {} --wait", copies.first()?.1.shard);
-        let has_primary = copies.iter().any(|(node, copy)| {
+        let active = || copies.iter().filter(|(_, copy)| is_active(state, copy.shard));
+        let has_primary = active().any(|(node, copy)| {
             state.shard(copy.shard).is_some_and(|row| row.primary.as_ref() == Some(*node))
         });
-        let status = if self.blocks_searches && has_primary { Unavailable } else { Degraded };
+        let status = match active().next() {
+            None => Healthy,
+            Some(_) if self.blocks_searches && has_primary => Unavailable,
+            Some(_) => Degraded,
+        };
         let described = some(copies.iter().filter_map(|(node, copy)| self.describe(node, copy)));
         let nodes: BTreeSet<&NodeId> = copies.iter().map(|(node, _)| *node).collect();
-        let finding = Finding::new(status, self.code, format!("{}: {described}", self.what));
+        let collections = naming(state, copies.iter().map(|(_, copy)| copy.shard));
+        let finding = Finding::new(status, self.code, format!("{}: {described}{collections}", self.what));
         Some(finding.about(nodes).remedy(&format!("{}. Then", self.advice), &remedy))
     }
 }

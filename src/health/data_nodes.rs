@@ -9,7 +9,9 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
-use super::remedy::{Blocker, RAISE_WATERMARK};
+use super::collections::{self, is_active, naming};
+use super::remedy::{Blockers, RAISE_WATERMARK};
+use super::targets::Targets;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, NodeRow};
 use crate::placement::Room;
@@ -21,28 +23,18 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     all.extend(super::rolled_back::rolled_back_copies(state, leader_view));
     all.extend(not_restarted(state, leader_view));
     all.extend(suspected(state, leader_view));
-    let targets = eligible_targets(state, leader_view);
-    let full = over_watermark(state, leader_view, targets);
-    let blocker = Blocker::of(state, targets, full.as_slice());
+    let targets = Targets::count(state, leader_view);
+    let full = over_watermark(state, leader_view, &targets);
+    let blockers = &Blockers::new(state, &targets, full.as_slice());
     let failing = failing(state, leader_view).into_iter();
-    all.extend(failing.map(|finding| finding.drain("Repair them", blocker)));
+    all.extend(failing.map(|finding| finding.drain("Repair them", blockers)));
     let cut_off = unreachable(state, leader_view).into_iter().chain(cut_off(state, leader_view));
-    all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blocker)));
+    all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blockers)));
     all.extend(broken_links(leader_view));
     all.extend(full);
     all.extend(super::memory::over_watermark(state, leader_view));
     all.extend(super::min_in_sync::not_enforced(state, leader_view));
     all
-}
-
-/// Returns how many nodes can take new copies.
-pub(crate) fn eligible_targets(state: &Metadata, leader_view: &LeaderView) -> usize {
-    let (room, troubles) = (Room::of(state, leader_view, state.policy()), leader_view.liveness.troubles());
-    let open =
-        state.nodes().filter(|row| !row.is_down() && row.intent == Intent::Schedulable && row.capacity.0 > 0);
-    let fit = open
-        .filter(|row| troubles.failing(&row.id).next().is_none() && leader_view.unreached(&row.id).is_none());
-    fit.filter(|row| !room.is_full(row)).count()
 }
 
 /// Returns the nodes that announced their shutdown and have not returned.
@@ -88,11 +80,13 @@ fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
         let led = rows.filter(|row| row.primary.as_ref() == Some(&node.id) && !row.founding && !row.lost);
         stuck.extend(led.filter(|row| row.heirs(responds).next().is_none()).map(|row| row.id));
     }
+    stuck.retain(|shard| is_active(state, *shard));
     let explain = format!("shards explain {}", stuck.first()?);
     let detail = format!(
-        "shards whose primary can't serve and that have no in-sync copy to promote ({} in total): {}",
+        "shards whose primary can't serve and that have no in-sync copy to promote ({} in total): {}{}",
         stuck.len(),
-        some(stuck)
+        some(&stuck),
+        naming(state, stuck.iter().copied())
     );
     let advice = "Fix the problems in the other findings. To see the copies of the first shard";
     Some(Finding::new(Unavailable, "shards_not_served", detail).remedy(advice, &explain))
@@ -129,10 +123,12 @@ fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
 fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
     let troubles = leader_view.liveness.troubles();
     let mut by_cause: BTreeMap<CopyFault, BTreeMap<&NodeId, String>> = BTreeMap::new();
+    let mut all_shards: BTreeMap<CopyFault, Vec<ShardId>> = BTreeMap::new();
     for node in troubles.nodes().filter(|node| state.is_alive(node)) {
         let mut of_node: BTreeMap<CopyFault, (&str, Vec<ShardId>)> = BTreeMap::new();
         for (shard, failing) in troubles.failing(node).filter(|(_, failing)| failing.is_certain()) {
             of_node.entry(failing.cause).or_insert((&failing.detail, Vec::new())).1.push(shard);
+            all_shards.entry(failing.cause).or_default().push(shard);
         }
         for (cause, (detail, shards)) in of_node {
             let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
@@ -153,12 +149,10 @@ fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
             ),
             _ => ("that can't read or write copies", "see their logs"),
         };
-        Finding::new(
-            Degraded,
-            "copies_failing",
-            format!("data nodes {what}: {}; {fix}", some(nodes.values())),
-        )
-        .about(nodes.into_keys())
+        let shards = || all_shards.get(&cause).into_iter().flatten().copied();
+        let status = if shards().any(|shard| is_active(state, shard)) { Degraded } else { Healthy };
+        let detail = format!("data nodes {what}: {}; {fix}{}", some(nodes.values()), naming(state, shards()));
+        Finding::new(status, "copies_failing", detail).about(nodes.into_keys())
     };
     by_cause.into_iter().map(finding).collect()
 }
@@ -200,11 +194,11 @@ fn cut_off(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
 }
 
 /// Offers a drain only if it can work. It can't copy from the finding's nodes.
-fn with_network_remedy(state: &Metadata, finding: Finding, blocker: Option<Blocker>) -> Finding {
+fn with_network_remedy(state: &Metadata, finding: Finding, blockers: &Blockers<'_>) -> Finding {
     let is_source = |node: &NodeId| state.is_alive(node) && !finding.nodes.contains(node);
     let shards = finding.nodes.iter().flat_map(|node| state.shards_of(node));
     let stuck = shards.filter_map(|shard| state.shard(shard)).find(|row| !row.in_sync.iter().any(is_source));
-    let Some(stuck) = stuck else { return finding.drain("Repair them", blocker) };
+    let Some(stuck) = stuck else { return finding.drain("Repair them", blockers) };
     let advice = format!(
         "Repair their network. They can't be drained until then, since no other node has an in-sync copy of shard {}. Then",
         stuck.id
@@ -232,7 +226,9 @@ fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> 
         "data nodes that were stopped and have not restarted: {}; start them again before you stop others",
         some(&nodes)
     );
-    let advice = if state.min_in_sync() > 1 && state.min_in_sync() == state.replication_setting() {
+    let held = collections::on_nodes(state, &nodes).into_iter().filter_map(|id| state.collection(id));
+    let mut settings = held.filter(|row| !row.is_dropped).map(|row| row.settings);
+    let advice = if settings.any(|own| own.min_in_sync > 1 && own.min_in_sync == own.replication_factor) {
         "Each stop interrupts writes, because min_in_sync needs every copy. To wait for these nodes"
     } else {
         "To wait until it is safe to stop the next node"
@@ -242,7 +238,7 @@ fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> 
     )
 }
 
-fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: usize) -> Option<Finding> {
+fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: &Targets) -> Option<Finding> {
     let room = Room::of(state, leader_view, state.policy());
     let alive = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
     let full: Vec<&NodeRow> = alive.filter(|row| room.below_watermark(row) == Some(0)).collect();
@@ -260,8 +256,11 @@ fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: usize) ->
         Room::fullest(row, leader_view, state.policy())
             .is_some_and(|limit| percent(limit.used, limit.total) < 99)
     };
-    Some(if targets >= state.replication_factor() || !full.iter().any(has_free_space) {
-        finding.drain("Free disk space on them", Blocker::of(state, targets, &[]))
+    let are_needed = collections::in_use(state).any(|row| {
+        targets.missing(&row) > 0 && full.iter().any(|node| state.exclusion(row.id, node).is_none())
+    });
+    Some(if !are_needed || !full.iter().any(has_free_space) {
+        finding.drain("Free disk space on them", &Blockers::new(state, targets, &[]))
     } else {
         let advice =
             "Free disk space on them, or add data nodes. If the free space suffices, raise the watermark";

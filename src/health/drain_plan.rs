@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Plan};
 
+use super::collections::{argument, has_named, label};
 use crate::leader_view::{Fitness, LeaderView, Unreached};
 use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};
 use crate::placement::{self, LoadMoves, PlanOptions, Room};
@@ -57,6 +58,7 @@ enum Obstacle {
     Full,
     LowMemory,
     SameDomain,
+    Excluded,
     Draining,
     Maintenance,
     Down,
@@ -73,6 +75,7 @@ impl Obstacle {
             Self::Full => "Nodes with too little free space below disk_watermark",
             Self::LowMemory => "Nodes with too little memory below memory_watermark",
             Self::SameDomain => "Nodes with free space whose zone or rack already has enough copies",
+            Self::Excluded => "Nodes that may not hold the collection",
             Self::Draining => "Nodes that are draining or drained",
             Self::Maintenance => "Nodes that are in maintenance",
             Self::Down => "Nodes that are down",
@@ -184,6 +187,9 @@ impl<'a> Shortage<'a> {
     fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> Obstacle {
         match node.intent {
             _ if shard.role_of(&node.id).is_some() => Obstacle::HasCopy,
+            _ if self.state.exclusion(self.state.collection_of(shard.id), node).is_some() => {
+                Obstacle::Excluded
+            }
             Intent::Draining | Intent::Drained => Obstacle::Draining,
             Intent::Maintenance => Obstacle::Maintenance,
             Intent::Schedulable if node.is_down() => Obstacle::Down,
@@ -244,10 +250,43 @@ impl<'a> Shortage<'a> {
         }
         let stuck = listed(self.stuck.iter().map(|shard| shard.id), self.stuck.len());
         sentences.push(format!("Affected shards: {stuck}"));
+        sentences.extend(self.collection_sentences());
         if self.unplaced.shards > 0 {
             sentences.push(format!("To fix this: {}", self.remedies().join("; or ")));
         }
         sentences.join(". ")
+    }
+
+    /// Returns the collections of the stuck shards.
+    fn collections(&self) -> BTreeSet<CollectionId> {
+        self.stuck.iter().map(|shard| self.state.collection_of(shard.id)).collect()
+    }
+
+    /// Names the affected collections, and those that the operator may not need.
+    fn collection_sentences(&self) -> Vec<String> {
+        if !has_named(self.state) {
+            return Vec::new();
+        }
+        let rows: Vec<_> =
+            self.collections().into_iter().filter_map(|id| self.state.collection(id)).collect();
+        let all = format!("Affected collections: {}", listed(rows.iter().map(|row| label(row)), rows.len()));
+        let inactive = rows.iter().find(|row| row.is_dropped || !row.is_initialized).map(|row| {
+            format!(
+                "A drain also protects collections that are not active; if {} is obsolete, `collections drop {} --purge` deletes it",
+                label(row),
+                argument(row)
+            )
+        });
+        [all].into_iter().chain(inactive).collect()
+    }
+
+    /// Says why a node may not hold the first collection that excludes it.
+    fn exclusion(&self, node: &NodeId) -> Option<String> {
+        let row = self.state.node(node)?;
+        self.collections().into_iter().find_map(|id| {
+            let collection = self.state.collection(id)?;
+            Some(format!("{node} (for {}, it {})", label(&collection), self.state.exclusion(id, row)?))
+        })
     }
 
     /// Describes one obstacle and lists the nodes that have it.
@@ -275,6 +314,7 @@ impl<'a> Shortage<'a> {
             Obstacle::Full => full(node, tally),
             Obstacle::LowMemory => format!("{} at {}", plain(node, tally), self.room.describe_memory(node)),
             Obstacle::SameDomain => same_domain(node, tally),
+            Obstacle::Excluded => self.exclusion(node).unwrap_or_else(|| plain(node, tally)),
             Obstacle::Draining
             | Obstacle::Maintenance
             | Obstacle::Down
@@ -308,6 +348,11 @@ impl<'a> Shortage<'a> {
         if let Some(node) = first(Obstacle::LowMemory) {
             remedies.push(format!("give {node} more memory"));
         }
+        if let Some(node) = first(Obstacle::Excluded) {
+            remedies.push(format!(
+                "make {node} eligible, for example with `nodes set --label` or `collections set`"
+            ));
+        }
         remedies.extend(self.remedies_for_full_nodes());
         let same_domain: BTreeSet<&str> =
             nodes(Obstacle::SameDomain).filter_map(|node| self.state.node(node)?.rack.as_deref()).collect();
@@ -317,10 +362,9 @@ impl<'a> Shortage<'a> {
             0 => String::new(),
             racks => format!(" in a rack other than {}", listed(same_domain.iter(), racks)),
         };
-        remedies.push(format!(
-            "add a data node{where_to} with free space for {}",
-            bytes_needed(self.unplaced.bytes)
-        ));
+        let node = if first(Obstacle::Excluded).is_some() { "an eligible data node" } else { "a data node" };
+        remedies
+            .push(format!("add {node}{where_to} with free space for {}", bytes_needed(self.unplaced.bytes)));
         remedies
     }
 

@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress, Fin
 use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase};
 
 use super::Remedy;
+use super::collections::shard_label;
 use crate::coordinator::explain;
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::view::awaited;
@@ -184,8 +185,9 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
     // Resuming does not help a drain that waits for a report.
     let is_paused = state.paused() && detail == PAUSED;
     let detail = format!(
-        "the drain of {node} is stalled (copies left: {}); shard {shard}: {detail}",
-        state.copies_of(node)
+        "the drain of {node} is stalled (copies left: {}); {}: {detail}",
+        state.copies_of(node),
+        shard_label(state, *shard)
     );
     let finding = Finding::new(HealthStatus::Healthy, "drain_stalled", detail).about([node]);
     Some(if is_paused {
@@ -211,8 +213,8 @@ pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now
         _ => format!("; also stalled: migration {}", some(stalled[1..].iter().map(|(row, ..)| row.id))),
     };
     let (id, idle, reports) = (row.id, duration(*idle_ms), awaited::joined(reports));
-    let detail =
-        format!("migration {id} of shard {} has made no progress for {idle}: {reports}{others}", row.shard);
+    let shard = shard_label(state, row.shard);
+    let detail = format!("migration {id} of {shard} has made no progress for {idle}: {reports}{others}");
     let nodes: BTreeSet<&NodeId> =
         stalled.iter().flat_map(|(.., reports)| reports).map(|one| &one.node).collect();
     let finding = Finding::new(HealthStatus::Healthy, "migrations_stalled", detail).about(nodes);

@@ -8,9 +8,10 @@ use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
-use crate::leader_view::{LeaderView, Now};
+use super::collections::naming;
+use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
-use crate::placement::{Room, divisible_hot_shards};
+use crate::placement::Room;
 use crate::text::{share, some};
 
 pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Finding> {
@@ -30,21 +31,16 @@ pub(super) fn over_watermark(state: &Metadata, view: &LeaderView) -> Option<Find
     Some(Finding::new(Healthy, "memory_watermark", detail).about(nodes).remedy(advice, "nodes list"))
 }
 
-pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, now: Now) -> Option<Finding> {
-    let policy = state.split_policy();
-    let hot = if policy.hot { divisible_hot_shards(state, view, now) } else { Vec::new() };
-    let size_bytes = |row: &ShardRow| Some(view.held(row.primary.as_ref()?, row.id)?.size_bytes);
-    let is_large = |row: &ShardRow| policy.bytes.is_some_and(|limit| size_bytes(row) > Some(limit));
-    let (shards, nodes): (Vec<ShardId>, BTreeSet<&NodeId>) = state
-        .shards()
-        .filter(|row| (is_large(row) || hot.contains(&row.id)) && state.split_of(row.id).is_none())
-        .filter_map(|row| Some((row.id, view.node_without_memory(state, row)?)))
-        .unzip();
+/// `waiting` are the shards that should split.
+pub(super) fn blocked_splits(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow]) -> Option<Finding> {
+    let (shards, nodes): (Vec<ShardId>, BTreeSet<&NodeId>) =
+        waiting.iter().filter_map(|row| Some((row.id, view.node_without_memory(state, row)?))).unzip();
     let explain = format!("shards explain {}", shards.first()?);
     let detail = format!(
-        "large or hot shards whose halves don't fit below memory_watermark on {}: {}",
+        "large or hot shards whose halves don't fit below memory_watermark on {}: {}{}",
         some(&nodes),
-        some(shards)
+        some(&shards),
+        naming(state, shards.iter().copied())
     );
     let advice = "Give these nodes more memory, or add data nodes. For details";
     Some(Finding::new(Healthy, "splits_lack_memory", detail).about(nodes).remedy(advice, &explain))

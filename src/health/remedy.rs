@@ -4,14 +4,18 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
+use super::collections;
+use super::targets::Targets;
 use crate::metadata::Metadata;
+use crate::metadata::collections::CollectionRow;
 use crate::text::MAX_NAMED;
 
 /// The remedy's arguments for disks that are over the watermark but still have free space.
 pub(super) const RAISE_WATERMARK: &str = "rebalance policy set disk_watermark=0.99";
 
 /// What keeps copies from moving to other nodes. It must be fixed first, since a remedy that moves copies can't work until then.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Later variants are harder to fix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Blocker {
     Pause,
     /// Enough nodes could take copies under a higher watermark.
@@ -19,18 +23,38 @@ pub(crate) enum Blocker {
     TooFewNodes,
 }
 
-impl Blocker {
-    /// Returns the current blocker, if any. `targets` is the number of nodes that can take copies. `findings` must include the
-    /// watermark finding, if there is one.
-    pub(super) fn of(state: &Metadata, targets: usize, findings: &[Finding]) -> Option<Self> {
+/// Finds the [`Blocker`] for some copies. Each collection has its own replication factor and eligible nodes.
+pub(crate) struct Blockers<'a> {
+    state: &'a Metadata,
+    targets: &'a Targets,
+    /// The nodes that a higher watermark would open.
+    over_watermark: Vec<NodeId>,
+}
+
+impl<'a> Blockers<'a> {
+    /// `findings` must include the watermark finding, if there is one.
+    pub(super) fn new(state: &'a Metadata, targets: &'a Targets, findings: &[Finding]) -> Self {
         let raised =
             findings.iter().find(|one| one.code == "disk_watermark" && one.remedy.ends_with(RAISE_WATERMARK));
-        match state.replication_factor().saturating_sub(targets) {
-            _ if state.paused() => Some(Self::Pause),
+        Self { state, targets, over_watermark: raised.map(|full| full.nodes.clone()).unwrap_or_default() }
+    }
+
+    pub(super) fn of_collection(&self, row: &CollectionRow) -> Option<Blocker> {
+        let full = self.over_watermark.iter().filter_map(|node| self.state.node(node));
+        let opened = full.filter(|node| self.state.exclusion(row.id, node).is_none());
+        match self.targets.missing(row) {
+            _ if self.state.paused() => Some(Blocker::Pause),
             0 => None,
-            missing if raised.is_some_and(|full| full.nodes.len() >= missing) => Some(Self::Watermark),
-            _ => Some(Self::TooFewNodes),
+            missing if opened.count() >= missing => Some(Blocker::Watermark),
+            _ => Some(Blocker::TooFewNodes),
         }
+    }
+
+    /// Returns the worst blocker among the collections on `nodes`.
+    fn of_nodes(&self, nodes: &[NodeId]) -> Option<Blocker> {
+        let rows =
+            collections::on_nodes(self.state, nodes).into_iter().filter_map(|id| self.state.collection(id));
+        rows.filter_map(|row| self.of_collection(&row)).max()
     }
 }
 
@@ -44,13 +68,13 @@ pub(crate) trait Remedy {
     /// Like `remedy`, with the finding's first nodes appended as arguments.
     fn remedy_for_nodes(self, advice: &str, arguments: &str) -> Self;
 
-    /// Sets a drain of the finding's nodes as the remedy, or else the fix for `blocker`. `first` is what to try before that.
-    fn drain(self, first: &str, blocker: Option<Blocker>) -> Self;
+    /// Sets a drain of the finding's nodes as the remedy, or else the fix for their blocker. `first` is what to try before that.
+    fn drain(self, first: &str, blockers: &Blockers<'_>) -> Self;
 }
 
 impl Remedy for Finding {
-    fn drain(self, first: &str, blocker: Option<Blocker>) -> Self {
-        match blocker {
+    fn drain(self, first: &str, blockers: &Blockers<'_>) -> Self {
+        match blockers.of_nodes(&self.nodes) {
             None => self.remedy_for_nodes(
                 &format!("{first}. If that is not possible, move their copies to other nodes"),
                 "nodes drain --wait",

@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::collections::is_active;
 use super::returns::Returns;
 use super::state::{BACK, MISSING};
 use crate::leader_view::LeaderView;
@@ -126,7 +127,7 @@ pub(super) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
 /// Reports primaries that have written under a higher epoch than their shard's. They ignore their assignment.
 fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     state.restored().filter(|restored| !restored.suspended)?;
-    let stuck = state.shards().filter(|row| {
+    let stuck = state.shards().filter(|row| is_active(state, row.id)).filter(|row| {
         let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
         held.is_some_and(|held| held.epoch > row.epoch)
     });

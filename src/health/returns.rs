@@ -6,6 +6,7 @@ use std::time::Duration;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::HeldShard;
 
+use super::collections::is_active;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, NodeRow, ShardRow};
 
@@ -64,6 +65,7 @@ impl Returns {
     }
 
     /// Counts the shards whose primary is silent, has not installed the assignments of the resume, or has not opened its copy.
+    /// Ignores the collections that are not expected to serve.
     pub(crate) fn count_not_serving(&self, state: &Metadata, leader_view: &LeaderView) -> u64 {
         let resumed = state.events(Revision(0), usize::MAX).filter(|event| event.kind == "resumed").last();
         let resumed = resumed.map_or(Revision(0), |event| event.revision);
@@ -76,6 +78,9 @@ impl Returns {
             let is_open = last.held.get(&row.id).map_or(last.held.is_empty(), is_open);
             Some(is_open && self.has_returned(state, leader_view, primary))
         };
-        state.shards().filter(|row| serves(row) != Some(true)).count() as u64
+        let is_unused =
+            |row: &ShardRow| state.is_default_unused() && state.collection_of(row.id).is_default();
+        let expected = state.shards().filter(|row| is_active(state, row.id) && !is_unused(row));
+        expected.filter(|row| serves(row) != Some(true)).count() as u64
     }
 }

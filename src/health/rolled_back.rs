@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Unavailable};
 use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
+use super::collections::{is_active, naming};
 use super::{Remedy, newest_copy};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
@@ -23,7 +24,7 @@ pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> 
             continue;
         };
         let is_unreplaced = row.learners.contains(node) || (row.lost && row.in_sync.contains(node));
-        if is_unreplaced && state.shard_status(row) == ShardStatus::Unavailable {
+        if is_unreplaced && state.shard_status(row) == ShardStatus::Unavailable && is_active(state, row.id) {
             by_node.entry(node).or_default().insert(row.id, row);
         }
     }
@@ -31,8 +32,9 @@ pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> 
     let copies = by_node.iter().map(|(node, shards)| format!("{node} (shards {})", some(shards.keys())));
     let detail = format!(
         "data nodes whose copies were rolled back, for example by restoring a disk snapshot or by damage \
-         to their files: {}; these shards are not serving, because acknowledged writes would be lost",
-        some(copies)
+         to their files: {}; these shards are not serving, because acknowledged writes would be lost{}",
+        some(copies),
+        naming(state, by_node.values().flat_map(BTreeMap::keys).copied())
     );
     let finding = Finding::new(Unavailable, "copies_set_back", detail).about(by_node.keys().copied());
     let advice = format!("{}. To see its copies", recovery_advice(state, leader_view, first));

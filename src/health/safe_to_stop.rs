@@ -2,7 +2,8 @@
 //!
 //! - A node in maintenance is safe to stop if two conditions hold. First, the node holds no primaries. Second, each of the node's
 //!   shards keeps at least `replication_factor - 1` in-sync copies, and at least `min_in_sync`. Copies don't
-//!   count if their node is in maintenance, suspect or down.
+//!   count if their node is in maintenance, suspect or down. Both settings are those of the shard's collection, even if that is
+//!   dropped or still being created.
 //! - A draining node is safe to stop once the drain has finished.
 //!
 //! The decision needs only the nodes and shards that the API returns. So the command-line tool can decide by itself, even for a
@@ -14,10 +15,17 @@ use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{Intent, NodeStatus, ShardDetails};
 
+/// The settings of a shard's collection that say how many copies it needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Redundancy {
+    pub(crate) replication_factor: u32,
+    pub(crate) min_in_sync: u32,
+}
+
 /// A shard that would have too few copies.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Shortfall<'a> {
-    pub(crate) shard: ShardId,
+    pub(crate) shard: &'a ShardDetails,
     /// The number of in-sync copies that would remain.
     pub(crate) remaining: usize,
     /// The nodes whose copies don't count.
@@ -46,18 +54,19 @@ pub(crate) fn first_primary(node: &NodeId, shards: &[ShardDetails]) -> Option<Sh
 pub(crate) fn first_shortfall<'a>(
     shards: &'a [ShardDetails],
     nodes: &[NodeDetails],
-    replication_factor: u32,
-    min_in_sync: u32,
+    redundancy_of: impl Fn(&ShardDetails) -> Redundancy,
 ) -> Option<Shortfall<'a>> {
-    let needed = replication_factor.saturating_sub(1).max(min_in_sync) as usize;
     let nodes = nodes.iter().map(|details| &details.node);
     let staying = nodes.filter(|node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance);
     let staying: BTreeSet<&NodeId> = staying.map(|node| &node.id).collect();
-    shards.iter().find_map(|ShardDetails { shard, .. }| {
+    shards.iter().find_map(|details| {
+        let (shard, Redundancy { replication_factor, min_in_sync }) =
+            (&details.shard, redundancy_of(details));
+        let needed = replication_factor.saturating_sub(1).max(min_in_sync) as usize;
         let copies = shard.primary.iter().chain(&shard.replicas);
         let (remaining, unavailable): (Vec<&NodeId>, Vec<_>) =
             copies.partition(|node| staying.contains(node) && shard.in_sync.contains(node));
-        let shortfall = Shortfall { shard: shard.id, remaining: remaining.len(), unavailable };
+        let shortfall = Shortfall { shard: details, remaining: remaining.len(), unavailable };
         (shortfall.remaining < needed).then_some(shortfall)
     })
 }
@@ -85,6 +94,10 @@ mod tests {
         serde_json::from_value(node).unwrap()
     }
 
+    fn three_copies(min_in_sync: u32) -> Redundancy {
+        Redundancy { replication_factor: 3, min_in_sync }
+    }
+
     /// Builds shard 7 with its primary on b, and replicas on a and c.
     fn shard(in_sync: &[&str]) -> [ShardDetails; 1] {
         let shard = json!({
@@ -102,8 +115,8 @@ mod tests {
             node("c", status_of_c, intent_of_c),
         ];
         let shards = shard(in_sync);
-        let shortfall = first_shortfall(&shards, &nodes, 3, 1)?;
-        assert_eq!((shortfall.shard, shortfall.remaining), (ShardId(7), 1));
+        let shortfall = first_shortfall(&shards, &nodes, |_| three_copies(1))?;
+        assert_eq!((shortfall.shard.shard.id, shortfall.remaining), (ShardId(7), 1));
         Some(shortfall.unavailable.iter().map(|node| node.as_str()).collect())
     }
 
@@ -124,8 +137,20 @@ mod tests {
         let nodes = [("a", Intent::Maintenance), ("b", Intent::Schedulable), ("c", Intent::Schedulable)];
         let nodes = nodes.map(|(id, intent)| node(id, NodeStatus::Alive, intent));
         let shards = shard(&["a", "b", "c"]);
-        assert_eq!(first_shortfall(&shards, &nodes, 3, 2), None);
-        assert_eq!(first_shortfall(&shards, &nodes, 3, 3).unwrap().remaining, 2);
+        assert_eq!(first_shortfall(&shards, &nodes, |_| three_copies(2)), None);
+        assert_eq!(first_shortfall(&shards, &nodes, |_| three_copies(3)).unwrap().remaining, 2);
+    }
+
+    #[test]
+    fn each_shard_needs_the_copies_of_its_own_collection() {
+        let nodes = [("a", Intent::Maintenance), ("b", Intent::Schedulable), ("c", Intent::Schedulable)];
+        let nodes = nodes.map(|(id, intent)| node(id, NodeStatus::Alive, intent));
+        let ([of_default], [mut named]) = (shard(&["a", "b", "c"]), shard(&["a", "b", "c"]));
+        named.collection = Some(ruvector_cluster_protocol::ids::CollectionId(7));
+        let shards = [of_default, named];
+        let redundancy_of =
+            |shard: &ShardDetails| three_copies(if shard.collection.is_some() { 3 } else { 1 });
+        assert_eq!(first_shortfall(&shards, &nodes, redundancy_of).unwrap().shard, &shards[1]);
     }
 
     #[test]

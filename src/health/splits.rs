@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::Healthy;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
-use crate::coordinator::splits::{failed_splits, node_without_space, unable_nodes};
+use super::collections::{is_active, shard_label};
+use crate::coordinator::splits::{failed_splits, needs_all_nodes, node_without_space, unable_nodes};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Metadata, ShardRow};
 use crate::placement::divisible_hot_shards;
@@ -19,11 +21,33 @@ pub(crate) const SHARDS_SPLITTING: &str = "shards_splitting";
 const FAILURE_SHOWN_MS: u64 = 3_600_000;
 
 pub(crate) fn findings(state: &Metadata, view: &LeaderView, now: Now) -> impl Iterator<Item = Finding> {
+    let may_be_hot = state.any_split_policy(|policy| policy.hot);
+    let mut hot = if may_be_hot { divisible_hot_shards(state, view, now) } else { Vec::new() };
+    hot.retain(|shard| state.split_policy_of(*shard).hot);
+    let waiting = waiting(state, view, &hot);
     in_progress(state)
         .into_iter()
-        .chain(blocked(state, view, now))
+        .chain(blocked(state, view, &waiting, &hot))
         .chain(failing(state, now))
-        .chain(super::memory::blocked_splits(state, view, now))
+        .chain(super::memory::blocked_splits(state, view, &waiting))
+}
+
+/// Returns the shards that are `hot` or over their collection's `split_bytes`, and have no split in progress.
+fn waiting<'a>(state: &'a Metadata, view: &LeaderView, hot: &[ShardId]) -> Vec<&'a ShardRow> {
+    if hot.is_empty() && !state.any_split_policy(|policy| policy.bytes.is_some()) {
+        return Vec::new();
+    }
+    let size_bytes = |row: &ShardRow| Some(view.held(row.primary.as_ref()?, row.id)?.size_bytes);
+    let is_large = |row: &ShardRow| {
+        state.split_policy_of(row.id).bytes.is_some_and(|limit| size_bytes(row) > Some(limit))
+    };
+    let wanted = state.shards().filter(|row| is_large(row) || hot.contains(&row.id));
+    wanted.filter(|row| state.split_of(row.id).is_none() && is_active(state, row.id)).collect()
+}
+
+/// Returns the sentence that splits don't interrupt these shards. It is empty if a collection of theirs doesn't serve anyway.
+fn keep_serving(state: &Metadata, mut shards: impl Iterator<Item = ShardId>) -> &'static str {
+    if shards.all(|shard| is_active(state, shard)) { "The shards keep serving. " } else { "" }
 }
 
 /// Reports the shards whose last two or more splits failed. A single failure may have a passing cause.
@@ -31,65 +55,71 @@ fn failing(state: &Metadata, now: Now) -> Option<Finding> {
     let repeated = failed_splits(state).into_iter().filter_map(|(shard, failed)| {
         let [.., _, last] = failed[..] else { return None };
         let until_ms = state.next_automatic_split_ms(shard).saturating_add(FAILURE_SHOWN_MS);
-        let text = format!("shard {shard} ({} times, last: {})", failed.len(), last.detail);
+        let text = format!("{} ({} times, last: {})", shard_label(state, shard), failed.len(), last.detail);
         (now.wall_ms < until_ms).then_some((shard, text))
     });
     let (shards, texts): (Vec<_>, Vec<_>) = repeated.unzip();
     let remedy = format!("shards explain {}", shards.first()?);
     let detail = format!("splits were cancelled repeatedly: {}", some(texts));
-    let advice = "The shards keep serving. Fix the named cause; automatic splits are retried. To see when";
-    Some(Finding::new(Healthy, "splits_failing", detail).remedy(advice, &remedy))
+    let serving = keep_serving(state, shards.into_iter());
+    let advice = format!("{serving}Fix the named cause; automatic splits are retried. To see when");
+    Some(Finding::new(Healthy, "splits_failing", detail).remedy(&advice, &remedy))
 }
 
 fn in_progress(state: &Metadata) -> Option<Finding> {
     state.active_splits().next()?;
     let detail =
-        format!("splits in progress: {}", some(state.active_splits().map(|(id, _)| format!("shard {id}"))));
-    let advice = "The shards keep serving. To see why each one splits, and what it waits for";
-    Some(Finding::new(Healthy, SHARDS_SPLITTING, detail).remedy(advice, "shards list --splitting"))
+        format!("splits in progress: {}", some(state.active_splits().map(|(id, _)| shard_label(state, id))));
+    let serving = keep_serving(state, state.active_splits().map(|(id, _)| id));
+    let advice = format!("{serving}To see why each one splits, and what it waits for");
+    Some(Finding::new(Healthy, SHARDS_SPLITTING, detail).remedy(&advice, "shards list --splitting"))
 }
 
 /// Ignores the obstacles that pass by themselves or have their own finding, such as a migration or a down node.
-fn blocked(state: &Metadata, view: &LeaderView, now: Now) -> Option<Finding> {
-    let policy = state.split_policy();
-    let hot = if policy.hot { divisible_hot_shards(state, view, now) } else { Vec::new() };
-    let (limit, cause) = match (policy.bytes, hot.is_empty()) {
-        (Some(limit), true) => (limit, format!("over split_bytes ({})", bytes(limit))),
-        (Some(limit), false) => (limit, format!("hot or over split_bytes ({})", bytes(limit))),
-        (None, false) => (u64::MAX, "hot".to_owned()),
-        (None, true) => return None,
-    };
-    let size_bytes = |row: &ShardRow| Some(view.held(row.primary.as_ref()?, row.id)?.size_bytes);
-    let mut large: Vec<_> = state
-        .shards()
-        .filter(|row| size_bytes(row) > Some(limit) || hot.contains(&row.id))
-        .filter(|row| state.split_of(row.id).is_none())
-        .filter(|row| view.has_heard_primary(state, row, 0))
-        .collect();
+fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[ShardId]) -> Vec<Finding> {
+    if waiting.is_empty() {
+        return Vec::new();
+    }
     // A new leader has not received every node's heartbeat yet.
-    let mut nodes: BTreeSet<_> =
+    let unable: BTreeSet<&NodeId> =
         unable_nodes(state, view).into_iter().filter(|node| view.nodes.contains_key(*node)).collect();
-    let (why, advice) = if !nodes.is_empty() {
-        (
-            format!("data nodes that can't split: {}", some(&nodes)),
-            "Upgrade or replace these nodes. For details",
-        )
-    } else if state.paused() {
-        ("rebalancing is paused".to_owned(), "To resume automatic splits and migrations")
-    } else {
-        large.retain(|row| node_without_space(view, row).is_some());
-        let short: BTreeMap<_, _> = large.iter().filter_map(|row| node_without_space(view, row)).collect();
-        nodes.extend(short.keys().copied());
-        let short = some(short.iter().map(|(node, amounts)| format!("{node} ({amounts})")));
-        (
-            format!("data nodes without the disk space: {short}"),
-            "Free that space, or add data nodes. For details",
-        )
+    let heard = waiting.iter().copied().filter(|row| view.has_heard_primary(state, row, 0));
+    let (by_unable, mut others): (Vec<&ShardRow>, Vec<&ShardRow>) =
+        heard.partition(|row| !unable.is_empty() && needs_all_nodes(state, row.id));
+    let finding = |shards: &[&ShardRow], nodes: BTreeSet<&NodeId>, why: &str, advice: &str| {
+        let first = shards.first()?.id;
+        let remedy =
+            if nodes.is_empty() { "rebalance resume".to_owned() } else { format!("shards explain {first}") };
+        let ids = some(shards.iter().map(|row| shard_label(state, row.id)));
+        let detail = format!("{}, but not splitting: {ids}; {why}", cause(state, shards, hot));
+        Some(Finding::new(Healthy, "splits_blocked", detail).about(nodes).remedy(advice, &remedy))
     };
-    let first = large.first()?.id;
-    let remedy =
-        if nodes.is_empty() { "rebalance resume".to_owned() } else { format!("shards explain {first}") };
-    let ids = some(large.iter().map(|row| format!("shard {}", row.id)));
-    let detail = format!("{cause}, but not splitting: {ids}; {why}");
-    Some(Finding::new(Healthy, "splits_blocked", detail).about(nodes).remedy(advice, &remedy))
+    let why = format!("data nodes that can't split: {}", some(&unable));
+    let first = finding(&by_unable, unable, &why, "Upgrade or replace these nodes. For details");
+    let second = if state.paused() {
+        finding(
+            &others,
+            BTreeSet::new(),
+            "rebalancing is paused",
+            "To resume automatic splits and migrations",
+        )
+    } else {
+        others.retain(|row| node_without_space(view, row).is_some());
+        let short: BTreeMap<_, _> = others.iter().filter_map(|row| node_without_space(view, row)).collect();
+        let amounts = some(short.iter().map(|(node, amounts)| format!("{node} ({amounts})")));
+        let why = format!("data nodes without the disk space: {amounts}");
+        finding(&others, short.into_keys().collect(), &why, "Free that space, or add data nodes. For details")
+    };
+    first.into_iter().chain(second).collect()
+}
+
+/// Says why `shards` should split. It has the size limit only if they all have the same.
+fn cause(state: &Metadata, shards: &[&ShardRow], hot: &[ShardId]) -> String {
+    let limits: BTreeSet<u64> = shards.iter().filter_map(|row| state.split_policy_of(row.id).bytes).collect();
+    let or_hot = if shards.iter().any(|row| hot.contains(&row.id)) { "hot or " } else { "" };
+    match Vec::from_iter(limits)[..] {
+        [] => "hot".to_owned(),
+        [limit] => format!("{or_hot}over split_bytes ({})", bytes(limit)),
+        _ => format!("{or_hot}over split_bytes"),
+    }
 }

@@ -1,18 +1,16 @@
 //! Finds the health problems that any control node can derive from the replicated state, such as down nodes and unavailable
 //! shards.
 
-use std::collections::BTreeMap;
-
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
-use ruvector_cluster_protocol::wire::{Intent, Member, ShardStatus};
+use ruvector_cluster_protocol::wire::{Intent, Member};
 
 use super::control_links::ControlLinks;
-use super::remedy::{Blocker, RAISE_WATERMARK};
-use super::{Remedy, control_nodes, min_in_sync, must_stop};
+use super::remedy::Blockers;
+use super::targets::Targets;
+use super::{Remedy, collections, control_nodes, min_in_sync, shards};
 use crate::leader_view::HeardOf;
-use crate::metadata::view::awaited;
 use crate::metadata::{ChangedPlace, Metadata, NodeRow, view};
 use crate::text::{MAX_NAMED, quoted, some};
 
@@ -21,14 +19,14 @@ pub(crate) const MISSING: &str = "data_nodes_missing";
 pub(crate) const BACK: &str = "data_nodes_back";
 
 /// Assesses health from the state, the control nodes' last contacts and local gossip. `findings` and `targets` come from
-/// [`super::data_nodes`]. Causes are listed before the shards that they affect. `now_ms` is log time.
+/// the leader. Causes are listed before the shards that they affect. `now_ms` is log time.
 pub(crate) fn assess(
     state: &Metadata,
     leader: Option<NodeId>,
     members: &[Member],
     links: &ControlLinks,
     heard_of: &HeardOf,
-    (findings, targets): (Vec<Finding>, usize),
+    (findings, targets): (Vec<Finding>, Targets),
     now_ms: u64,
 ) -> HealthReport {
     // A suspended cluster's verdicts date from its backup.
@@ -44,12 +42,13 @@ pub(crate) fn assess(
     health.failures_tolerated = control_nodes::failures_tolerated(members, &gone);
     health.leader = leader;
     health.extend(not_serving(state));
-    let blocker = Blocker::of(state, targets, &findings);
-    health.extend(nodes_down(state, &down, blocker));
-    health.extend(alive_by_gossip(&down, heard_of, blocker));
+    let blockers = &Blockers::new(state, &targets, &findings);
+    health.extend(nodes_down(state, &down, blockers));
+    health.extend(alive_by_gossip(&down, heard_of, blockers));
     health.extend(findings);
     health.extend(min_in_sync::below(state));
-    health.extend(shards(state, targets, blocker));
+    health.extend(shards::findings(state, &targets, blockers));
+    health.extend(collections::findings::from_state(state));
     health.extend(control_nodes::gone(&gone, links));
     health.extend(links.slow());
     health.extend(paused(state));
@@ -85,92 +84,7 @@ fn not_serving(state: &Metadata) -> Option<Finding> {
     Some(Finding::new(Unavailable, "suspended", detail).remedy(advice, "cluster resume --dry-run"))
 }
 
-fn shards(state: &Metadata, targets: usize, blocker: Option<Blocker>) -> impl Iterator<Item = Finding> {
-    let (counts, wanted) = (state.shard_counts(), state.replication_factor());
-    let of = |count: u64, status, code, what: &str| {
-        let have = if count == 1 { "shard has" } else { "shards have" };
-        (count > 0).then(|| Finding::new(status, code, format!("{count} {have} {what}")))
-    };
-    let unavailable =
-        of(counts.unavailable, Unavailable, "shards_unavailable", "no in-sync copy on a live node");
-    let unavailable = unavailable.map(|finding| match state.is_suspended() {
-        true => finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
-        false => finding.remedy(
-            &format!(
-                "Bring their in-sync nodes back with their disks. Only if those are permanently lost, see \
-                 `shards force-primary --help`.{} To list the shards and nodes",
-                must_stop::warning(must_stop::for_unavailable_shards(state))
-            ),
-            "shards list --status unavailable",
-        ),
-    });
-    let too_few = format!(
-        "The replication factor is {wanted}, but the number of data nodes that can receive a copy is {targets}. Repair the others, \
-         add data nodes, or lower replication_factor. Then"
-    );
-    let unassigned = of(counts.unassigned, Unavailable, "shards_unassigned", "no initialized primary yet")
-        .map(|finding| {
-            if let Some(initializing) = initializing(state, &finding) {
-                return initializing;
-            }
-            finding.remedy(
-                if targets < wanted { &too_few } else { "They initialize within seconds" },
-                "health --wait healthy",
-            )
-        });
-    let what =
-        format!("fewer in-sync copies on live nodes than the replication factor{}", last_copies(state));
-    let degraded = of(counts.degraded, Degraded, "shards_degraded", &what);
-    let degraded = degraded.map(|finding| match blocker {
-        Some(Blocker::TooFewNodes) => finding.remedy(&too_few, "health --wait healthy"),
-        Some(Blocker::Watermark) => {
-            let advice =
-                "No copy is rebuilt on nodes that are over the disk watermark. If their free space suffices";
-            finding.remedy(advice, RAISE_WATERMARK)
-        }
-        Some(Blocker::Pause) => {
-            finding.remedy("No copy is rebuilt while rebalancing is paused", "rebalance resume")
-        }
-        None => {
-            let first = state.shard_statuses().find(|(_, status)| *status == ShardStatus::Degraded);
-            let advice = "A degraded shard still serves requests, unless this report lists another problem for it. Its copies catch up or are rebuilt automatically. To see when";
-            finding.remedy(advice, &format!("shards explain {}", first.map_or(0, |(shard, _)| shard.0)))
-        }
-    });
-    [unavailable, unassigned, degraded].into_iter().flatten()
-}
-
-/// Extends `unassigned` with the primaries that have yet to initialize their shards. Returns `None` if no shard is initializing.
-fn initializing(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
-    let rows = state.shards().filter(|row| row.founding && !state.is_suspended());
-    let first =
-        rows.take(state.shard_counts().unassigned as usize).fold(BTreeMap::new(), |mut first, row| {
-            first.entry(&row.primary).or_insert(row);
-            first
-        });
-    let row = first.values().min_by_key(|row| row.id)?;
-    let mut finding = unassigned.clone().about(first.keys().copied().flatten());
-    finding.detail += &format!("; {}", awaited::in_sync_set(state, row)?.detail);
-    if finding.nodes.len() > 1 {
-        finding.detail +=
-            &format!("; still waiting for this report from the primaries on {}", some(&finding.nodes));
-    }
-    let advice =
-        "They usually initialize within seconds. If not, see the logs of these nodes. To see the first shard";
-    Some(finding.remedy(advice, &format!("shards explain {}", row.id)))
-}
-
-fn last_copies(state: &Metadata) -> String {
-    let degraded = state.shard_statuses().filter(|(_, status)| *status == ShardStatus::Degraded);
-    let rows =
-        degraded.take(state.shard_counts().degraded as usize).filter_map(|(shard, _)| state.shard(shard));
-    match rows.filter(|row| row.in_sync.iter().filter(|node| state.is_alive(node)).count() == 1).count() {
-        0 => String::new(),
-        count => format!("; {count} of them are down to their last copy"),
-    }
-}
-
-fn nodes_down(state: &Metadata, down: &[&NodeRow], blocker: Option<Blocker>) -> Option<Finding> {
+fn nodes_down(state: &Metadata, down: &[&NodeRow], blockers: &Blockers<'_>) -> Option<Finding> {
     down.first()?;
     let names: Vec<&str> = down.iter().map(|row| row.id.as_str()).collect();
     let are_drained = down.iter().all(|row| row.intent == Intent::Drained);
@@ -190,11 +104,11 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blocker: Option<Blocker>) -> 
     {
         finding.remedy(&format!("{start}. Then"), "health --wait healthy")
     } else {
-        finding.drain(&start, blocker)
+        finding.drain(&start, blockers)
     })
 }
 
-fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blocker: Option<Blocker>) -> Option<Finding> {
+fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blockers: &Blockers<'_>) -> Option<Finding> {
     let alive: Vec<&NodeId> = down
         .iter()
         .filter(|row| row.intent != Intent::Drained && heard_of.has(row))
@@ -208,7 +122,7 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blocker: Option<Blocke
     );
     let advice =
         "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
-    Some(Finding::new(Degraded, "heard_by_others", detail).about(alive).drain(advice, blocker))
+    Some(Finding::new(Degraded, "heard_by_others", detail).about(alive).drain(advice, blockers))
 }
 
 fn paused(state: &Metadata) -> Option<Finding> {

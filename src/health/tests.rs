@@ -1,3 +1,4 @@
+mod collections;
 mod fencing;
 mod links;
 mod vector_count;
@@ -13,6 +14,7 @@ use ruvector_cluster_protocol::wire::{
 
 use super::data_nodes::{self, findings};
 use super::state::assess;
+use super::targets::Targets;
 use crate::leader_view::{HeardOf, LeaderView};
 use crate::metadata::{
     COMMAND_VERSION, Change, Command, LogEntry, Metadata, Register, Settings, apply_log_entry,
@@ -151,7 +153,7 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
             &[],
             &Default::default(),
             &HeardOf::default(),
-            (findings(&state, &leader_view), targets),
+            (findings(&state, &leader_view), Targets { of_default: targets, ..Targets::default() }),
             0,
         );
         health.reasons.into_iter().find(|reason| reason.code == "nodes_down").unwrap().remedy

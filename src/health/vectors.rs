@@ -17,10 +17,12 @@ pub(crate) fn on_node(state: &Metadata, leader_view: &LeaderView, node: &NodeRow
     heartbeat.held.values().try_fold(0_u64, |sum, held| Some(sum.saturating_add(in_copy(held)?)))
 }
 
-/// Counts each shard once, by its primary's copy. Takes time linear in the number of copies.
+/// Counts each shard once, by its primary's copy, and omits dropped collections. Takes time linear in the number of copies.
 pub(crate) fn in_cluster(state: &Metadata, leader_view: &LeaderView) -> VectorCount {
     let mut count = VectorCount::default();
-    count.uncounted_shards = state.shard_counts().total;
+    let dropped = state.named_collections().filter(|row| row.is_dropped);
+    let dropped_shards: u64 = dropped.map(|row| state.shard_counts_in(row.id).total).sum();
+    count.uncounted_shards = state.shard_counts().total.saturating_sub(dropped_shards);
     // The primaries of a suspended cluster date from its backup.
     let live = state.nodes().filter(|node| !node.is_down() && !state.is_suspended());
     for vectors in live.filter_map(|node| in_primary_copies(state, leader_view, node)).flatten() {
@@ -45,7 +47,8 @@ fn in_primary_copies(
         // An older report may describe the copy before it was filled.
         let is_outdated = is_behind && state.assignment_changed_at(&node.id, shard) > Some(installed);
         let is_lost = any_unavailable && state.shard(shard).is_some_and(|row| row.lost);
-        !is_outdated && !is_lost
+        let is_dropped = state.named_collection_of(shard).is_some_and(|row| row.is_dropped);
+        !is_outdated && !is_lost && !is_dropped
     };
     let shards =
         state.roles_of(&node.id).filter(move |(shard, role)| *role == Role::Primary && is_usable(*shard));

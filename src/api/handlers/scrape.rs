@@ -19,10 +19,11 @@ use crate::api::handlers::health::self_report;
 use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
-use crate::health::damage;
+use crate::health::{collections, damage};
 use crate::leader_view::LeaderView;
-use crate::metadata::NodeRow;
-use crate::metrics::Levels;
+use crate::metadata::collections::CollectionRow;
+use crate::metadata::{Metadata, NodeRow};
+use crate::metrics::{Levels, by_status};
 
 pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> HandlerResult {
     let confirmed = tokio::time::timeout(READY_TIMEOUT, app.node.read_index()).await;
@@ -43,6 +44,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         "Splits that are queued or dividing",
         app.published().active_splits().count() as u64,
     );
+    add_collections(&mut scrape, &app.published());
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
         add_damage(&mut scrape, &app);
@@ -77,6 +79,28 @@ fn add_findings(scrape: &mut Scrape, findings: &[Finding]) {
     let help =
         "1 for each health finding. The leader reports those of the whole cluster, a follower only its own";
     scrape.gauges("health_reason", help, ["code", "status", "remedy"], series);
+}
+
+/// The number of series is bounded, since a cluster has at most 256 named collections.
+fn add_collections(scrape: &mut Scrape, state: &Metadata) {
+    let describe = |row: Arc<CollectionRow>| {
+        // Another collection may have the name of a dropped one.
+        let name = if row.is_dropped { format!("@{}", row.id) } else { row.name.clone() };
+        (name, row.state().name(), state.shard_counts_in(row.id))
+    };
+    let all: Vec<_> = collections::in_use(state).map(describe).collect();
+    let states = all.iter().map(|(name, state, _)| ([name.as_str(), *state], 1.0));
+    let help = "1 for the state of each collection: creating, active or dropped";
+    scrape.gauges("collection_state", help, ["collection", "state"], states);
+    let shards = all.iter().flat_map(|(name, _, counts)| {
+        by_status(*counts).map(|(status, count)| ([name.as_str(), status], count as f64))
+    });
+    scrape.gauges(
+        "collection_shards",
+        "Shards of each collection, by status",
+        ["collection", "status"],
+        shards,
+    );
 }
 
 fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {

@@ -29,8 +29,9 @@ pub(crate) async fn get(State(app): State<Arc<App>>, params: Params) -> HandlerR
 pub(crate) async fn local(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport {
     let Some(leader_view) = app.leader_view() else { return LeaderReport::default() };
     let drains = stalls::drains(app, state, &leader_view).await;
-    let mut report =
-        LeaderReport::new(state, &leader_view, &drains, &app.coordinator.storage_reports(state), app.now());
+    let (storage, collections) =
+        (app.coordinator.storage_reports(state), app.coordinator.collection_reports());
+    let mut report = LeaderReport::new(state, &leader_view, &drains, (&storage, &collections), app.now());
     let (returns, refusals) = (recovery::returns(app, state), recovery::refusals(app));
     report.findings.extend(restore::findings(state, &leader_view, &returns, &refusals));
     report.findings.extend(app.nodes_ahead.finding());

@@ -1,0 +1,134 @@
+//! `collections create`: creates a collection, and waits until it is active.
+//!
+//! Only data nodes can check a config, and it can't be changed. So if one refuses it, the command purges the new collection, which
+//! frees the name for the corrected command.
+
+use http::Method;
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::wire::{
+    Collection, CollectionConfig, CollectionRecord, CollectionState, CreateCollectionRequest,
+};
+use serde_json::{Value, json};
+
+use super::options::{Rules, Settings, reference};
+use super::path_of;
+use super::settlement::Settlement;
+use crate::admin::connected::{Connected, typed};
+use crate::admin::failure::{Exit, Failure};
+use crate::admin::output::{View, counted};
+use crate::admin::target::Target;
+
+#[derive(clap::Args)]
+#[command(after_help = "\
+The data nodes interpret the config, and it can't be changed later. A setting that is not given is the cluster's.
+
+Examples:
+  ruvector-cluster collections create docs --dimensions 384
+  ruvector-cluster collections create images --dimensions 512 --replication-factor 2 --require disk=ssd,nvme")]
+pub(in crate::admin) struct Create {
+    /// Its name: 1 to 64 characters of A-Z a-z 0-9 . _ -
+    #[arg(value_parser = reference)]
+    name: String,
+    /// The number of dimensions of its vectors; sets `dimensions` in the config
+    #[arg(long, value_name = "N")]
+    dimensions: Option<u32>,
+    /// Its distance metric, such as cosine; sets `metric` in the config
+    #[arg(long)]
+    metric: Option<String>,
+    /// Its kind of index, such as hnsw; sets `index` in the config
+    #[arg(long)]
+    index: Option<String>,
+    /// Its config, as a JSON object
+    #[arg(long, value_name = "JSON", value_parser = config)]
+    config: Option<CollectionConfig>,
+    /// Its initial number of shards, from 1 to 1000 [default: one per eligible data node]
+    #[arg(long, value_name = "N")]
+    shards: Option<u32>,
+    #[command(flatten)]
+    settings: Settings,
+    #[command(flatten)]
+    rules: Rules,
+    #[command(flatten)]
+    settlement: Settlement,
+}
+
+fn config(text: &str) -> Result<CollectionConfig, String> {
+    match serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))? {
+        Value::Object(config) => Ok(config),
+        _ => Err(r#"expected a JSON object, such as {"dimensions": 384}"#.to_owned()),
+    }
+}
+
+impl Create {
+    /// Adds the values of the flags to `--config`.
+    fn config(&self) -> Result<CollectionConfig, Failure> {
+        let mut config = self.config.clone().unwrap_or_default();
+        let flags = [
+            ("dimensions", json!(self.dimensions)),
+            ("metric", json!(self.metric)),
+            ("index", json!(self.index)),
+        ];
+        for (key, value) in flags.into_iter().filter(|(_, value)| !value.is_null()) {
+            if let Some(other) = config.insert(key.to_owned(), value.clone()).filter(|other| *other != value)
+            {
+                return Err(Failure::new(
+                    Exit::Usage,
+                    format!("--{key} is {value}, but --config sets it to {other}"),
+                ));
+            }
+        }
+        Ok(config)
+    }
+
+    pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
+        let mut request = CreateCollectionRequest::new(&self.name, self.config()?);
+        let Settings { replication_factor, min_in_sync, split_bytes } = self.settings;
+        (request.replication_factor, request.min_in_sync) = (replication_factor, min_in_sync);
+        (request.num_shards, request.split_bytes) = (self.shards, split_bytes.map(|limit| limit.0));
+        request.placement = self.rules.into_placement();
+        let json = cluster.write(Method::POST, "/v1/collections", &request).await?;
+        let (name, id) = (&self.name, typed::<Collection>(&json)?.record.id);
+        let show = target.aimed(&format!("ruvector-cluster collections show @{id}"));
+        if self.settlement.no_wait {
+            let text = format!("{name} (@{id}) is being created. To see when it is active:\n  {show}");
+            return target.output.print(&json, &View::done(name, &text));
+        }
+        let unfinished = format!(
+            "{name} is still being created (`{}` shows why)",
+            target.aimed("ruvector-cluster health")
+        );
+        let has_ended =
+            |one: &Collection| one.record.state != CollectionState::Creating || one.error.is_some();
+        let dropped = || {
+            Failure::failed(format!("{name} (@{id}) was dropped: `events --kind collection` shows by whom"))
+        };
+        let json =
+            self.settlement.until(cluster, &[id], &unfinished, has_ended).await?.pop().ok_or_else(dropped)?;
+        let Collection { record, shards, error, .. } = typed(&json)?;
+        match (record.state, error) {
+            (CollectionState::Dropped, _) => Err(dropped()),
+            (CollectionState::Creating, Some(error)) => {
+                let outcome = match purge(cluster, &record).await {
+                    Ok(_) => "The new collection was removed, so its name is free again.".to_owned(),
+                    Err(why) => format!("The new collection was not removed ({why}). To see it:\n{show}"),
+                };
+                Err(Failure::failed(format!("cannot create {name}: {error}\n{outcome}")))
+            }
+            (_, Some(error)) => {
+                Err(Failure::failed(format!("{name} was created, but a data node reports an error: {error}")))
+            }
+            (_, None) => {
+                let (shards, factor) = (counted(shards, "shard"), record.replication_factor);
+                let text =
+                    format!("{name} (@{id}) is active, with {shards} and a replication factor of {factor}.");
+                target.output.print(&json, &View::done(name, &text))
+            }
+        }
+    }
+}
+
+/// Purges a collection that was never active. Becoming active raises its revision, so the request then fails.
+async fn purge(cluster: &Connected, record: &CollectionRecord) -> Result<Value, Failure> {
+    let call = Call::write(Method::DELETE, path_of(record.id), &json!({}))?;
+    cluster.send(call.query("grace_ms", 0).if_match(record.revision)).await
+}

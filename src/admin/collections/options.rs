@@ -1,0 +1,126 @@
+//! Parses the arguments that several commands for collections share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ruvector_cluster_process::arguments::size_bytes;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
+use ruvector_cluster_protocol::wire::PlacementRules;
+
+#[derive(Clone, Copy, clap::Args)]
+pub(super) struct Settings {
+    /// The number of copies of each shard, from 1 to 7
+    #[arg(long, value_name = "N")]
+    pub(super) replication_factor: Option<u32>,
+    /// Refuse writes to shards with fewer in-sync copies
+    #[arg(long, value_name = "N")]
+    pub(super) min_in_sync: Option<u32>,
+    /// Split the shards that are larger than this, such as 1GiB
+    #[arg(long, value_name = "SIZE|off", value_parser = split_limit)]
+    pub(super) split_bytes: Option<SplitLimit>,
+}
+
+/// A size in bytes, or `None` for no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SplitLimit(pub(super) Option<u64>);
+
+type Rule = (String, BTreeSet<String>);
+
+#[derive(clap::Args)]
+pub(super) struct Rules {
+    /// Place copies only on data nodes whose label has one of these values; may be repeated
+    #[arg(long, value_name = "LABEL=VALUE,...", value_parser = rule)]
+    require: Vec<Rule>,
+    /// Place no copies on data nodes whose label has one of these values; may be repeated
+    #[arg(long, value_name = "LABEL=VALUE,...", value_parser = rule)]
+    exclude: Vec<Rule>,
+}
+
+impl Rules {
+    /// Merges the values of a label that is given twice.
+    pub(super) fn into_placement(self) -> PlacementRules {
+        let merge = |rules: Vec<Rule>| {
+            let mut merged = BTreeMap::<String, BTreeSet<String>>::new();
+            for (label, values) in rules {
+                merged.entry(label).or_default().extend(values);
+            }
+            merged
+        };
+        let mut placement = PlacementRules::default();
+        (placement.require, placement.exclude) = (merge(self.require), merge(self.exclude));
+        placement
+    }
+}
+
+fn rule(text: &str) -> Result<Rule, &'static str> {
+    let (label, values) = text.split_once('=').ok_or("expected LABEL=VALUE,..., such as disk=ssd,nvme")?;
+    if label.is_empty() {
+        return Err("the label before the = is empty");
+    }
+    if values.split(',').any(str::is_empty) {
+        return Err("a value after the = is empty");
+    }
+    // Such a rule would match no node, so `--exclude` would silently do nothing.
+    if values.split(',').chain([label]).any(|word| word.trim() != word) {
+        return Err("remove the spaces around the = and the commas");
+    }
+    Ok((label.to_owned(), values.split(',').map(str::to_owned).collect()))
+}
+
+fn split_limit(text: &str) -> Result<SplitLimit, String> {
+    if matches!(text.to_lowercase().as_str(), "off" | "none" | "null" | "never") {
+        return Ok(SplitLimit(None));
+    }
+    match size_bytes(text).map_err(|why| format!("{why}, or off"))? {
+        0 => Err("must be above 0, or off".to_owned()),
+        bytes => Ok(SplitLimit(Some(bytes))),
+    }
+}
+
+/// Accepts a name, an alias or `@ID`. Nothing else may become part of a request's path.
+pub(in crate::admin) fn reference(text: &str) -> Result<String, &'static str> {
+    let is_name = NodeId::new(text).is_ok() && text.bytes().any(|byte| byte != b'.');
+    if is_name || CollectionId::from_reference(text).is_some() {
+        return Ok(text.to_owned());
+    }
+    Err("a name has 1 to 64 characters of A-Z a-z 0-9 . _ -, and not only dots")
+}
+
+pub(super) fn id(text: &str) -> Result<CollectionId, &'static str> {
+    CollectionId::from_reference(text)
+        .ok_or("a dropped collection has no name: use its @ID, which `collections list --dropped` shows")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_label_merges_its_values() {
+        let require = ["disk=ssd,nvme", "tier=a=b", "disk=tape"].map(|text| rule(text).unwrap()).into();
+        let placement = Rules { require, exclude: Vec::new() }.into_placement();
+        let expected = serde_json::json!({"require": {"disk": ["nvme", "ssd", "tape"], "tier": ["a=b"]}});
+        assert_eq!(serde_json::json!(placement), expected);
+    }
+
+    #[test]
+    fn malformed_rule_is_refused() {
+        for text in ["disk", "=ssd", "disk=", "disk=ssd,", "disk =ssd", "disk=ssd, hdd"] {
+            assert!(rule(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn reference_cannot_leave_its_path_segment() {
+        for text in ["", ".", "..", "a/b", "a?b", "a%2Fb", "@", "@x", "@-1"] {
+            assert!(reference(text).is_err(), "{text}");
+        }
+        assert!(["docs", "v1.2_a-b", "@12"].into_iter().all(|text| reference(text).is_ok()));
+    }
+
+    #[test]
+    fn split_limit_is_a_size_or_off() {
+        assert_eq!(split_limit("1GiB"), Ok(SplitLimit(Some(1 << 30))));
+        assert_eq!(split_limit("OFF"), Ok(SplitLimit(None)));
+        assert!(split_limit("0").is_err());
+    }
+}
