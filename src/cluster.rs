@@ -18,6 +18,10 @@
 //! path even if the local control node is a Raft learner, since a learner also has a copy of the replicated state. One process
 //! may hold several Clusters.
 //!
+//! This process holds copies of the collection `default` only, and a method that names no collection means that one. Nodes,
+//! migrations, health and shard ids cover all collections. [`Cluster::create_collection`] needs other data nodes that support
+//! collections, such as `vector-node`.
+//!
 //! Because the Cluster calls the HTTP API in memory, none of the API's logic is duplicated.
 //!
 //! Invariants: everything that [`Cluster::start`] started ends when you call [`Cluster::stop`] or drop the Cluster. A fatal error
@@ -27,6 +31,7 @@
 //! stopped, the control node ends as if it had crashed. The node's files are designed to survive a crash. Only a Cluster created
 //! by [`Cluster::secure`] has TLS and role-based access control.
 
+mod collections;
 mod config;
 mod data_node;
 mod error;
@@ -194,7 +199,7 @@ impl Cluster {
     }
 
     /// Waits until the cluster is stable: it has a leader, all voters have caught up, this process is registered and alive, no
-    /// shard is unassigned and no migration is active. Waits at most [`ClusterConfig::stable_timeout`].
+    /// shard of `default` is unassigned and no migration is active. Waits at most [`ClusterConfig::stable_timeout`].
     ///
     /// # Errors
     /// [`ClusterError::NotStable`] with the unmet conditions. [`ClusterError::Registration`], immediately, if this process was
@@ -232,7 +237,8 @@ impl Cluster {
         self.live().is_ok_and(|live| live.leadership.borrow().mine.is_some())
     }
 
-    /// Computes the shard of `key` without I/O. The result changes only when this node applies a split of that shard.
+    /// Computes the shard of `key` in the collection `default`, without I/O. The result changes only when this node applies a
+    /// split of that shard.
     ///
     /// # Errors
     /// [`ClusterError::NotFounded`] until this node knows the cluster's number of shards.
@@ -365,7 +371,8 @@ impl Cluster {
         self.live()?.request(Call::get("/v1/health").within(7_000, 15_000)).await
     }
 
-    /// Watches all future changes of shards, nodes and migrations, in order and without gaps.
+    /// Watches all future changes of shards, nodes and migrations, in order and without gaps. A change of a named
+    /// collection, or of one of its shards, arrives as `WatchChange::Other`.
     ///
     /// # Errors
     /// [`ClusterError::NotRunning`], [`ClusterError::NotFounded`].

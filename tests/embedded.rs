@@ -1,6 +1,7 @@
 //! Tests the embedded API, with several `Cluster`s at once in this process, on real sockets and files.
 
 mod bad_config;
+mod collections;
 mod example;
 mod handler;
 mod life;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions, Http};
+use ruvector_cluster_protocol::control::{Call, ControlClient, ControlError, ControlOptions, Http};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::{LeadershipState, Phase};
 use ruvector_cluster_security::Proof;
@@ -124,8 +124,16 @@ impl Live {
     /// Sends a request, to this process's control node first.
     pub(super) async fn request<T: DeserializeOwned>(&self, call: Call) -> Result<T> {
         let call = call.at(0);
+        Ok(self.unless_failed(self.control.send(&call)).await?.body)
+    }
+
+    /// Runs a call of `control`, unless the node fails or stops first.
+    pub(super) async fn unless_failed<T>(
+        &self,
+        call: impl Future<Output = Result<T, ControlError>>,
+    ) -> Result<T> {
         tokio::select! {
-            response = self.control.send(&call) => Ok(response?.body),
+            response = call => Ok(response?),
             failure = self.failed() => Err(failure),
         }
     }

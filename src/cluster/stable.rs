@@ -1,10 +1,10 @@
 //! Implements `Cluster::wait_for_stable`. A cluster is stable once it has a leader, all voters have caught up, this process is
-//! registered and alive, every shard is assigned, and no migration is active.
+//! registered and alive, every shard of `default` is assigned, and no migration is active.
 
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{ClusterView, MemberRole};
 use ruvector_cluster_raft::Phase;
 use tokio::time::Instant;
@@ -13,7 +13,7 @@ use super::live::Live;
 use super::{ClusterError, Result, millis};
 
 /// The polling interval. Not every condition is a change of the replicated state.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long all conditions must hold without a state change. The leader decides again 50 ms after a change, so no migration is
 /// active for that long between two waves.
 const QUIET: Duration = Duration::from_millis(300);
@@ -77,7 +77,7 @@ async fn missing(live: &Live) -> Vec<String> {
             Some(row) if row.is_down() => missing.push(format!("{} to be alive again", live.name)),
             Some(_) => {}
         }
-        let unassigned = state.shard_counts().unassigned;
+        let unassigned = state.shard_counts_in(CollectionId::DEFAULT).unassigned;
         if unassigned > 0 {
             missing.push(format!("unassigned shards ({unassigned}) to be assigned and opened"));
         }

@@ -25,7 +25,7 @@ pub struct Node {
     pub addr: SocketAddr,
     /// Alive, suspect (its heartbeats are late, or other data nodes report it as failed) or down (its lease expired, and that is committed).
     pub status: NodeStatus,
-    /// The shards of which it holds or is assigned a copy, in ascending order.
+    /// The shards, of all collections, of which it holds or is assigned a copy, in ascending order.
     pub shards: Vec<ShardId>,
     /// When the leader last received its heartbeat. If the current leader has received none, when it first registered.
     pub last_heartbeat: DateTime<Utc>,
