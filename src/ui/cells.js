@@ -40,7 +40,7 @@ export function cellsView(model, node, limit, found = null) {
   return h("div", { class: `cells digits-${digits}`, role: "group", "aria-label": `Shards on ${node.id}` },
     cells.slice(0, limit).map(({ id, state }, index) => {
       const role = roleOf(model, node, id);
-      const label = `shard ${id}, ${state}; this copy: ${ROLES[role]}`;
+      const label = `shard ${id}${model.ofCollection(id)}, ${state}; this copy: ${ROLES[role]}`;
       return h("a", {
         key: id, href: `#shard=${id}`, class: `cell ${role} ${state}${id === found ? " found" : ""}`,
         title: label, "aria-label": label, tabindex: index === 0 ? 0 : -1,

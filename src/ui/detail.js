@@ -93,7 +93,7 @@ export function drawDetail(model, onResponse) {
   }
   if (hidden || (subject.shard === null && !subject.node)) return dialog.close();
   if (subject.isDue(model)) subject.read(model).then(onResponse);
-  draw("detail-title", subject.shard === null ? `Node ${subject.node}` : `Shard ${subject.shard}`);
+  draw("detail-title", subject.shard === null ? `Node ${subject.node}` : `Shard ${subject.shard}${model.ofCollection(subject.shard)}`);
   draw("detail-body", [
     subject.error && h("p", "banner bad", `The request failed: ${subject.error}.`),
     !model.live && h("p", "banner warn", "This data is not confirmed by a leader, and may be out of date."),

@@ -52,6 +52,7 @@ export class Follower {
     const hasSplits = () => model.status?.health.reasons.some(({ code }) => code === "shards_splitting") === true;
     this.#poll("splits", (ageMs) => regularly(ageMs) && (model.splitting.length > 0 || hasSplits()), () => this.#splits());
     this.#poll("shards", (ageMs) => ageMs >= this.#listPeriodMs && model.revision !== null, () => this.#unserved());
+    this.#poll("collections", (ageMs) => model.hasCollections && ageMs >= this.#listPeriodMs, () => this.#collections());
     this.#poll("hotspots", (ageMs) => ageMs >= Math.max(10_000, this.#listPeriodMs), () => this.#hotspots());
     this.#poll("events",
       () => model.status?.revision !== this.#eventsRevision || page.eventKind() !== this.#eventKind,
@@ -116,7 +117,7 @@ export class Follower {
     const unserved = new Map();
     for (const status of ["unassigned", "unavailable"]) {
       if (!this.model.status?.health.shards[status]) continue;
-      for (const { id } of (await this.#get("shards", { status })).shards) unserved.set(id, status);
+      for (const { id } of (await this.#get("shards", { status, ...this.model.allShards })).shards) unserved.set(id, status);
     }
     this.model.unserved = unserved;
   }
@@ -128,7 +129,13 @@ export class Follower {
   }
 
   async #splits() {
-    this.model.splitting = (await this.#get("shards", { splitting: "true", limit: SPLITS })).shards;
+    this.model.splitting = (await this.#get("shards", { splitting: "true", limit: SPLITS, ...this.model.allShards })).shards;
+  }
+
+  async #collections() {
+    /** @type {{collections: import("./types.js").Collection[]}} */
+    const { collections } = await this.#get("collections", { dropped: "true" });
+    this.model.polled = new Map(collections.map((collection) => [collection.id, collection]));
   }
 
   async #hotspots() {

@@ -78,6 +78,8 @@ export function healthView(model, status) {
   const tone = lost ? "idle" : (TONES[health.status] ?? "warn");
   const troubled = ["unavailable", "unassigned", "degraded"].filter((state) => health.shards[state] > 0);
   const shards = troubled.map((state) => `${number(health.shards[state])} ${state}`).join(", ");
+  // Each collection has its own factor.
+  const factor = model.hasCollections || health.shards.total === 0 ? "" : ` × ${count(status.replication_factor, "copy", "copies")}`;
   const known = model.live ? "" : ", last known";
   return h("div", { key: "health", class: `panel verdict ${tone}` },
     h("div", "summary",
@@ -85,7 +87,7 @@ export function healthView(model, status) {
       facts([
         [`Data nodes${known}`, `${number(health.healthy_nodes)} of ${number(health.total_nodes)} healthy`],
         [`Shards${known}`, shards ? `${shards} of ${number(health.shards.total)}`
-          : `${number(health.shards.total)} × ${count(status.replication_factor, "copy", "copies")}`],
+          : `${number(health.shards.total)}${factor}`],
         [`Vectors${status.vectors ? known : ""}`, vectorsText(status)],
         ["Migrations", moving.migrations > 0 ? `${number(moving.migrations)} active` : status.paused ? "paused" : "none"],
         ["Last backup", status.last_backup_at ? ago(status.last_backup_at, model.now) : "none since start"],

@@ -4,6 +4,7 @@
 /** @import {Refusal} from "./api.js" */
 import { hasToken, setToken } from "./api.js";
 import { moveFocus } from "./cells.js";
+import { collectionsView } from "./collections.js";
 import { controlView, urlOption } from "./control.js";
 import { drawDetail, listenToDetail } from "./detail.js";
 import { draw, element, input } from "./dom.js";
@@ -46,6 +47,8 @@ function redraw() {
   draw("banner", !signingIn() && bannerView(model));
   draw("health", status && healthView(model, status));
   draw("control", status && controlView(model, status));
+  element("collections").hidden = !model.hasCollections;
+  draw("collections", collectionsView(model));
   draw("node-count", nodeCount(model));
   draw("nodes", nodesView(model, search.value.trim()));
   draw("moving", status && movingView(model, status));

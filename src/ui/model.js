@@ -3,7 +3,7 @@
 // The map and the watch decide which nodes and shards exist. Polled rows only add to nodes that exist,
 // so that a late response can't bring a removed node back.
 
-/** @import {Change, ClusterEvent, ClusterMap, DataNode, Hotspots, Migration, Shard, Splitting, Status} from "./types.js" */
+/** @import {Change, ClusterEvent, ClusterMap, Collection, CollectionRecord, DataNode, Hotspots, Migration, Shard, Splitting, Status} from "./types.js" */
 
 const collator = new Intl.Collator("en", { numeric: true });
 /** Puts d2 before d10. @param {string} a @param {string} b */
@@ -26,6 +26,12 @@ export class Model {
   /** The shards by id. The array is sparse, since the ids of split-off shards have gaps. @type {Shard[]} */
   shards = [];
   shardCount = 0;
+  /** The collections of the map, by id. @type {Map<number, CollectionRecord>} */
+  collections = new Map();
+  /** The collection of each shard that does not belong to `default`. @type {Map<number, number>} */
+  collectionOf = new Map();
+  /** The last list of collections, which has their unreplicated fields. @type {Map<number, Collection>} */
+  polled = new Map();
   /** The first shards with a split in progress. @type {Splitting[]} */
   splitting = [];
   /** @type {Map<string, DataNode>} */
@@ -58,6 +64,16 @@ export class Model {
     return this.status?.from_leader === true && !this.failures.has("status") && !this.outdated;
   }
 
+  /** Whether the cluster has a collection besides `default`. */
+  get hasCollections() {
+    return this.collections.size > Number(this.collections.has(0));
+  }
+
+  /** The query that selects the shards of all collections. An older leader has only `default`, and refuses the parameter. @returns {Record<string, string>} */
+  get allShards() {
+    return this.hasCollections ? { collection: "*" } : {};
+  }
+
   /** The query of a read that has to work without a leader too. */
   get consistency() {
     return { consistency: this.status?.from_leader ? "linearizable" : "stale" };
@@ -80,6 +96,13 @@ export class Model {
     this.held.clear();
     map.shards.forEach((shard, id) => this.#setShard(id, shard));
     for (const shard of map.split_off ?? []) this.#setShard(shard.id, shard);
+    this.collections.clear();
+    this.collectionOf.clear();
+    for (const { record, shards, split_off } of map.collections ?? []) {
+      this.collections.set(record.id, record);
+      shards.forEach((shard, index) => this.#setNamedShard(record.id, record.id + index, shard));
+      for (const shard of split_off ?? []) this.#setNamedShard(record.id, shard.id, shard);
+    }
     this.revision = map.revision;
   }
 
@@ -94,6 +117,9 @@ export class Model {
   /** @param {Change} change */
   apply(change) {
     if (change.type === "shard") this.#setShard(change.id, change);
+    if (change.type === "collection") this.collections.set(change.id, change);
+    if (change.type === "collection_shard") this.#setNamedShard(change.collection, change.id, change);
+    if (change.type === "collection_removed") this.#removeCollection(change.id);
     if (change.type === "node_removed") this.nodes.delete(change.id);
     if (change.type === "node") {
       // A watch carries only replicated fields, so the polled ones are preserved.
@@ -113,6 +139,36 @@ export class Model {
     for (const node of holders(shard)) this.held.set(node, (this.held.get(node) ?? new Set()).add(id));
   }
 
+  /** @param {number} collection @param {number} id @param {Shard} shard */
+  #setNamedShard(collection, id, shard) {
+    this.collectionOf.set(id, collection);
+    this.#setShard(id, shard);
+  }
+
+  /** @param {number} collection */
+  #removeCollection(collection) {
+    this.collections.delete(collection);
+    for (const [id, own] of this.collectionOf) {
+      if (own !== collection) continue;
+      for (const node of holders(this.shards[id])) this.held.get(node)?.delete(id);
+      delete this.shards[id];
+      this.shardCount -= 1;
+      this.collectionOf.delete(id);
+      this.migrations.delete(id);
+    }
+  }
+
+  /** The record of a shard's collection, unless that is `default`. @param {number} id */
+  #namedCollectionOf(id) {
+    return this.collections.get(this.collectionOf.get(id) ?? -1);
+  }
+
+  /** Returns " of docs" for a shard of a named collection, to follow the shard's number. @param {number} id */
+  ofCollection(id) {
+    const record = this.#namedCollectionOf(id);
+    return record ? ` of ${record.name}${record.state === "dropped" ? " (dropped)" : ""}` : "";
+  }
+
   /** A shard's state. It is computed here because a node's death changes it without a change of the row. @param {number} id */
   shardState(id) {
     const shard = this.shards[id];
@@ -121,7 +177,7 @@ export class Model {
     if (shard.primary === null) return "unassigned";
     const alive = shard.in_sync.filter((node) => this.nodes.get(node)?.status !== "down").length;
     if (alive === 0) return "unavailable";
-    if (alive < (this.status?.replication_factor ?? 0)) return "degraded";
+    if (alive < ((this.#namedCollectionOf(id) ?? this.status)?.replication_factor ?? 0)) return "degraded";
     return this.migrations.has(id) ? "migrating" : "active";
   }
 

@@ -36,31 +36,31 @@ function drainRow(model, node) {
 /** @param {Move} move */
 export const moveText = ({ kind, from, to }) => [kind, from && `from ${from}`, to && `to ${to}`].filter(Boolean).join(" ");
 
-/** @param {Migration} migration */
-function migrationRow(migration) {
+/** @param {Model} model @param {Migration} migration */
+function migrationRow(model, migration) {
   const { id, bytes_done: done, bytes_total: total } = migration;
   return h("div", { key: id, class: "row migration" },
-    h("div", "line spread", h("span", "", shardLink(migration.shard), ` ${moveText(migration)}`), words(migration.phase)),
+    h("div", "line spread", h("span", "", shardLink(migration.shard), `${model.ofCollection(migration.shard)} ${moveText(migration)}`), words(migration.phase)),
     total ? bar(done ?? 0, total, `Migration ${id}`) : null,
     h("div", "line spread muted small", h("span", "", `#${id}: ${migration.reason}`),
       total ? `${bytes(done ?? 0)} of ${bytes(total)} · ${timeLeft(migration.eta_ms)}` : null),
     migration.error && badge("warn", migration.error));
 }
 
-/** @param {Splitting} shard */
-function splitRow({ id, replicas, split }) {
+/** @param {Model} model @param {Splitting} shard */
+function splitRow(model, { id, replicas, split }) {
   return h("div", { key: id, class: "row migration" },
-    h("div", "line spread", h("span", "", shardLink(id), ` is splitting off shard ${split.into}`), words(split.phase)),
+    h("div", "line spread", h("span", "", shardLink(id), `${model.ofCollection(id)} is splitting off shard ${split.into}`), words(split.phase)),
     split.phase === "dividing" && split.ready && bar(split.ready.length, replicas.length + 1, `Divided copies of shard ${id}`),
     h("div", "line spread muted small", h("span", "", split.reason), split.waits_for && `waiting for ${split.waits_for}`));
 }
 
 /** @param {Model} model */
-export function splitsView({ splitting }) {
-  const shards = [...splitting].sort((a, b) => Number(a.split.phase === "queued") - Number(b.split.phase === "queued"));
+export function splitsView(model) {
+  const shards = [...model.splitting].sort((a, b) => Number(a.split.phase === "queued") - Number(b.split.phase === "queued"));
   return [
     heading("Splits", shards.length > ROWS && `the first ${ROWS}`),
-    h("div", "panel", shards.slice(0, ROWS).map(splitRow)),
+    h("div", "panel", shards.slice(0, ROWS).map((shard) => splitRow(model, shard))),
   ];
 }
 
@@ -78,7 +78,7 @@ export function movingView(model, { moving, paused }) {
     h("div", "panel",
       drains.slice(0, ROWS).map((node) => drainRow(model, node)),
       drains.length > ROWS && empty(`${count(drains.length - ROWS, "more drain")}: search the data nodes for “drain”.`),
-      migrations.slice(0, ROWS).map(migrationRow),
+      migrations.slice(0, ROWS).map((migration) => migrationRow(model, migration)),
       moving.migrations > ROWS && h("div", "row", h("p", "muted", `To list all ${number(moving.migrations)}:`),
         command("ruvector-cluster migrations list --active")),
       drains.length + migrations.length === 0 && empty("No active migrations.")),

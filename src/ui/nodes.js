@@ -128,7 +128,7 @@ export function nodesView(model, query) {
   const shard = shardOf(model, query);
   const result = query && h("p", { class: "result", role: "status" }, shard === null
     ? `${count(nodes.length, "node matches", "nodes match")} “${query}”.`
-    : [shardLink(shard), ` is ${model.shardState(shard)}. Press Enter for its explanation.`]);
+    : [shardLink(shard), `${model.ofCollection(shard)} is ${model.shardState(shard)}. Press Enter for its explanation.`]);
   if (nodes.length > MAX_CARDS) {
     const troubled = troubledView(model, nodes);
     return [result, troubled, troubled && legend(), h("div", "panel many", zonesView(nodes, (rack) => chips(model, rack)))];

@@ -1,0 +1,71 @@
+// The page with named collections. This file plays a data node through the real API, so that it can report an error.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { card, openPage, readsWell, shows } from "./support/browser.js";
+import { Cluster } from "./support/cluster.js";
+import { freeAddress } from "./support/ports.js";
+import { until } from "./support/wait.js";
+
+const MARKUP = "<img src=x onerror=alert(1)>";
+const cluster = new Cluster();
+
+before(async () => {
+  await cluster.startControls(1, { options: ["--failure-timeout", "1h"] });
+  await cluster.ask("PUT", "nodes/d1", {
+    addr: await freeAddress(), store_id: "d1", labels: { disk: MARKUP }, splits: true, collections: true, named_only: true,
+  });
+});
+after(() => cluster.stop());
+
+/** Initializes the node's new shards, and sends a heartbeat in which each copy has 5 vectors. */
+async function play(collections = {}) {
+  const { incarnation, revision, assignments } = await cluster.ask("GET", "nodes/d1/assignments");
+  const reports = assignments.filter(({ founding }) => founding).map(({ shard, epoch, in_sync_version }) => ({
+    shard, epoch, in_sync_set: { if_version: in_sync_version, members: [{ node: "d1", incarnation }] },
+  }));
+  if (reports.length > 0) await cluster.ask("POST", "nodes/d1/reports", { incarnation, reports });
+  const shards = assignments.map(({ shard, epoch }) => ({ id: shard, epoch, position: 0, vectors: 5, size_bytes: 50 }));
+  await cluster.ask("POST", "nodes/d1/heartbeat", { incarnation, installed_revision: revision, shards, splits: {}, collections });
+}
+
+test("the page follows a collection from its creation to its purge", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  await play();
+  await shows(page, "#health", /^healthy/i);
+  assert(await page.locator("#collections").isHidden());
+
+  const placement = { require: { disk: [MARKUP] } };
+  const { id } = await cluster.ask("POST", "collections", { name: "docs", num_shards: 2, replication_factor: 1, placement });
+  await shows(page, "#collections", /1 collection .*docs @16 creating 2 1 require disk=<img src=x /);
+  await until(async () => {
+    await play();
+    return (await cluster.ask("GET", "collections/docs")).state === "active";
+  });
+  await cluster.ask("POST", "aliases", { changes: [{ alias: "latest", to: "docs" }] });
+
+  // The first page learns of the collection from its watch, and the second from the map.
+  for (const open of [() => page, () => openPage(t, `${cluster.url()}/ui/`)]) {
+    const current = await open();
+    await shows(current, "#collections", /docs @16 latest active 2 1 .* 10/);
+    // One copy is enough for this collection, although the cluster's factor is 3.
+    await current.getByLabel("shard 17 of docs, active;").click();
+    await shows(current, "dialog", /^Shard 17 of docs/);
+    await current.keyboard.press("Escape");
+  }
+
+  await play({ errors: [{ id, detail: MARKUP }] });
+  await shows(page, "#collections", /active, with an error .* d1: <img src=x /);
+  assert.equal(await page.locator("main img").count(), 0);
+  await readsWell(page, "collections");
+
+  await cluster.ask("POST", "aliases", { changes: [{ alias: "latest", from: "docs" }] });
+  await cluster.ask("DELETE", "collections/docs");
+  await shows(page, "#collections", /docs @16 dropped purged at /);
+  await cluster.ask("DELETE", `collections/@${id}?grace_ms=0`);
+  await until(async () => {
+    await play();
+    return page.locator("#collections").isHidden();
+  });
+  await shows(page, card("d1"), /0 copies/);
+});
