@@ -106,9 +106,9 @@ impl Candidates {
             let mut racks = index.racks.iter().map(|(_, rack)| *rack).filter(|rack| is_allowed(*rack));
             return racks.find_map(|rack| index.nodes[rack].iter().map(|(_, node)| *node).find(fits));
         }
-        let mut best = None;
+        let (order, mut best) = (Order::of(layout, shard), None);
         for node in (0..layout.count().len()).filter(|node| layout.takes(*node)) {
-            let is_better = best.is_none_or(|best| compare(layout, shard, node, best).is_lt());
+            let is_better = best.is_none_or(|best| order.compare(node, best).is_lt());
             if is_better && fits(&node) && is_allowed(layout.problem.nodes[node].rack) {
                 best = Some(node);
             }
@@ -117,23 +117,54 @@ impl Candidates {
     }
 }
 
-/// Orders two targets like [`Rank`], except that primaries break ties for a new shard. A small collection has too few shards to
-/// even out the primaries afterwards. So its first copy goes to the node with the fewest. Its other copies go to the nodes with
-/// the most, which leaves the rest for the next shards.
-fn compare(layout: &Layout<'_>, shard: usize, one: NodeIndex, other: NodeIndex) -> Ordering {
-    let weight = |node: NodeIndex| u128::from(layout.problem.nodes[node].weight);
-    let by = |held: &[u64]| {
-        (u128::from(held[one] + 1) * weight(other)).cmp(&(u128::from(held[other] + 1) * weight(one)))
-    };
-    let by_primaries = || {
-        let order = by(layout.primaries()).then_with(|| by(layout.total(Unit::Primaries)));
-        if layout.copies[shard].is_empty() { order } else { order.reverse() }
-    };
-    let total = layout.total(Unit::Copies);
-    by(layout.count())
-        .then_with(|| by(total))
-        .then_with(|| if layout.is_new(shard) { by_primaries() } else { Ordering::Equal })
-        .then_with(|| turn(one, total[one]).cmp(&turn(other, total[other])))
+/// Orders targets like [`Rank`], with two more tie-breakers for a new shard. A small collection has too few shards to correct
+/// its own choices, so they must leave good targets for the next one:
+///
+/// - The first copy goes to the node with the fewest primaries, and the other copies to the nodes with the most.
+/// - The other copies go to the emptiest racks. Otherwise, the nodes that remain below their share may all be in one rack.
+struct Order<'l, 'a> {
+    layout: &'l Layout<'a>,
+    shard: usize,
+    /// Each rack's copies of all collections per weight. Empty unless the shard is new.
+    rack_loads: Vec<u128>,
+}
+
+impl<'l, 'a> Order<'l, 'a> {
+    fn of(layout: &'l Layout<'a>, shard: usize) -> Self {
+        let mut racks = Vec::new();
+        if layout.is_new(shard) {
+            racks.resize(layout.problem.zone_of_rack.len(), (0, 0_u64));
+            for (node, spec) in
+                layout.problem.nodes.iter().enumerate().filter(|(node, _)| layout.takes(*node))
+            {
+                let (copies, weight) = &mut racks[spec.rack];
+                *copies += layout.total(Unit::Copies)[node];
+                *weight = weight.saturating_add(spec.weight);
+            }
+        }
+        Self {
+            layout,
+            shard,
+            rack_loads: racks.into_iter().map(|(copies, weight)| scaled(copies, weight)).collect(),
+        }
+    }
+
+    fn compare(&self, one: NodeIndex, other: NodeIndex) -> Ordering {
+        let (layout, nodes) = (self.layout, &self.layout.problem.nodes);
+        let cross = |held: u64, node: NodeIndex| u128::from(held + 1) * u128::from(nodes[node].weight);
+        let by = |held: &[u64]| cross(held[one], other).cmp(&cross(held[other], one));
+        let for_new_shard = || {
+            let by_primaries = by(layout.primaries()).then_with(|| by(layout.total(Unit::Primaries)));
+            let by_rack = self.rack_loads[nodes[one].rack].cmp(&self.rack_loads[nodes[other].rack]);
+            let is_first = layout.copies[self.shard].is_empty();
+            if is_first { by_primaries.then(by_rack) } else { by_rack.then(by_primaries.reverse()) }
+        };
+        let total = layout.total(Unit::Copies);
+        by(layout.count())
+            .then_with(|| by(total))
+            .then_with(|| if layout.is_new(self.shard) { for_new_shard() } else { Ordering::Equal })
+            .then_with(|| turn(one, total[one]).cmp(&turn(other, total[other])))
+    }
 }
 
 impl Index {

@@ -71,6 +71,18 @@ fn small_collections_are_placed_evenly_without_later_steps() {
 }
 
 #[test]
+fn small_collections_need_no_later_transfer_with_more_racks_than_copies() {
+    for (nodes, racks, shards, factor) in [(6, 3, 1, 2), (6, 3, 2, 2), (8, 4, 1, 3), (12, 4, 1, 2)] {
+        let mut problem = Problem { zone_of_rack: vec![0; racks], ..cluster(nodes) };
+        problem.nodes.iter_mut().enumerate().for_each(|(index, node)| node.rack = index % racks);
+        for number in 0..30 {
+            create(&mut problem, shards, Class::unrestricted(factor));
+            assert_eq!(transfers(&settle(&mut problem)), 0, "{nodes} {shards} {factor}: collection {number}");
+        }
+    }
+}
+
+#[test]
 fn totals_follow_the_capacities() {
     let mut problem = cluster(4);
     problem.nodes[0].weight = 3_000;
