@@ -1,6 +1,6 @@
 //! Tests of the matcher, and of the table against the sources of apply.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::*;
 
@@ -14,12 +14,17 @@ fn without_placeholder_names(text: &str) -> String {
     parts.collect::<Vec<_>>().join("{")
 }
 
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
 /// Returns the code that produces stored texts, with continued string literals and adjacent placeholders joined.
 fn sources_of_apply() -> String {
     // The chaos runner includes this module too.
     let parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let metadata = parents.map(|parent| parent.join("src/metadata")).find(|dir| dir.is_dir()).unwrap();
-    let submodules = std::fs::read_dir(metadata.join("apply")).unwrap().map(|entry| entry.unwrap().path());
+    let submodules = files_below(&metadata.join("apply")).into_iter();
     let files = submodules.chain(["apply.rs", "location.rs", "members.rs"].map(|name| metadata.join(name)));
     let code: String = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
     without_placeholder_names(&code.split("\\\n").map(str::trim_start).collect::<String>())
