@@ -53,6 +53,8 @@ mod copy;
 mod fingerprint;
 mod ghost;
 mod key;
+#[cfg(test)]
+mod names;
 mod node;
 mod prefix;
 pub mod run;
