@@ -25,8 +25,6 @@ use crate::text::some;
 /// The maximum number of shards or nodes that a response lists.
 pub(crate) const MAX_LISTED: usize = 100;
 
-const PURGE_INSTEAD: &str = ". If they belong to a collection that was purged after the backup, purge it again: drop it with a grace period of 0";
-
 /// The body of `POST /v1/cluster/resume`: the client's `ResumeRequest` plus fields added since.
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -100,6 +98,14 @@ impl Survey {
         Self { leader_view, records, cuts, prepared, plan, refusals }
     }
 
+    /// Returns the command that a resume commits even though it is refused, because shards have no copies. The operator can then
+    /// purge a collection that only the data nodes knew.
+    pub(crate) fn plan_before_refusal(&self, options: &ResumeOptions) -> Option<Op> {
+        let is_refused =
+            self.plan.missing.is_empty() && !self.plan.unheld.is_empty() && !options.accept_data_loss;
+        self.records.clone().filter(|_| is_refused)
+    }
+
     /// Describes each change of a collection since `revision` that the resume takes from the data nodes.
     pub(crate) fn collection_changes(&self, revision: Revision) -> Vec<String> {
         let events =
@@ -168,7 +174,7 @@ pub(crate) fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOpt
         let detail = format!(
             "no data node has a complete, up-to-date copy of these shards: {shards}. Bring back the nodes that held these \
              shards, or set `accept_data_loss`{}",
-            if state.has_collections() { PURGE_INSTEAD } else { "" }
+            purge_advice(state, plan)
         );
         (RejectionCode::LastCopy, must_stop::with_warning(&detail, nodes_to_stop(plan)))
     } else if state.has_unconfirmed_tokens() && !options.keep_tokens {
@@ -179,6 +185,20 @@ pub(crate) fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOpt
         return None;
     };
     Some(Rejection { code, detail })
+}
+
+/// Names the collections of the unheld shards by their ids, since a name in the backup may have moved on.
+fn purge_advice(state: &Metadata, plan: &ResumePlan) -> String {
+    let rows = plan.unheld.iter().filter_map(|shard| state.named_collection_of(*shard));
+    let named: BTreeSet<String> = rows.map(|row| format!("@{} ({})", row.id, row.name)).collect();
+    if named.is_empty() {
+        return String::new();
+    }
+    format!(
+        ". Some belong to these collections: {}. If one was purged after the backup, purge it again with `collections drop @ID \
+         --purge`",
+        some(named)
+    )
 }
 
 /// Returns all absent nodes. The backup can't say which of them still serve, because `without_quorum` may have changed since.

@@ -8,8 +8,8 @@ use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionsReport, FullHeartbeat};
 
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::Metadata;
 use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_COLLECTIONS, MAX_COLLECTIONS};
+use crate::metadata::{Metadata, ShardRow, check_collection, view};
 
 /// The most entries that are retained of each list in a report. A node may also have purged and orphaned collections.
 const MAX_LISTED: usize = 4 * MAX_COLLECTIONS;
@@ -43,7 +43,11 @@ impl CollectionReports {
         if state.is_suspended() {
             // Only full heartbeats have them.
             let earlier = old.as_ref().filter(|_| new.records.is_empty()).map(|(_, old)| &old.records);
-            report.records = earlier.unwrap_or(&new.records).iter().take(MAX_LISTED).cloned().collect();
+            let records = earlier.unwrap_or(&new.records).iter().take(MAX_LISTED);
+            // An invalid record must not hide an older, valid one.
+            let is_valid =
+                |record: &&CollectionRecord| check_collection(&view::collections::row(record)).is_ok();
+            report.records = records.filter(is_valid).cloned().collect();
         }
         if report != CollectionsReport::default() {
             self.by_node.insert(node.clone(), (heartbeat.incarnation, Arc::new(report)));
@@ -92,6 +96,7 @@ impl CollectionReports {
         let mut records: Vec<_> = heard.flat_map(|(_, report)| &report.records).collect();
         records.sort_by_key(|record| (record.id, std::cmp::Reverse(record.revision)));
         records.dedup_by_key(|record| record.id);
+        records.truncate(MAX_LISTED);
         records
     }
 }
@@ -143,6 +148,6 @@ fn is_purge_due(state: &Metadata, view: &LeaderView, row: &CollectionRow, now: N
     let now_ms = now.wall_ms.max(state.log_time_ms());
     let Some(late_ms) = row.purge_at_ms.and_then(|at_ms| now_ms.checked_sub(at_ms)) else { return false };
     let timeout_ms = state.founded().map_or(0, |founded| founded.settings.failure_timeout_ms);
-    let may_serve = row.is_initialized && !state.is_suspended();
+    let may_serve = !state.is_suspended() && state.shards_in(row.id).any(ShardRow::was_opened);
     !may_serve || late_ms >= timeout_ms || unsettled_primaries(state, view, row).is_empty()
 }

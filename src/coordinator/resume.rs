@@ -122,9 +122,8 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
         let checkpoint = metadata.backup_checkpoint(row.id);
         let is_current =
             |held: HeldShard| checkpoint <= Some(Position { epoch: held.epoch, n: held.position });
-        // A shard that was recovered from the data nodes' reports has no primary yet, but has had one.
-        let is_recovered =
-            row.primary.is_none() && metadata.named_collection_of(row.id).is_some_and(|of| of.is_initialized);
+        // The data nodes' record may show that the shard was initialized after the backup.
+        let is_recovered = metadata.named_collection_of(row.id).is_some_and(|of| of.is_initialized);
         if (row.was_opened() || is_recovered || !metadata.cuts_of(row.id).is_empty())
             && reported.iter().all(|reported| reported.held.filling || !is_current(reported.held))
         {

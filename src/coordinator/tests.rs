@@ -10,6 +10,7 @@ mod limits;
 mod load;
 mod only_copy;
 mod replication_factor;
+mod restored_collections;
 mod resume;
 mod splits;
 mod stale_plans;

@@ -47,6 +47,7 @@ use super::rows::{Layout, RowId, combined};
 use super::state::Metadata;
 use tx::{About, Tx};
 
+pub(crate) use collections::check_row as check_collection;
 pub use nodes::{DRAIN_OUTLASTS_MAINTENANCE, end_the_drain};
 
 /// Maximum number of changes, migrations or reports in one command (docs/internals/design.md, "Commands and batches").

@@ -2,7 +2,7 @@
 
 mod batched_reports;
 mod bounds;
-mod collections;
+pub(crate) mod collections;
 pub(super) mod frozen;
 mod golden;
 mod integrity;

@@ -56,14 +56,17 @@ pub(crate) async fn get(
     Path(name): Path<String>,
     params: Params,
 ) -> HandlerResult {
-    let (wait, is_stale) = (params.wait()?, params.consistency()? == Consistency::Stale);
+    let (wait, consistency) = (params.wait()?, params.consistency()?);
     let (deadline, mut pause) = (Instant::now() + wait, FIRST_PAUSE);
     let _permit = (!wait.is_zero()).then(|| app.limits.stream_permit()).transpose()?;
     // Resolved once, so that a wait stays with its collection if the name moves on.
     let id = resolve(&*app.read(&params).await?, &name)?.id;
     loop {
         // A long poll also runs on a follower, but only the leader has the data nodes' reports.
-        let from_leader = if is_stale { None } else { Peers::new(&app).collection(id).await? };
+        let from_leader = match consistency {
+            Consistency::Stale => None,
+            Consistency::Linearizable => Peers::new(&app).collection(id).await?,
+        };
         let (collection, response) = match from_leader {
             Some(response) => (serde_json::from_slice(response.body()).ok(), response.map(Body::from)),
             None => {
@@ -73,7 +76,7 @@ pub(crate) async fn get(
                 (Some(collection), response)
             }
         };
-        if collection.as_ref().is_none_or(ends_wait)
+        if collection.as_ref().is_none_or(|collection| ends_wait(collection, consistency))
             || Instant::now() >= deadline
             || app.shutdown.is_cancelled()
         {
@@ -84,8 +87,9 @@ pub(crate) async fn get(
     }
 }
 
-fn ends_wait(collection: &Collection) -> bool {
-    let is_settled = collection.waiting_for.as_ref().is_none_or(Vec::is_empty);
+fn ends_wait(collection: &Collection, consistency: Consistency) -> bool {
+    // A new leader doesn't know yet whom it waits for. A follower's stale read never will.
+    let is_settled = collection.waiting_for.as_ref().map_or(consistency == Consistency::Stale, Vec::is_empty);
     collection.error.is_some() || (collection.record.state != CollectionState::Creating && is_settled)
 }
 
@@ -177,10 +181,10 @@ async fn changed(
     if let Some(row) = state.collection(id) {
         return respond(status, revision, &one(app, &state, row).await?);
     }
-    // It is purged already.
+    // It is purged already. Whether its drop has settled is unknown.
     let mut gone = Collection::default();
     (gone.record.id, gone.record.name, gone.record.revision) = (id, name.to_owned(), revision);
-    (gone.record.state, gone.waiting_for) = (CollectionState::Dropped, Some(Vec::new()));
+    gone.record.state = CollectionState::Dropped;
     respond(status, revision, &gone)
 }
 

@@ -81,6 +81,9 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
                 ..response(&state, state.revision(), &survey.plan)?
             });
         }
+        if let Some(command) = survey.plan_before_refusal(&options) {
+            app.propose_fenced(&write.caller, None, Some(leadership), command).await?;
+        }
         if let Some(rejection) = rejection(&app.published(), &survey.plan, &options) {
             return Err(rejection.into());
         }

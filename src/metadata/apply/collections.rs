@@ -21,7 +21,8 @@ use crate::metadata::collections::{
 use crate::metadata::events::Edit;
 use crate::metadata::messages::{CollectionMessage, CollectionReason};
 use crate::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
-use validate::{MAX_SHARDS, check_name, check_row, check_rules, shortened};
+pub(crate) use validate::check_row;
+use validate::{MAX_SHARDS, check_name, check_rules, shortened};
 
 /// A named collection splits its shards at this size, unless it or the cluster has another setting. That is about 650,000
 /// vectors of 384 dimensions.

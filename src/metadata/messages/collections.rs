@@ -94,6 +94,7 @@ pub(in crate::metadata) enum CollectionReason {
     NotDue { id: CollectionId },
     NoOrphan { id: CollectionId },
     NotSuspended,
+    NameWhileSuspended,
     Excluded { node: NodeId, exclusion: Exclusion },
     NodeNeedsSupport { node: NodeId, name: String },
     NodeHoldsDefault { node: NodeId, shard: ShardId },
@@ -131,6 +132,7 @@ impl CollectionReason {
             | Self::NodeCannotFence { .. }
             | Self::NotDue { .. }
             | Self::NoOrphan { .. }
+            | Self::NameWhileSuspended
             | Self::NotSuspended => RejectionCode::Conflict,
         }
     }
@@ -192,6 +194,7 @@ impl CollectionReason {
             Self::NotDue { id } => format!("the collection @{id} is not due to be purged"),
             Self::NoOrphan { id } => format!("@{id} is the id of a collection, or may still become one"),
             Self::NotSuspended => "only a suspended cluster takes collections from its data nodes".to_owned(),
+            Self::NameWhileSuspended => "names may be outdated until the resume: use `@ID`".to_owned(),
             Self::Excluded { node, exclusion } => format!("{node} {exclusion}"),
             Self::NodeNeedsSupport { node, name } => {
                 format!(

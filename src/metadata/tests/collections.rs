@@ -1,7 +1,5 @@
 //! Tests of the commands for collections. After each command, the invariants hold, and the stored rows load as the same state.
 
-mod restores;
-
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Revision, ShardId};
@@ -12,8 +10,8 @@ use super::super::collections::{AliasEdit, CollectionCommand, NewCollection, Rul
 use super::super::*;
 
 #[derive(Clone)]
-struct Cluster {
-    state: Metadata,
+pub(crate) struct Cluster {
+    pub(crate) state: Metadata,
     /// What a control node would have on disk.
     stored: BTreeMap<Vec<u8>, Vec<u8>>,
     now_ms: u64,
@@ -54,7 +52,7 @@ fn rules(require: &Value, exclude: &Value) -> Rules {
     serde_json::from_value(json!({"require": require, "exclude": exclude})).unwrap()
 }
 
-fn aliases(edits: &[(&str, Option<&str>, Option<&str>)]) -> CollectionCommand {
+pub(crate) fn aliases(edits: &[(&str, Option<&str>, Option<&str>)]) -> CollectionCommand {
     let edit = |(alias, from, to): &(&str, Option<&str>, Option<&str>)| AliasEdit {
         alias: (*alias).to_owned(),
         from: from.map(str::to_owned),
@@ -63,22 +61,26 @@ fn aliases(edits: &[(&str, Option<&str>, Option<&str>)]) -> CollectionCommand {
     CollectionCommand::SetAliases(edits.iter().map(edit).collect())
 }
 
-fn drop_of(name: &str, grace_ms: u64) -> CollectionCommand {
+pub(crate) fn drop_of(name: &str, grace_ms: u64) -> CollectionCommand {
     CollectionCommand::Drop { collection: name.to_owned(), grace_ms, if_match: None }
 }
 
-fn undrop_of(collection: CollectionId, name: Option<&str>) -> CollectionCommand {
+pub(crate) fn undrop_of(collection: CollectionId, name: Option<&str>) -> CollectionCommand {
     CollectionCommand::Undrop { collection: format!("@{collection}"), name: name.map(str::to_owned) }
 }
 
-fn update(name: &str, replication_factor: Option<u32>, placement: Option<Rules>) -> CollectionCommand {
+pub(crate) fn update(
+    name: &str,
+    replication_factor: Option<u32>,
+    placement: Option<Rules>,
+) -> CollectionCommand {
     let settings = SettingsChange { replication_factor, ..SettingsChange::default() };
     CollectionCommand::Update { collection: name.to_owned(), settings, placement, if_match: None }
 }
 
 impl Cluster {
     /// Has 2 shards with one copy each. `a` and `b` support collections, and `old` does not.
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut cluster = Self { state: Metadata::new(), stored: BTreeMap::new(), now_ms: 1_000 };
         let settings = Settings {
             num_shards: 2,
@@ -94,6 +96,13 @@ impl Cluster {
         }
         cluster.apply(Command::Register(registration("old", &json!({})))).unwrap();
         cluster
+    }
+
+    /// Returns the cluster that results if a backup of `backup` is restored a week later.
+    pub(crate) fn restored(backup: &Self) -> Self {
+        let cluster_id = backup.state.restored_id(1 << 50, 1).unwrap();
+        let state = backup.state.restored_as(&cluster_id).unwrap().unwrap();
+        Self { stored: state.local_rows().collect(), state, now_ms: backup.now_ms + 7 * 24 * 3_600_000 }
     }
 
     fn apply(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
@@ -117,33 +126,33 @@ impl Cluster {
         effects.outcome.result
     }
 
-    fn ok(&mut self, command: CollectionCommand) {
+    pub(crate) fn ok(&mut self, command: CollectionCommand) {
         self.apply(Op::Collection(command)).unwrap();
     }
 
     #[track_caller]
-    fn refuses(&mut self, op: CollectionCommand, code: RejectionCode, words: &str) {
+    pub(crate) fn refuses(&mut self, op: CollectionCommand, code: RejectionCode, words: &str) {
         let rejection = self.apply(Op::Collection(op)).unwrap_err();
         assert!(rejection.code == code && rejection.detail.contains(words), "{rejection:?}");
     }
 
-    fn create(&mut self, name: &str) -> CollectionId {
+    pub(crate) fn create(&mut self, name: &str) -> CollectionId {
         self.ok(CollectionCommand::Create(new(name)));
         self.id_of(name).unwrap()
     }
 
     /// Creates a collection whose shards are initialized on `a`.
-    fn create_active(&mut self, name: &str) -> CollectionId {
+    pub(crate) fn create_active(&mut self, name: &str) -> CollectionId {
         let collection = self.create(name);
         [collection.0, collection.0 + 1].into_iter().for_each(|shard| self.initialize(shard, "a"));
         collection
     }
 
-    fn id_of(&self, name: &str) -> Option<CollectionId> {
+    pub(crate) fn id_of(&self, name: &str) -> Option<CollectionId> {
         self.state.resolve_collection(name).map(|row| row.id)
     }
 
-    fn assign(&mut self, shard: u32, node: &str) -> Result<(), Rejection> {
+    pub(crate) fn assign(&mut self, shard: u32, node: &str) -> Result<(), Rejection> {
         let assign = Change::Assign {
             shard: ShardId(shard),
             if_epoch: Epoch(0),
@@ -158,7 +167,7 @@ impl Cluster {
         changes.remove(0)
     }
 
-    fn initialize(&mut self, shard: u32, node: &str) {
+    pub(crate) fn initialize(&mut self, shard: u32, node: &str) {
         self.assign(shard, node).unwrap();
         let (row, incarnation) =
             (self.state.shard(ShardId(shard)).unwrap(), self.state.node(&id(node)).unwrap().incarnation);
@@ -180,7 +189,7 @@ impl Cluster {
         into
     }
 
-    fn purge_of(&self, id: CollectionId) -> CollectionCommand {
+    pub(crate) fn purge_of(&self, id: CollectionId) -> CollectionCommand {
         CollectionCommand::Purge { id, if_revision: self.state.collection(id).unwrap().revision }
     }
 

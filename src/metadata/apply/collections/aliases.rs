@@ -46,7 +46,10 @@ impl Tx<'_> {
             self.check_default_can_be_fenced()?;
         }
         messages.into_iter().for_each(|message| self.emit(About::default(), message));
-        rows.into_values().for_each(|row| self.put_collection(row));
+        for row in rows.into_values() {
+            // While the cluster is suspended, the row must not become newer than the data nodes' records.
+            if self.state.is_suspended() { self.store_collection(row) } else { self.put_collection(row) }
+        }
         Ok(())
     }
 

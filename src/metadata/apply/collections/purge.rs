@@ -28,6 +28,10 @@ impl Tx<'_> {
         grace_ms: u64,
         if_match: Option<Revision>,
     ) -> Result<CollectionId, Rejection> {
+        // The backup's names may be outdated, and the data nodes may know another collection by this one.
+        if self.state.is_suspended() && CollectionId::from_reference(name).is_none() {
+            return Err(CollectionReason::NameWhileSuspended.into());
+        }
         let row = self.collection_named(name)?;
         check_match(if_match, row.revision)?;
         check_range("grace_ms", grace_ms, 0, MAX_GRACE_MS)?;

@@ -58,7 +58,7 @@ pub(super) fn check_rules(rules: &Rules) -> Result<(), Rejection> {
     check_size("placement", serde_json::to_string(rules).expect("rules are plain data").len())
 }
 
-pub(super) fn check_row(row: &CollectionRow) -> Result<(), Rejection> {
+pub(crate) fn check_row(row: &CollectionRow) -> Result<(), Rejection> {
     row.aliases.iter().chain([&row.name]).try_for_each(|name| check_name(name))?;
     if row.aliases.len() > MAX_ALIASES {
         return Err(CollectionReason::TooManyAliases { name: row.name.clone(), limit: MAX_ALIASES }.into());

@@ -1,18 +1,17 @@
-//! Tests of a restore from a backup that was taken before or after each kind of change.
+//! Tests of a restore from a backup that was taken before or after each kind of change to a collection.
 
 use std::collections::BTreeSet;
 
-use super::*;
+use ruvector_cluster_protocol::ids::{CollectionId, Revision};
+use ruvector_cluster_protocol::wire::CollectionState;
+
 use crate::coordinator::plan_resume;
 use crate::leader_view::LeaderView;
+use crate::metadata::collections::{CollectionCommand, CollectionRow};
+use crate::metadata::tests::collections::{Cluster, aliases, drop_of, undrop_of, update};
+use crate::metadata::{RejectionCode, view};
 
 impl Cluster {
-    fn restored(backup: &Self) -> Self {
-        let cluster_id = backup.state.restored_id(1 << 50, 1).unwrap();
-        let state = backup.state.restored_as(&cluster_id).unwrap().unwrap();
-        Self { stored: state.local_rows().collect(), state, now_ms: backup.now_ms + 7 * 24 * 3_600_000 }
-    }
-
     /// Merges the records of `ids` as data nodes of `later` have stored them.
     fn merge(&mut self, later: &Self, ids: &[CollectionId]) {
         let record = |id: &CollectionId| {
@@ -89,6 +88,7 @@ fn collection_that_was_purged_later_loses_its_name_and_can_be_purged_again() {
 
     restored.merge(&cluster, &[new]);
     assert_eq!((restored.id_of("docs"), restored.unheld()), (Some(new), vec![2, 3]));
+    restored.refuses(drop_of("docs", 0), RejectionCode::Conflict, "use `@ID`");
     restored.ok(drop_of("@2", 0));
     restored.ok(restored.purge_of(old));
     restored.merge(&leftover, &[old]);
@@ -114,10 +114,9 @@ fn faulty_record_lowers_no_factor_and_takes_no_ids() {
     cluster.ok(update("docs", Some(2), None));
     let (row, later) = (cluster.state.collection(docs).unwrap(), Revision(cluster.state.revision().0 + 5));
     let mut restored = Cluster::restored(&cluster);
-    let mut record =
-        collections::CollectionRow { revision: later, config: "{}".to_owned(), ..(*row).clone() };
+    let mut record = CollectionRow { revision: later, config: "{}".to_owned(), ..(*row).clone() };
     (record.settings.replication_factor, record.purge_at_ms) = (1, Some(0));
-    let other = |id, name: &str| collections::CollectionRow {
+    let other = |id, name: &str| CollectionRow {
         id: CollectionId(id),
         name: name.to_owned(),
         created: later,
@@ -132,11 +131,39 @@ fn faulty_record_lowers_no_factor_and_takes_no_ids() {
     ];
     restored.ok(CollectionCommand::Restore(records));
     let rows: Vec<_> = restored.state.named_collections().collect();
-    assert_eq!(**rows[0], collections::CollectionRow { revision: later, ..(*row).clone() });
+    assert_eq!(**rows[0], CollectionRow { revision: later, ..(*row).clone() });
     assert_eq!((rows.len(), rows[1].id, rows[1].is_dropped), (2, CollectionId(10), true));
     cluster.refuses(
         CollectionCommand::Restore(Vec::new()),
         RejectionCode::Conflict,
         "only a suspended cluster",
     );
+}
+
+#[test]
+fn removing_an_alias_while_suspended_hides_no_later_record() {
+    let mut cluster = Cluster::new();
+    let old = cluster.create_active("docs");
+    cluster.ok(aliases(&[("current", None, Some("docs"))]));
+    let (mut restored, removal) = (Cluster::restored(&cluster), aliases(&[("current", Some("docs"), None)]));
+    [removal.clone(), drop_of("docs", 1_000), undrop_of(old, Some("old"))]
+        .into_iter()
+        .for_each(|op| cluster.ok(op));
+    let new = cluster.create("docs");
+    restored.ok(removal);
+    restored.merge(&cluster, &[old, new]);
+    assert_eq!((restored.id_of("old"), restored.id_of("docs")), (Some(old), Some(new)));
+}
+
+#[test]
+fn shard_that_was_initialized_after_the_backup_blocks_the_resume_without_a_copy() {
+    let mut cluster = Cluster::new();
+    let docs = cluster.create("docs");
+    let mut backup = cluster.clone();
+    backup.assign(2, "a").unwrap();
+    [2, 3].into_iter().for_each(|shard| cluster.initialize(shard, "a"));
+    let mut restored = Cluster::restored(&backup);
+    assert!(restored.unheld().is_empty());
+    restored.merge(&cluster, &[docs]);
+    assert_eq!(restored.unheld(), [2, 3]);
 }
