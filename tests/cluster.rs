@@ -2,6 +2,7 @@
 
 mod apart;
 mod bootstrap;
+mod collections;
 mod fencing;
 mod gossip;
 mod hundred_lines;

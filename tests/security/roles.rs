@@ -28,7 +28,9 @@ const CONTROL_NODE: &str = "
     POST   /v1/route                      reader writer operator admin own other control
     GET    /v1/cluster                    reader writer operator admin own other control
     GET    /v1/health                     reader writer operator admin own other control
+    GET    /v1/collections/{id}           reader writer operator admin own other control
     GET    /v1/shards                     reader writer operator admin control
+    GET    /v1/collections                reader writer operator admin control
     GET    /v1/shards/{id}                reader writer operator admin control
     GET    /v1/shards/{id}/explain        reader writer operator admin control
     GET    /v1/verifications/{id}         reader writer operator admin control
@@ -68,6 +70,11 @@ const CONTROL_NODE: &str = "
     POST   /v1/leader/transfer            operator admin control
     POST   /v1/shards/{id}/force-primary  admin control
     PATCH  /v1/settings                   admin control
+    POST   /v1/collections                admin control
+    PATCH  /v1/collections/{id}           admin control
+    DELETE /v1/collections/{id}           admin control
+    POST   /v1/collections/{id}/undrop    admin control
+    POST   /v1/aliases                    admin control
     POST   /v1/cluster/resume             admin control
     POST   /v1/cluster/adopt              admin control
     GET    /v1/snapshot                   admin control

@@ -34,7 +34,7 @@ impl DataNode {
         Self::prepare_at(cluster, name, rack, Arc::new(PortPair::reserve()), DIMENSIONS).started()
     }
 
-    /// Starts a data node with other dimensions.
+    /// Starts a data node with other dimensions. With 0, it has no `--dimensions`, and holds only named collections.
     pub fn start_for(dimensions: usize, cluster: &ControlCluster, name: &str) -> Self {
         Self::prepare_at(cluster, name, None, Arc::new(PortPair::reserve()), dimensions).started()
     }
@@ -89,6 +89,9 @@ impl DataNode {
             &self.coordinators,
             self.dimensions,
         ));
+        if let Some(at) = args.iter().position(|arg| arg == "--dimensions" && self.dimensions == 0) {
+            args.drain(at..at + 2);
+        }
         if let Some(rack) = &self.rack {
             args.extend(["--rack".to_owned(), rack.clone()]);
         }
