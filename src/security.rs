@@ -21,7 +21,7 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::security::SecurityReport;
 use ruvector_cluster_security::{
-    Credentials, Digest, NodeKey, NodeKind, REREAD_EVERY, Roster, SecurityDir, SecurityError,
+    Credentials, Digest, NodeKey, NodeKind, REREAD_EVERY, Roster, ScopedToken, SecurityDir, SecurityError,
 };
 use tokio::time::Instant;
 
@@ -254,7 +254,12 @@ pub(crate) fn no_key() -> Option<Digest> {
 pub(crate) fn roster_of(state: &Metadata) -> Roster {
     let (mut roster, security) = (Roster::default(), state.security());
     (roster.revision, roster.enforced) = (security.revision().0, security.is_enforced());
-    roster.tokens = security.tokens().cloned().map(Into::into).collect();
+    for token in security.tokens() {
+        match state.scope_of(token) {
+            Some(scope) => roster.scoped_tokens.push(ScopedToken::new(token.clone().into(), scope.to_vec())),
+            None => roster.tokens.push(token.clone().into()),
+        }
+    }
     roster.keys = security.keys().map(|(node, key)| (node.to_string(), *key)).collect();
     roster
 }

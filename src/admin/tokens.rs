@@ -5,7 +5,9 @@ use std::io::{self, Write};
 use http::Method;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, SecurityStatus, TokenInfo};
+use ruvector_cluster_protocol::wire::security::{
+    CreateTokenRequest, FullTokenRequest, SecurityStatus, TokenDetails,
+};
 use ruvector_cluster_security::{Access, Role, Token, now_ms};
 
 use super::failure::{Exit, Failure};
@@ -30,6 +32,9 @@ Examples:
         /// The token's lifetime, such as 24h or 90d [default: until it is revoked]
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         expires: Option<u64>,
+        /// Limit a reader or a writer to these collections or aliases; 'team-*' stands for all names that begin so
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        collections: Option<Vec<String>>,
     },
     /// List the tokens
     List,
@@ -44,7 +49,7 @@ Examples:
 #[derive(serde::Deserialize)]
 pub(super) struct Tokens {
     #[serde(default)]
-    pub(super) tokens: Vec<TokenInfo>,
+    pub(super) tokens: Vec<TokenDetails>,
 }
 
 impl Verb {
@@ -57,13 +62,18 @@ impl Verb {
         }
         let cluster = target.connect().await?;
         match self {
-            Self::Create { name, role, expires } => {
+            Self::Create { name, role, expires, collections } => {
                 let ((_, status), token) =
                     (cluster.get::<SecurityStatus>("/v1/security").await?, Token::generate()?);
                 check_one_ca(&status)?;
                 let again = format!("run `ruvector-cluster tokens revoke {name}`, and create it again");
-                let request =
-                    CreateTokenRequest { name, role, sha256: token.digest(), expires_in_ms: expires };
+                let mut request = FullTokenRequest::from(CreateTokenRequest {
+                    name,
+                    role,
+                    sha256: token.digest(),
+                    expires_in_ms: expires,
+                });
+                request.collections = collections;
                 cluster.write(Method::POST, "/v1/tokens", &request).await.map_err(|failure| match failure
                     .exit
                 {
@@ -91,7 +101,8 @@ impl Verb {
 
 impl Tokens {
     pub(super) fn view(&self) -> View {
-        let row = |token: &TokenInfo| {
+        let has_scopes = self.tokens.iter().any(|token| token.collections.is_some());
+        let row = |TokenDetails { token, collections, .. }: &TokenDetails| {
             let end = match token.expires_at {
                 Some(end) if end.timestamp_millis().unsigned_abs() <= now_ms() => {
                     format!("{} (expired)", time(end))
@@ -99,10 +110,16 @@ impl Tokens {
                 Some(end) => time(end),
                 None => "never".to_owned(),
             };
-            vec![token.name.clone(), token.role.to_string(), end]
+            let scope =
+                has_scopes.then(|| collections.as_ref().map_or("all".to_owned(), |names| names.join(",")));
+            [token.name.clone(), token.role.to_string(), end].into_iter().chain(scope).collect()
         };
         View {
-            columns: &["NAME", "ROLE", "EXPIRES"],
+            columns: if has_scopes {
+                &["NAME", "ROLE", "EXPIRES", "COLLECTIONS"]
+            } else {
+                &["NAME", "ROLE", "EXPIRES"]
+            },
             rows: self.tokens.iter().map(row).collect(),
             ..View::default()
         }

@@ -58,3 +58,10 @@ pub(crate) fn plan_key(
 pub(crate) fn must_renew(report: &SecurityReport, stage: Stage, ca_sha256: Digest) -> bool {
     report.stage < stage || (report.stage == stage && report.ca_sha256 != ca_sha256)
 }
+
+/// Returns whether a data node's roster is outdated. A node that was just upgraded may have the revision, but no scoped tokens.
+pub(crate) fn needs_roster(state: &Metadata, report: &SecurityReport) -> bool {
+    let scoped = || state.security().tokens().filter(|token| state.scope_of(token).is_some()).count();
+    report.roster_revision != state.security().revision().0
+        || report.scoped_tokens.is_some_and(|count| count != scoped())
+}

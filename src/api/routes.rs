@@ -14,8 +14,8 @@ use ruvector_cluster_protocol::wire::operator::{
     ClusterStatus, DebugReport, EventDetails, HealthReport, NodeDetails,
 };
 use ruvector_cluster_protocol::wire::security::{
-    CertificateRequest, CreateTokenRequest, EnforceRequest, RosterResponse, SecurityReport, SecurityStatus,
-    TokenInfo,
+    CertificateRequest, EnforceRequest, FullTokenRequest, RosterResponse, SecurityReport, SecurityStatus,
+    TokenDetails,
 };
 use ruvector_cluster_protocol::wire::{
     AddMemberRequest, AliasesRequest, AliasesResponse, ClusterView, Collection, CreateCollectionRequest,
@@ -196,9 +196,9 @@ pub const ROUTES: &[Route] = routes! {
 
     // Security.
     /// Lists tokens
-    GET    "/v1/tokens",                    Admin,    Any,                  Only(&["limit", "cursor"]), () => Page<TokenInfo>, tokens::list;
+    GET    "/v1/tokens",                    Admin,    Any,                  Only(&["limit", "cursor"]), () => Page<TokenDetails>, tokens::list;
     /// Adds a token by its hash
-    POST   "/v1/tokens",                    Admin,    Leader(Write),        NOTHING, CreateTokenRequest => With<201, TokenInfo>, tokens::create;
+    POST   "/v1/tokens",                    Admin,    Leader(Write),        NOTHING, FullTokenRequest => With<201, TokenDetails>, tokens::create;
     /// Revokes a token; returns `{revision}`
     DELETE "/v1/tokens/{id}",               Admin,    Leader(Write),        NOTHING, () => Value, tokens::revoke;
     /// Returns each node's certificates and recently denied requests

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
 pub(crate) use eligibility::{Exclusion, Rules};
 
+use super::security::TokenRow;
 use super::shard::ShardRow;
 use super::splits::SplitPolicy;
 use super::state::{Metadata, counts_of};
@@ -235,6 +236,11 @@ impl Metadata {
     /// Whether any collection's split policy satisfies `test`.
     pub(crate) fn any_split_policy(&self, test: impl Fn(SplitPolicy) -> bool) -> bool {
         test(self.split_policy()) || self.named_collections().any(|row| test(row.settings.split_policy()))
+    }
+
+    /// Returns the names that a token may use, or `None` if it applies to all collections.
+    pub(crate) fn scope_of(&self, token: &TokenRow) -> Option<&[String]> {
+        self.tables.token_scopes.get(&token.name).map(|scope| scope.as_slice())
     }
 
     /// Whether `id` is among the collections that were purged last.

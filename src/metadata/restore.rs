@@ -218,6 +218,7 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
             .map(|row| Arc::new(CollectionRow { purge_at_ms: None, ..CollectionRow::clone(row) })),
         last_collection_shard: backup.last_collection_shard.clone(),
         purged: backup.purged.emptied(),
+        token_scopes: backup.token_scopes.clone(),
     }
 }
 

@@ -69,7 +69,8 @@ impl Op {
                 | CollectionCommand::PurgeOrphan { id: _ }
                 | CollectionCommand::Restore(_)
                 | CollectionCommand::Register { register: _, named_only: _ }
-                | CollectionCommand::Enable { node: _, incarnation: _ },
+                | CollectionCommand::Enable { node: _, incarnation: _ }
+                | CollectionCommand::CreateToken { token: _, collections: _ },
             ) => KNOWS_COLLECTIONS,
         }
     }

@@ -80,6 +80,8 @@ tables! {
     capable: NodeId => Incarnation = "capable";
     /// The nodes that hold no copies of `default`.
     named_only: NodeId => () = "named_only";
+    /// The collections that a token is limited to, by the token's name.
+    token_scopes: String => Arc<Vec<String>> = "token_scope";
 }
 
 impl Tables {

@@ -11,7 +11,7 @@ use ruvector_cluster_security::{Access, Credentials, Digest, Https, NodeKind, To
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::security::world::{World, wait_for_status};
+use crate::security::world::{World, api, wait_for_status};
 use crate::support::DEADLINE;
 
 async fn open(world: &World, node: usize, who: &Credentials, path: &str) -> reqwest::Response {
@@ -164,4 +164,60 @@ async fn initial_tokens_are_imported_once_and_the_directory_replaces_a_lost_admi
         .run_with("tokens list --access admin.json -o name", &[("RUVECTOR_CLUSTER_TOKEN", token.expose())])
         .await;
     assert_eq!(listed.ok(), "join\nsecond\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scoped_token_reaches_only_the_data_of_its_collections() {
+    let world = World::start(1, 1).await;
+    for name in ["team-a", "secret", "docs-v1"] {
+        world.run(&format!("collections create {name} --dimensions 4")).await.ok();
+    }
+    world.run("aliases create docs docs-v1").await.ok();
+    let app = world.create("app", "writer --collections docs,team-*").await;
+    let (control, data) = (world.control(0, &app), api(&world.nodes[0].addr(), NodeKind::Data, Some(&app)));
+    let id = async |name: &str| {
+        control.get_as::<Value>(&format!("/v1/collections/{name}")).await.unwrap()["id"].clone()
+    };
+    let status = async |prefix: &str| {
+        let points = json!({"points": [{"id": "a", "vector": [1, 2, 3, 4]}]});
+        let written = data.send("POST", &format!("{prefix}/vectors"), &[], Some(&points)).await.unwrap();
+        assert_eq!(
+            data.get(&format!("{prefix}/vectors/a")).await.unwrap().status,
+            written.status,
+            "{prefix}"
+        );
+        written.status
+    };
+    for name in
+        ["docs".to_owned(), "team-a".to_owned(), "te%61m-a".to_owned(), format!("@{}", id("team-a").await)]
+    {
+        assert_eq!(status(&format!("/v1/collections/{name}")).await, 200, "{name}");
+    }
+    for name in
+        ["secret".to_owned(), "docs-v1".to_owned(), "default".to_owned(), format!("@{}", id("docs").await)]
+    {
+        assert_eq!(status(&format!("/v1/collections/{name}")).await, 403, "{name}");
+    }
+    assert_eq!(status("/v1").await, 403);
+    assert!(world.run("tokens list").await.ok().contains("docs,team-*"));
+
+    // The scope goes with its token, and is not inherited by the next one of that name.
+    world.run("tokens revoke app").await.ok();
+    wait_for_status(&data, "/v1/collections/docs/info", 401).await;
+    let unscoped = world.create("app", "reader").await;
+    let data = api(&world.nodes[0].addr(), NodeKind::Data, Some(&unscoped));
+    assert_eq!(data.get("/v1/collections/secret/info").await.unwrap().status, 200);
+
+    let admin = world.control(0, &world.holder("admin"));
+    for (role, collections) in
+        [("operator", json!(["docs"])), ("reader", json!([])), ("reader", json!(["a*b"]))]
+    {
+        let request =
+            json!({"name": "x", "role": role, "sha256": Digest::of(b"x"), "collections": collections});
+        assert_eq!(
+            admin.send("POST", "/v1/tokens", &[], Some(&request)).await.unwrap().status,
+            422,
+            "{request}"
+        );
+    }
 }

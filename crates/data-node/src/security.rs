@@ -31,6 +31,7 @@ use ruvector_cluster_protocol::control::{
     Backoff, Body, ControlClient, ControlOptions, Exchange, ExchangeError, Http,
 };
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_protocol::wire::security::SECURITY_VERSION;
 use ruvector_cluster_security::{
     Credentials, Denied, Identity, Need, OwnCertificate, Proof, REREAD_EVERY, SecurityError, now_ms,
@@ -187,11 +188,25 @@ impl NodeSecurity {
     }
 
     /// Authorizes a request to this node, and returns the caller's identity. Returns `None` if the request needs no identity, or
-    /// is served only because security is not enforced.
+    /// is served only because security is not enforced. A read or write counts as one of the collection `default`.
     ///
     /// # Errors
     /// [`Denied`].
     pub async fn admit(&self, proof: &Proof, need: Need) -> Result<Option<Identity>, Denied> {
+        self.admit_to(Some(DEFAULT_COLLECTION), proof, need).await
+    }
+
+    /// Like [`NodeSecurity::admit`], for a request that reads or writes the data of `collection`, or of none. Pass the name or
+    /// alias that the request has. For `@ID`, pass the collection's name.
+    ///
+    /// # Errors
+    /// [`Denied`].
+    pub async fn admit_to(
+        &self,
+        collection: Option<&str>,
+        proof: &Proof,
+        need: Need,
+    ) -> Result<Option<Identity>, Denied> {
         let request = match need {
             Need::Anyone => return Ok(None),
             Need::Reader => "a read",
@@ -199,7 +214,7 @@ impl NodeSecurity {
             Need::DataNode => "a call between data nodes",
             _ => "a request",
         };
-        let authorize = || self.credentials.roster().judge(proof, need, None, now_ms());
+        let authorize = || self.credentials.roster().judge_in(collection, proof, need, None, now_ms());
         let mut verdict = authorize();
         if verdict.as_ref().is_err_and(Denied::may_be_outdated) {
             verdict =

@@ -31,6 +31,7 @@ mod peer_client;
 mod provider;
 mod roles;
 mod roster;
+mod scope;
 mod seal;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ pub use own_certificate::OwnCertificate;
 pub use peer_client::{PeerClient, ReceiveWindow};
 pub use roles::{Identity, Need, Role};
 pub use roster::{Denied, Proof, Roster};
+pub use scope::ScopedToken;
 pub use token::{Digest, Token, TokenRecord};
 pub use trust::{NodeKind, Trust};
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::certificate::time_text;
 use crate::roles::{Identity, Need};
+use crate::scope::ScopedToken;
 use crate::token::{Digest, TokenRecord};
 
 /// The credentials that a caller presented. It holds no secret, so a follower can forward it to the leader. The default is
@@ -44,8 +45,11 @@ pub struct Roster {
     pub revision: u64,
     /// Whether denied requests are refused. Otherwise they are only logged.
     pub enforced: bool,
-    /// All tokens.
+    /// The tokens that apply to all collections.
     pub tokens: Vec<TokenRecord>,
+    /// The other tokens. They have a list of their own, since an older node would ignore a token's scope, and grant everything.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scoped_tokens: Vec<ScopedToken>,
     /// The hash of each data node's public key.
     pub keys: BTreeMap<String, Digest>,
 }
@@ -95,11 +99,46 @@ impl Denied {
 }
 
 impl Roster {
-    /// Authorizes a request. `node` is the data node in its path, and `now_ms` is the local wall clock.
+    /// Authorizes a request. `node` is the data node in its path, and `now_ms` is the local wall clock. A read or write counts as
+    /// one of the collection `default`.
     ///
     /// # Errors
     /// [`Denied`], whether or not the roster is enforced.
     pub fn judge(
+        &self,
+        proof: &Proof,
+        need: Need,
+        node: Option<&str>,
+        now_ms: u64,
+    ) -> Result<Identity, Denied> {
+        self.judge_in(Some("default"), proof, need, node, now_ms)
+    }
+
+    /// Like [`Roster::judge`], for a request that reads or writes the data of `collection`, or of none.
+    ///
+    /// # Errors
+    /// [`Denied`], whether or not the roster is enforced.
+    pub fn judge_in(
+        &self,
+        collection: Option<&str>,
+        proof: &Proof,
+        need: Need,
+        node: Option<&str>,
+        now_ms: u64,
+    ) -> Result<Identity, Denied> {
+        let identity = self.check_role(proof, need, node, now_ms)?;
+        let scoped = self.scoped_tokens.iter().find(|scoped| Some(scoped.token.sha256) == proof.token);
+        match scoped.zip(collection) {
+            Some((scoped, name)) if matches!(need, Need::Reader | Need::Writer) && !scoped.covers(name) => {
+                let (token, collections) = (&scoped.token.name, scoped.collections.join(", "));
+                let detail = format!("token {token} is limited to these collections: {collections}");
+                Err(Denied { who: Some(identity), cause: Cause::Forbidden, detail })
+            }
+            Some(_) | None => Ok(identity),
+        }
+    }
+
+    fn check_role(
         &self,
         proof: &Proof,
         need: Need,
@@ -162,7 +201,8 @@ impl Roster {
     }
 
     fn holder_of(&self, hash: &Digest, now_ms: u64) -> Result<Identity, Denied> {
-        let Some(token) = self.tokens.iter().find(|token| token.sha256 == *hash) else {
+        let mut all = self.tokens.iter().chain(self.scoped_tokens.iter().map(|scoped| &scoped.token));
+        let Some(token) = all.find(|token| token.sha256 == *hash) else {
             let detail = "unknown token: it was revoked, or belongs to another cluster".to_owned();
             return Err(Denied { who: None, cause: Cause::NotListed, detail });
         };

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::security::{
 use ruvector_cluster_security::{Identity, NodeKind};
 use serde_json::json;
 
-use crate::admission::security::{Credential, must_renew, plan_key};
+use crate::admission::security::{Credential, must_renew, needs_roster, plan_key};
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::{NoBody, Write};
@@ -66,7 +66,7 @@ pub(crate) async fn roster(
     recovery::observe_roster(&app, &caller, &state, Revision(report.roster_revision)).await?;
     let authority = &security.dir().authority;
     let renew = must_renew(&report, authority.stage(), authority.sha256());
-    let roster = (report.roster_revision != state.security().revision().0).then(|| roster_of(&state));
+    let roster = needs_roster(&state, &report).then(|| roster_of(&state));
     security.observe_report(node, report);
     response::ok(state.revision(), &RosterResponse { roster, renew })
 }

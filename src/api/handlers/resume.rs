@@ -9,7 +9,7 @@ use axum::extract::State;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::ResumeResponse;
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::security::TokenInfo;
+use ruvector_cluster_protocol::wire::security::TokenDetails;
 use ruvector_cluster_raft::Leadership;
 
 use crate::admission::resume::{MAX_LISTED, ResumeOptions, Survey, nodes_to_stop, plan_batches, rejection};
@@ -31,7 +31,7 @@ pub(crate) struct Resumed {
     body: ResumeResponse,
     /// The valid tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    tokens: Vec<TokenInfo>,
+    tokens: Vec<TokenDetails>,
     /// The resume needs `keep_tokens`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     tokens_unconfirmed: bool,
@@ -137,7 +137,7 @@ fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<R
         unheld: plan.unheld.iter().take(MAX_LISTED).copied().collect(),
         unheld_total: plan.unheld.len() as u64,
     };
-    let tokens = state.security().tokens().map(super::tokens::info).collect();
+    let tokens = state.security().tokens().map(|token| super::tokens::details(state, token)).collect();
     let tokens_unconfirmed = state.has_unconfirmed_tokens();
     Ok(Resumed {
         body,

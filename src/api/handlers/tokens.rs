@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Time;
-use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, TokenInfo};
+use ruvector_cluster_protocol::wire::security::{FullTokenRequest, TokenDetails, TokenInfo};
 use serde_json::json;
 
 use crate::api::app::App;
@@ -15,7 +15,8 @@ use crate::api::error::HttpError;
 use crate::api::extract::{NoBody, Write};
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::metadata::{Command, SecurityChange, TokenRow};
+use crate::metadata::collections::CollectionCommand;
+use crate::metadata::{Command, Metadata, Op, SecurityChange, TokenRow};
 
 /// The maximum lifetime of an expiring token: 100 years.
 const MAX_LIFE_MS: u64 = 36_500 * 86_400_000;
@@ -25,12 +26,14 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let page = Page::of(&params)?;
     let (state, _) = app.read_secure().await?;
     let tokens = state.security().tokens().filter(|token| Some(&token.name) > page.after.as_ref());
-    page.list(state.revision(), "tokens", tokens.map(info), |token| token.name.clone())
+    page.list(state.revision(), "tokens", tokens.map(|token| details(&state, token)), |last| {
+        last.token.name.clone()
+    })
 }
 
 /// `POST /v1/tokens`.
-pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateTokenRequest>) -> HandlerResult {
-    let CreateTokenRequest { name, role, sha256, expires_in_ms } = write.body;
+pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<FullTokenRequest>) -> HandlerResult {
+    let FullTokenRequest { name, role, sha256, expires_in_ms, collections, .. } = write.body;
     check_name(&name)?;
     if expires_in_ms.is_some_and(|life_ms| !(1..=MAX_LIFE_MS).contains(&life_ms)) {
         return Err(HttpError::invalid(
@@ -40,12 +43,19 @@ pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateToken
     let (_, security) = app.read_secure().await?;
     let token =
         TokenRow { name, role, sha256, expires_ms: expires_in_ms.map(|life_ms| security.now_ms() + life_ms) };
-    let change = SecurityChange::CreateToken(token.clone());
-    let (revision, _) = app.propose_for(&write.caller, write.key, Command::Secure { change }).await?;
+    let command = match collections.clone() {
+        Some(collections) => {
+            Op::Collection(CollectionCommand::CreateToken { token: token.clone(), collections })
+        }
+        None => Command::Secure { change: SecurityChange::CreateToken(token.clone()) }.into(),
+    };
+    let (revision, _) = app.propose_for(&write.caller, write.key, command).await?;
     // A retry under the same key gets the expiry that the first request set.
     let state = app.published();
     let stored = state.security().tokens().find(|stored| stored.sha256 == sha256);
-    response::json(StatusCode::CREATED, revision, &info(stored.unwrap_or(&token)))
+    let mut created = details(&state, stored.unwrap_or(&token));
+    created.collections = collections;
+    response::json(StatusCode::CREATED, revision, &created)
 }
 
 /// `DELETE /v1/tokens/{id}`.
@@ -73,7 +83,10 @@ fn check_name(name: &str) -> Result<(), HttpError> {
     Ok(())
 }
 
-pub(crate) fn info(token: &TokenRow) -> TokenInfo {
+pub(crate) fn details(state: &Metadata, token: &TokenRow) -> TokenDetails {
     let expires_at = token.expires_ms.and_then(|ms| Time::from_timestamp_millis(ms.try_into().ok()?));
-    TokenInfo { name: token.name.clone(), role: token.role, expires_at }
+    let mut details =
+        TokenDetails::from(TokenInfo { name: token.name.clone(), role: token.role, expires_at });
+    details.collections = state.scope_of(token).map(<[String]>::to_vec);
+    details
 }

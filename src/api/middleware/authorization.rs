@@ -154,7 +154,9 @@ impl Authorization {
         let roster = self.security.roster(&self.app.published());
         let renewed = self.peer.as_ref().filter(|_| self.proof.certificate.is_some());
         let renewed = renewed.map(|peer| peer.proof_with(self.proof.token));
-        roster.judge(
+        // A control node has no collection's data, so scopes don't apply.
+        roster.judge_in(
+            None,
             renewed.as_ref().unwrap_or(&self.proof),
             self.route.need,
             self.node.as_deref(),

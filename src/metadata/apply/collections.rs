@@ -4,6 +4,7 @@ mod aliases;
 mod purge;
 mod restore;
 mod support;
+mod tokens;
 mod validate;
 
 use std::collections::BTreeSet;
@@ -46,6 +47,9 @@ impl Tx<'_> {
             }
             CollectionCommand::Purge { id, if_revision } => {
                 self.purge_collection(*id, *if_revision).map(done)
+            }
+            CollectionCommand::CreateToken { token, collections } => {
+                self.create_scoped_token(token, collections).map(done)
             }
             CollectionCommand::PurgeOrphan { id } => self.purge_orphan(*id).map(done),
             CollectionCommand::Restore(records) => self.restore_collections(records).map(done),

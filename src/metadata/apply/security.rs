@@ -57,6 +57,7 @@ impl Tx<'_> {
         }
         let old = std::mem::take(&mut self.state.security);
         self.rows.extend(old.tokens().map(|token| RowId::Token(token.name.clone())));
+        self.rows.extend(old.tokens().filter_map(|token| self.state.tables.token_scopes.delete(&token.name)));
         self.rows.extend(old.keys().map(|(node, _)| RowId::NodeKey(node.clone())));
         let former = old.row.iter().flat_map(|row| [&row.trust].into_iter().chain(&row.former));
         let former: Vec<_> = former.take(MAX_FORMER).cloned().collect();
@@ -101,6 +102,7 @@ impl Tx<'_> {
             .tokens
             .remove(name)
             .ok_or_else(|| reject(NotFound, format!("there is no token {name}")))?;
+        self.rows.extend(self.state.tables.token_scopes.delete(name));
         self.security_changed(
             RowId::Token(name.clone()),
             "token_revoked",

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CollectionRow, Rules};
 use crate::metadata::command::Register;
+use crate::metadata::security::TokenRow;
 use crate::metadata::splits::SplitPolicyChange;
 
 /// `Create`, `Update`, `Drop` and `Undrop` answer with the collection's first shard, whose id is the collection's.
@@ -52,6 +53,11 @@ pub(crate) enum CollectionCommand {
     Enable {
         node: NodeId,
         incarnation: Incarnation,
+    },
+    /// Adds a token that is limited to some collections.
+    CreateToken {
+        token: TokenRow,
+        collections: Vec<String>,
     },
 }
 

@@ -10,6 +10,7 @@ use crate::text::{counted, duration};
 
 const NAME_SYNTAX: &str =
     "a collection or an alias has 1 to 64 characters of A-Z a-z 0-9 . _ -, and not only dots";
+const KEEP_DEFAULT: &str = "of the collection `default`, so it must keep serving that (vector-node: --dimensions) until it is drained";
 const RULE_SYNTAX: &str = "a label has 1 to 64 bytes and needs at least one value of up to 256 bytes, all without control characters";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +99,8 @@ pub(in crate::metadata) enum CollectionReason {
     Excluded { node: NodeId, exclusion: Exclusion },
     NodeNeedsSupport { node: NodeId, name: String },
     NodeHoldsDefault { node: NodeId, shard: ShardId },
+    RoleHasNoScope,
+    InvalidPattern { pattern: String },
 }
 
 impl CollectionReason {
@@ -111,6 +114,8 @@ impl CollectionReason {
             Self::InvalidName { .. }
             | Self::IsAlias { .. }
             | Self::DefaultStays
+            | Self::RoleHasNoScope
+            | Self::InvalidPattern { .. }
             | Self::OutOfRange { .. }
             | Self::TooLarge { .. }
             | Self::InvalidRule { .. }
@@ -195,16 +200,15 @@ impl CollectionReason {
             Self::NoOrphan { id } => format!("@{id} is the id of a collection, or may still become one"),
             Self::NotSuspended => "only a suspended cluster takes collections from its data nodes".to_owned(),
             Self::NameWhileSuspended => "names may be outdated until the resume: use `@ID`".to_owned(),
+            Self::RoleHasNoScope => "only a reader or a writer can be limited to collections".to_owned(),
+            Self::InvalidPattern { pattern } => format!("{pattern:?} is not a name, or a prefix with `*`"),
             Self::Excluded { node, exclusion } => format!("{node} {exclusion}"),
             Self::NodeNeedsSupport { node, name } => {
                 format!(
                     "{node} holds copies of the collection {name}, which needs a data node of 0.1.12 or later"
                 )
             }
-            Self::NodeHoldsDefault { node, shard } => format!(
-                "{node} holds a copy of shard {shard} of the collection `default`, so it must keep serving that collection \
-                 (vector-node: --dimensions) until it is drained"
-            ),
+            Self::NodeHoldsDefault { node, shard } => format!("{node} holds shard {shard} {KEEP_DEFAULT}"),
         }
     }
 }

@@ -4,13 +4,17 @@
 //! - If the request changes data, it is not a cross-origin request from a browser.
 //! - The request fits the node's limits.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use futures::stream::Stream;
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
+use percent_encoding::percent_decode_str;
 use ruvector_cluster_protocol::control::{CLUSTER_ID, NODE_ID};
 use ruvector_cluster_protocol::origin::{self, AllowedOrigins};
+use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
 
 use super::limits::{self, ReceivedBody};
@@ -24,7 +28,8 @@ impl<S: ShardStore> DataNode<S> {
     /// request, and keep the returned body until you have responded.
     ///
     /// In a secure cluster, `GET` and `HEAD` require the reader role, and other methods the writer role. Paths under
-    /// [`PEER_PATH`] require a data node.
+    /// [`PEER_PATH`] require a data node. A token that is limited to collections must cover the `NAME` of a path under
+    /// `/v1/collections/NAME/`, or `default` for any other path.
     ///
     /// # Errors
     /// [`RequestError`]. The body is drained even on error, so that the client can read the response.
@@ -55,7 +60,8 @@ impl<S: ShardStore> DataNode<S> {
         let revision =
             || self.inner.security.as_ref().map(|security| security.credentials().roster().revision);
         let authorized_at = revision();
-        if let Err(denied) = self.admit(&proof, need).await {
+        let collection = self.collection_in(head.uri.path());
+        if let Err(denied) = self.admit(Some(&collection), &proof, need).await {
             limits::discard(body, 0).await;
             return Err(denied.into());
         }
@@ -64,7 +70,7 @@ impl<S: ShardStore> DataNode<S> {
         let body = limits::receive(&gateway.limits.budgets, head.uri.path(), length, body).await?;
         // The token may have been revoked while the body arrived.
         if revision() != authorized_at {
-            self.admit(&proof, need).await?;
+            self.admit(Some(&collection), &proof, need).await?;
         }
         self.check_addressee(&head.headers)?;
         origin::check(&head.method, &head.headers, &AllowedOrigins::default(), |page| page == host)?;
@@ -95,7 +101,7 @@ impl<S: ShardStore> DataNode<S> {
         path: &str,
         body: &[u8],
     ) -> http::Response<Bytes> {
-        let sender = match self.admit(proof, Need::DataNode).await {
+        let sender = match self.admit(None, proof, Need::DataNode).await {
             Ok(sender) => sender,
             Err(denied) => return RequestError::from(denied).response(),
         };
@@ -109,9 +115,28 @@ impl<S: ShardStore> DataNode<S> {
         }
     }
 
-    async fn admit(&self, proof: &Proof, need: Need) -> Result<Option<Identity>, Denied> {
+    /// Returns the name that a token's scope must cover. `@ID` counts as the name of that collection.
+    fn collection_in<'a>(&self, path: &'a str) -> Cow<'a, str> {
+        let Some((name, _)) = path.strip_prefix("/v1/collections/").and_then(|rest| rest.split_once('/'))
+        else {
+            return DEFAULT_COLLECTION.into();
+        };
+        let name = percent_decode_str(name).decode_utf8_lossy();
+        let map = name.starts_with('@').then(|| self.router().cache().load()).flatten();
+        match map.as_ref().and_then(|map| map.collection(&name)) {
+            Some(view) => view.record.map_or(DEFAULT_COLLECTION, |record| &record.name).to_owned().into(),
+            None => name,
+        }
+    }
+
+    async fn admit(
+        &self,
+        collection: Option<&str>,
+        proof: &Proof,
+        need: Need,
+    ) -> Result<Option<Identity>, Denied> {
         match &self.inner.security {
-            Some(security) => security.admit(proof, need).await,
+            Some(security) => security.admit_to(collection, proof, need).await,
             None => Ok(None),
         }
     }

@@ -213,6 +213,7 @@ impl Refresher {
         let Some((stage, ca_sha256)) = self.saved_ca.or(self.stored.ca()) else { return Ok(true) };
         let mut report = SecurityReport::new(&self.credentials, stage, ca_sha256, None);
         report.roster_revision = self.stored.roster.as_ref().map_or(0, |roster| roster.revision);
+        report.scoped_tokens = self.stored.roster.as_ref().map(|roster| roster.scoped_tokens.len());
         report.fault.clone_from(&self.fault);
         report.clock_ms = Some(now_ms());
         let answer: RosterResponse = self.post("roster", &report, None).await?;

@@ -29,5 +29,6 @@ pub(super) async fn report(
 }
 
 fn hashes(roster: &Roster) -> impl Iterator<Item = Digest> {
-    roster.tokens.iter().map(|token| token.sha256).chain(roster.keys.values().copied())
+    let tokens = roster.tokens.iter().chain(roster.scoped_tokens.iter().map(|scoped| &scoped.token));
+    tokens.map(|token| token.sha256).chain(roster.keys.values().copied())
 }

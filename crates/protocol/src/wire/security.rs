@@ -1,7 +1,7 @@
 //! API types for tokens, certificates, and the cluster's security status (docs/operating/security.md).
 
 use ruvector_cluster_security::{Credentials, Validity};
-pub use ruvector_cluster_security::{Digest, Refused, Role, Roster, Stage, TokenRecord, Trust};
+pub use ruvector_cluster_security::{Digest, Refused, Role, Roster, ScopedToken, Stage, TokenRecord, Trust};
 use serde::{Deserialize, Serialize};
 
 use super::Time;
@@ -19,11 +19,28 @@ pub const MAX_SKEW_MS: u64 = 12 * 3_600_000;
 /// Maximum number of denied callers in a node's report.
 const MAX_REFUSED: usize = 32;
 
-/// The request body of `POST /v1/tokens`. The client generates the token and sends only its hash.
+/// The request body of `POST /v1/tokens` for a token that applies to all collections. [`FullTokenRequest`] has all fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTokenRequest {
+    /// The token's name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
+    pub name: String,
+    /// The role that the token grants.
+    pub role: Role,
+    /// The SHA-256 of the token's text.
+    pub sha256: Digest,
+    /// The token's lifetime, measured by the leader's wall clock. If absent, the token is valid until it is revoked.
+    #[serde(default)]
+    pub expires_in_ms: Option<u64>,
+}
+
+/// The request body of `POST /v1/tokens`. The client generates the token and sends only its hash.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "CreateTokenRequest"))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FullTokenRequest {
     /// The token's name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
     #[cfg_attr(
         feature = "schema",
@@ -37,9 +54,37 @@ pub struct CreateTokenRequest {
     /// The token's lifetime, measured by the leader's wall clock. If absent, the token is valid until it is revoked.
     #[serde(default)]
     pub expires_in_ms: Option<u64>,
+    /// Limits a reader or a writer to the data of 1 to 16 collections or aliases. `team-*` stands for all names that begin so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collections: Option<Vec<String>>,
 }
 
-/// A token in `GET /v1/tokens`.
+impl From<CreateTokenRequest> for FullTokenRequest {
+    fn from(CreateTokenRequest { name, role, sha256, expires_in_ms }: CreateTokenRequest) -> Self {
+        Self { name, role, sha256, expires_in_ms, collections: None }
+    }
+}
+
+/// A token with all fields of `GET /v1/tokens`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "TokenInfo"))]
+#[non_exhaustive]
+pub struct TokenDetails {
+    /// Its name, role and expiry.
+    #[serde(flatten)]
+    pub token: TokenInfo,
+    /// The names whose data it may use. Absent if it applies to all collections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collections: Option<Vec<String>>,
+}
+
+impl From<TokenInfo> for TokenDetails {
+    fn from(token: TokenInfo) -> Self {
+        Self { token, collections: None }
+    }
+}
+
+/// A token in `GET /v1/tokens`, without its scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenInfo {
@@ -102,6 +147,9 @@ pub struct SecurityReport {
     /// The node's wall-clock time when it made this report, in milliseconds since the Unix epoch. Version 0.1.0 does not send it.
     #[serde(default)]
     pub clock_ms: Option<u64>,
+    /// The number of scoped tokens in the node's roster. A roster that an older build has stored lacks them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scoped_tokens: Option<usize>,
 }
 
 impl SecurityReport {
@@ -123,6 +171,7 @@ impl SecurityReport {
             fault: None,
             refused: credentials.audit().recent().into_iter().take(MAX_REFUSED).collect(),
             clock_ms: None,
+            scoped_tokens: None,
         }
     }
 }
