@@ -84,8 +84,8 @@ part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=5
-if [ -n "$beside" ]; then kinds=6; fi
+failed=0 total_s=$((minutes * 60)) kinds=6
+if [ -n "$beside" ]; then kinds=7; fi
 chaos_s=$((total_s * 55 / 100 / kinds))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -93,6 +93,7 @@ part "model checker" model $((total_s * 15 / 100))
 part "chaos, control nodes" chaos $chaos_s
 part "chaos with data" chaos $chaos_s --vector-nodes --nodes 5
 part "chaos with TLS" chaos $chaos_s --vector-nodes --secure
+part "chaos with collections" chaos $chaos_s --vector-nodes --collections
 part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
 part "damaged files" chaos $chaos_s --sweep 300
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi

@@ -31,6 +31,7 @@ mod monitor;
 mod points;
 mod probes;
 mod process;
+mod rebuilds;
 mod reopen;
 mod rounds;
 mod run;
@@ -94,6 +95,9 @@ struct Options {
     /// Run data nodes as `vector-node` processes, write and read vectors, and kill and pause those nodes too.
     #[arg(long, conflicts_with = "reopen")]
     vector_nodes: bool,
+    /// Also create collections, switch an alias between them, and drop and purge them.
+    #[arg(long, requires = "vector_nodes", conflicts_with_all = ["beside", "sweep"])]
+    collections: bool,
     /// Enable TLS, tokens and roles.
     #[arg(long)]
     secure: bool,
@@ -200,6 +204,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         clients: options.clients,
         programs,
         vector_programs,
+        rebuilds_collections: options.collections,
         control_nodes,
         without_quorum: options.without_quorum,
         work: work.path().to_path_buf(),

@@ -16,6 +16,7 @@ use crate::cold::ColdPoints;
 use crate::keys::Depths;
 use crate::monitor::{self, MonitorStats};
 use crate::points::Points;
+use crate::rebuilds::Rebuilds;
 use crate::vectors::VectorNodes;
 use crate::{checkers, data};
 use ruvector_cluster_check::Violation;
@@ -58,6 +59,7 @@ pub(crate) struct Rounds {
     depths: Depths,
     /// `None` unless the run splits shards.
     cold: Option<ColdPoints>,
+    rebuilds: Option<Rebuilds>,
     workload: Workload,
     // Dropping this aborts the background tasks.
     _tasks: JoinSet<()>,
@@ -108,6 +110,10 @@ impl Rounds {
             tasks.spawn(points.clone().run(rng.fork()));
             cold = Some(points);
         }
+        let rebuilds = match vectors.as_ref().filter(|_| cluster.config.rebuilds_collections) {
+            Some(addrs) => Some(Rebuilds::prepare(cluster, addrs, rng.fork()).await?),
+            None => None,
+        };
         Ok(Self {
             registers,
             rng,
@@ -120,6 +126,7 @@ impl Rounds {
             points: None,
             depths: cluster.depths.clone(),
             cold,
+            rebuilds,
             workload: Workload::default(),
             _tasks: tasks,
         })
@@ -143,6 +150,7 @@ impl Rounds {
             });
         }
         self.started += 1;
+        self.rebuilds.iter().for_each(|rebuilds| rebuilds.start(&mut self.workload));
         if let Some(addrs) = &self.vectors {
             let points =
                 Points::new(addrs.clone(), self.depths.clone(), self.started, &self.registers.recorder)?;
@@ -161,6 +169,7 @@ impl Rounds {
     /// healed.
     pub(crate) async fn end_round(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {
         std::mem::take(&mut self.workload).stop().await?;
+        self.rebuilds.iter().for_each(|rebuilds| println!("{}", rebuilds.describe()));
         cluster.recorder.clients_paused();
         self.read_back(cluster).await?;
         // Reading back writes too, and the checks below can take long.

@@ -57,6 +57,8 @@ pub(crate) struct RunConfig {
     pub(crate) programs: Vec<PathBuf>,
     /// The data node binaries, assigned round-robin. If empty, data nodes run in this process and store nothing.
     pub(crate) vector_programs: Vec<PathBuf>,
+    /// Whether the workload includes named collections (`rebuilds.rs`).
+    pub(crate) rebuilds_collections: bool,
     /// Number of control nodes that bootstrap the cluster.
     pub(crate) control_nodes: usize,
     /// The value of the cluster setting for the whole run. If `None`, each outage chooses one.
