@@ -11,6 +11,7 @@
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
+#   scripts/bench.sh collections  creates 200 collections: their first writes, balance and memory; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node's searches beside faiss and usearch, its memory and its loading; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
@@ -48,7 +49,7 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | search | routing | planner) part=$1 && shift ;;
+    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
@@ -145,6 +146,7 @@ if wants tls; then run bench-control tls ${control[@]+"${control[@]}"}; fi
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
+if wants collections; then run bench-migration collections; fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
 if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}; fi
 if [ "$part" = search ]; then

@@ -1,9 +1,10 @@
-//! The benchmarks of data nodes: `migration`, `availability` and `split` of scripts/bench.sh. They run clusters of processes on
+//! The benchmarks of data nodes: `migration`, `availability`, `split` and `collections` of scripts/bench.sh. They run clusters of processes on
 //! loopback, and always stop all processes before they exit. They exit with 1 if a requirement is not met.
 
 mod availability;
 mod client;
 mod cluster;
+mod collections;
 mod finding;
 mod keys;
 mod load;
@@ -36,6 +37,8 @@ enum Benchmark {
     },
     /// Splits shards and changes the replication factor under load, and compares the results with the requirements.
     Split(split::Options),
+    /// Creates many small collections, and compares their first writes, their balance and their memory with the requirements.
+    Collections(Dirs),
 }
 
 /// The options that `migration` and `availability` share.
@@ -65,12 +68,14 @@ async fn bench(benchmark: Benchmark) -> Result<ExitCode> {
             (&common.dirs, testbed::VECTOR_NODES)
         }
         Benchmark::Split(options) => (&options.dirs, split::MAX_VECTOR_NODES),
+        Benchmark::Collections(dirs) => (dirs, collections::VECTOR_NODES),
     };
     let setup = Setup { vector_nodes, dimensions: keys::DIMENSIONS, control_args: Vec::new() };
     let processes = dirs.processes(setup)?;
     let work = async |processes: &mut Processes| match &benchmark {
         Benchmark::Migration(common) => Ok(migration::run(common, processes).await?.print()),
         Benchmark::Split(options) => split::run(options, processes).await,
+        Benchmark::Collections(_) => collections::run(processes).await,
         Benchmark::Availability { common, options } => availability::run(common, options, processes).await,
     };
     run_and_stop(processes, work, |holds| if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }).await
