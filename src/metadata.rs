@@ -86,6 +86,14 @@ pub(crate) mod for_tools {
     pub use crate::metadata::entry::{LogEntry, Op};
     pub use crate::metadata::rows::RowId;
     pub use crate::metadata::view::assignments::full_assignments;
+
+    /// Returns the replication factor of the shard's collection, unless that is `default`.
+    pub fn named_replication_factor(
+        state: &super::Metadata,
+        shard: ruvector_cluster_protocol::ids::ShardId,
+    ) -> Option<usize> {
+        state.named_collection_of(shard).map(|_| state.replication_factor_of(shard))
+    }
 }
 
 #[cfg(test)]

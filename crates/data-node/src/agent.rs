@@ -24,7 +24,7 @@
 //! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
 //! right before responding.
 
-mod collections;
+pub(crate) mod collections;
 mod config;
 mod heartbeat;
 mod install;

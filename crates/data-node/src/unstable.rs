@@ -1,8 +1,13 @@
 //! Internals for the model checker and the simulation in `verify/`. This module is outside the compatibility
 //! promise: anything in it may change in any release.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 
+use crate::agent::Agent;
+pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
 use crate::copies::{Copies, NodeStore, Outcome};
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
@@ -28,4 +33,14 @@ pub async fn submit_writes<N: NodeStore>(
     writes: Vec<ClientWrite>,
 ) -> Vec<Outcome<Position>> {
     copies.submit_writes(shard, epoch, writes).await
+}
+
+/// Makes the agent's node offer to hold named collections.
+pub fn with_collections(agent: Agent, host: Arc<dyn CollectionHost>) -> Agent {
+    agent.with_collections(Some(host))
+}
+
+/// Ends the tasks of `shards`. Does nothing, and returns false, while one of them is assigned or being split.
+pub async fn remove_copies<N: NodeStore>(copies: &Copies<N>, shards: &BTreeSet<ShardId>) -> bool {
+    copies.remove(shards).await.is_some()
 }

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 
 use crate::fault_kind::FaultKind;
+use crate::gateway::CollectionCounts;
 use crate::run::{Report, run};
 use crate::stats::Stats;
 
@@ -151,6 +152,8 @@ impl Outcome {
             require("snapshots installed", stats.snapshots_installed, self.runs / 10);
             require("clusters restored", stats.restores, self.runs / 20);
             require("shards split", stats.cuts, self.runs / 4);
+            require("aliases switched", stats.collections.switches, self.runs / 10);
+            require("requests to the old target of an alias", stats.collections.outdated, self.runs / 10);
             require("requests served without a lease", stats.served_without_lease, self.runs * 20);
             require("failovers before a lease expired", stats.failovers.prompt, self.runs / 2);
             require("messages lost", stats.net.lost, self.runs);
@@ -197,6 +200,10 @@ impl Outcome {
         println!(
             "shards split          {}, and {} cuts that a backup lacked",
             stats.cuts, stats.restored_cuts
+        );
+        let CollectionCounts { switches, served, outdated } = stats.collections;
+        println!(
+            "aliases switched      {switches}; {served} requests served, {outdated} sent to an old target"
         );
         println!("states checked        {}", stats.states);
         let net = &stats.net;

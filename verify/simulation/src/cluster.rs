@@ -110,6 +110,7 @@ impl Cluster {
             rack: Some(format!("r{}", number % 3)),
             net: self.world.net.clone(),
             transport: self.world.plan.transport(number),
+            holds_collections: self.world.plan.has_collections(),
             served: self.served.clone(),
             disk: DataDisk::new(rng.fork()),
             clock: Arc::new(clock),

@@ -8,6 +8,7 @@
 
 pub mod client;
 pub mod clock;
+pub(crate) mod collections;
 pub mod conditions;
 pub mod failures;
 pub mod keys;

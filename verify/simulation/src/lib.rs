@@ -17,6 +17,7 @@
 //! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.
 //! - Operators drain nodes, rebalance, and start and cancel migrations.
 //! - Operators split shards and change the replication factor. Disks stall before or within a cut. Backups lack cuts.
+//! - Operators create, drop and purge collections, and switch an alias between them ([`gateway`]). Backups lack collections.
 //!
 //! Every run checks the state's invariants. A run also fails if a replaced primary serves a request that it must not
 //! ([`serving`]), if the rows on disk are ahead of the log, or if a task panics.
@@ -41,6 +42,7 @@ pub mod data;
 mod elections;
 pub mod fault_kind;
 pub mod faults;
+pub mod gateway;
 pub mod host;
 pub mod judge;
 pub mod monitor;

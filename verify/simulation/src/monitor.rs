@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use ruvector_cluster::metadata::{Metadata, NodeRow, ShardRow, check};
+use ruvector_cluster::unstable::named_replication_factor;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind};
 
@@ -225,7 +226,9 @@ impl Monitor {
                     .cloned()
                     .collect();
                 let [had, gets] = [&had, &gets].map(|copies| [&copies[..], &lost].concat());
-                racks::judge(&sites(state), state.replication_factor(), &had, &gets)
+                // A named collection keeps its factor, and an earlier state may lack it.
+                let factor = named_replication_factor(now, shard.id).unwrap_or(state.replication_factor());
+                racks::judge(&sites(state), factor, &had, &gets)
             });
             if let Some(broken) = judged.collect::<Option<Vec<String>>>().as_deref().and_then(<[_]>::last) {
                 let nodes: Vec<String> = now.nodes().map(summary).collect();
@@ -261,8 +264,13 @@ pub fn are_copies_apart(state: &Metadata) -> bool {
     let sites = sites(state);
     state.shards().all(|shard| {
         let copies: Vec<NodeId> = shard.full_copies().cloned().collect();
-        racks::judge(&sites, state.replication_factor(), &[], &copies).is_none()
+        racks::judge(&sites, replication_factor(state, shard.id), &[], &copies).is_none()
     })
+}
+
+/// Returns the number of copies that a shard should have.
+pub(crate) fn replication_factor(state: &Metadata, shard: ShardId) -> usize {
+    named_replication_factor(state, shard).unwrap_or(state.replication_factor())
 }
 
 fn sites(state: &Metadata) -> Sites {

@@ -162,6 +162,12 @@ impl Plan {
         self.seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&self.seed) && !self.mixes_transports
     }
 
+    /// Whether the run creates, drops and purges collections, and switches an alias between them.
+    #[must_use]
+    pub fn has_collections(&self) -> bool {
+        self.breaks_links() && comes(self.seed, "collections", 500)
+    }
+
     /// Whether the cluster enforces security.
     #[must_use]
     pub fn is_secure(&self) -> bool {

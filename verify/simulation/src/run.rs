@@ -1,31 +1,33 @@
 //! One run: starts a cluster, injects faults while clients work, heals everything, and checks the history.
 
 mod broken_links;
+mod collections;
 mod outage;
+mod repair;
 mod restore;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::metadata::{COMMAND_VERSION, Metadata};
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::wire::{RebalancePolicy, WithoutQuorum};
 use serde_json::{Value, json};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
+use self::repair::repair;
 use crate::api::ApiTransport;
 use crate::cluster::{Cluster, control_addresses};
-use crate::control::{ControlNode, End, World};
+use crate::control::{End, World};
 use crate::data::client::{ClientParts, DataClient, Mix, read_all};
 use crate::data::keys::{self, PlacedKey};
 use crate::data::record::{Events, Recorder as DataRecorder};
 use crate::faults::Faults;
+use crate::gateway::AliasHistory;
 use crate::judge;
-use crate::monitor::{Monitor, are_copies_apart};
+use crate::monitor::Monitor;
 use crate::net::{Net, Quality};
 use crate::panics;
 use crate::plan::Plan;
@@ -43,8 +45,6 @@ use ruvector_cluster_witness::{
 const KEYS: (usize, usize) = (2, 1);
 /// How long faults may take to finish after the last one has started.
 const FAULTS_END: Duration = Duration::from_secs(60);
-/// A control node that is not a member after this time must have been removed by a request whose response was lost.
-const JOINS_WITHIN: Duration = Duration::from_secs(10);
 /// The first client number for the final reads.
 const LAST_CLIENT: u32 = 900;
 
@@ -100,6 +100,9 @@ struct Run {
     data_clients: Vec<DataClient>,
     watches: Vec<Arc<Mutex<WatchRecord>>>,
     watchers: JoinSet<()>,
+    /// The operator who replaces collections, and the gateways.
+    rebuilds: JoinSet<()>,
+    aliases: AliasHistory,
     restored: u64,
     checked_outages: u64,
     keys: Vec<PlacedKey>,
@@ -140,6 +143,7 @@ async fn inside(plan: Plan, printed: bool) -> Report {
         Stats::of(&history, &data, &run.monitor, run.faults.counts(), run.cluster.world.net.counts());
     stats.events = events;
     stats.restores = run.restored;
+    stats.collections = run.aliases.counts();
     stats.checked_outages = run.checked_outages;
     stats.served_without_lease = run.cluster.served.without_lease();
     stats.stale_reads = stale_reads.len() as u64;
@@ -155,6 +159,7 @@ async fn inside(plan: Plan, printed: bool) -> Report {
         judge::judge(&history, &data, &watches, &lost, &run.world().reference.cuts(), &watchable);
     violations.extend(judge::judge_stale_reads(&data, &stale_reads));
     violations.extend(run.cluster.served.violations(run.world().plan.without_quorum));
+    violations.extend(run.aliases.violations());
     let failures = run.cluster.failures.seen().into_iter();
     violations.extend(failures.map(|detail| Violation { rule: "data-node-failed", detail }));
     run.cluster.end();
@@ -216,6 +221,8 @@ impl Run {
             data_clients: Vec::new(),
             watches: Vec::new(),
             watchers: JoinSet::new(),
+            rebuilds: JoinSet::new(),
+            aliases: AliasHistory::default(),
             restored: 0,
             checked_outages: 0,
             keys,
@@ -336,6 +343,9 @@ impl Run {
             self.watches.push(watcher.record.clone());
             self.watchers.spawn(watcher.run());
         }
+        if plan.has_collections() {
+            self.start_rebuilds();
+        }
     }
 
     /// Injects faults, which may overlap.
@@ -364,6 +374,7 @@ impl Run {
     /// Heals everything, then checks that the cluster recovers and that no data is missing.
     async fn heal(&mut self) {
         self.world().trace.note(&["healing"]);
+        self.rebuilds.abort_all();
         self.cluster.heal();
         let bound = self.world().plan.heal_time;
         if self.watching(timeout(bound, repair(self.cluster.clone()))).await.is_err() {
@@ -371,6 +382,12 @@ impl Run {
                 "the cluster did not become healthy, with its copies spread over racks, after everything had healed",
             )
             .await;
+        }
+        if self.world().plan.has_collections()
+            && !self.world().recorder.is_broken()
+            && let Err(why) = self.check_collections(bound, false).await
+        {
+            self.stuck(&why).await;
         }
         self.registers.stop.store(true, Ordering::Relaxed);
         for client in std::mem::take(&mut self.clients) {
@@ -420,73 +437,5 @@ impl Run {
         if let Err(unread) = self.watching(reading).await {
             self.stuck(&format!("keys could not be read: {unread}")).await;
         }
-    }
-}
-
-/// Repairs the cluster as an operator would after an outage, until it is healthy and copies are spread over the racks.
-async fn repair(cluster: Arc<Cluster>) {
-    for node in cluster.data_names() {
-        let ask = ApiRequest::write(Method::DELETE, format!("/v1/nodes/{node}/drain"), None);
-        cluster.insist(&ask, u32::MAX, |reply| reply.status == 200).await;
-    }
-    let began = Instant::now();
-    loop {
-        cluster.heal();
-        let outside = no_members(&cluster).await;
-        if began.elapsed() > JOINS_WITHIN {
-            replace_removed(&cluster, outside.as_deref().unwrap_or_default());
-        }
-        let complete = outside.is_some_and(|outside| outside.is_empty());
-        let healthy = cluster.operate(&ApiRequest::get("/v1/health")).await;
-        let active = cluster.operate(&ApiRequest::get("/v1/migrations?active=true")).await;
-        let idle = active.is_some_and(|reply| reply.body["migrations"].as_array().is_some_and(Vec::is_empty));
-        let apart = cluster
-            .newest_state()
-            .is_some_and(|state| are_copies_apart(&state) && is_resized(&cluster, &state));
-        if complete && idle && apart && healthy.is_some_and(|reply| reply.body["status"] == "healthy") {
-            return;
-        }
-        force_lost(&cluster).await;
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-}
-
-/// Whether all splits and changes of the replication factor are complete.
-fn is_resized(cluster: &Cluster, state: &Metadata) -> bool {
-    let has_factor = state.shards().all(|row| row.full_copies().count() == state.replication_factor());
-    cluster.world.plan.resizing.is_empty()
-        || (has_factor && state.active_splits().next().is_none() && cluster.has_made_cuts(state))
-}
-
-/// Returns the control nodes that are not members, either no longer or not yet. Returns `None` if the request fails.
-async fn no_members(cluster: &Cluster) -> Option<Vec<Arc<ControlNode>>> {
-    let reply = cluster.operate(&ApiRequest::get("/v1/cluster")).await?;
-    let members = reply.body["members"].as_array()?;
-    let names: BTreeSet<&str> = members.iter().filter_map(|member| member["id"].as_str()).collect();
-    let control = cluster.control().into_iter();
-    Some(control.filter(|node| !names.contains(node.name.as_str())).collect())
-}
-
-/// Replaces the control nodes that were removed from the cluster by new ones.
-fn replace_removed(cluster: &Cluster, outside: &[Arc<ControlNode>]) {
-    for node in outside.iter().filter(|node| node.was_member()) {
-        node.kill(End::PowerLoss);
-        cluster.replace_control(node).start();
-    }
-}
-
-/// Calls `force-primary` for each shard that lost its last in-sync copy, since such a shard waits for an operator.
-async fn force_lost(cluster: &Cluster) {
-    let Some(state) = cluster.newest_state() else { return };
-    let lost: BTreeSet<ShardId> = state.shards().filter(|row| row.lost).map(|row| row.id).collect();
-    let mut nodes = BTreeMap::new();
-    for row in state.shards().filter(|row| lost.contains(&row.id)) {
-        nodes.extend(row.primary.clone().map(|primary| (row.id, primary)));
-    }
-    for (shard, node) in nodes.into_iter().filter(|(_, node)| state.is_alive(node)) {
-        cluster.restart_old_nodes(&cluster.other_holders(shard, &node));
-        let body = json!({ "node": node, "accept_data_loss": true });
-        let path = format!("/v1/shards/{shard}/force-primary");
-        drop(cluster.operate(&ApiRequest::write(Method::POST, path, Some(body))).await);
     }
 }

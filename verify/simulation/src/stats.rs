@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::data::record::{Record, Recorded, WriteOutcome as DataOutcome};
 use crate::fault_kind::FaultKind;
+use crate::gateway::CollectionCounts;
 use crate::monitor::Monitor;
 use crate::net::NetCounts;
 use crate::record::History;
@@ -49,6 +50,8 @@ pub struct Stats {
     pub cuts: u64,
     /// Cuts that a restored cluster took from its data nodes.
     pub restored_cuts: u64,
+    /// What happened to collections.
+    pub collections: CollectionCounts,
     /// States in which every invariant was checked.
     pub states: u64,
     /// Faults that took effect, by kind.
@@ -127,6 +130,9 @@ impl AddAssign<&Self> for Stats {
         self.restores += other.restores;
         self.cuts += other.cuts;
         self.restored_cuts += other.restored_cuts;
+        self.collections.switches += other.collections.switches;
+        self.collections.served += other.collections.served;
+        self.collections.outdated += other.collections.outdated;
         self.states += other.states;
         for (kind, count) in &other.faults {
             *self.faults.entry(*kind).or_default() += count;

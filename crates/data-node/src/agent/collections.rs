@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     AssignedCollection, AssignmentsResponse, CollectionRecord, CollectionsReport,
 };
@@ -17,14 +17,16 @@ use ruvector_cluster_protocol::wire::{
 use super::{Agent, AssignmentUpdate, Session, SplitsByShard};
 
 /// A collection's record, and the shards of it that the node may have to open.
-pub(crate) struct CollectionShards {
-    pub(crate) record: Arc<CollectionRecord>,
-    pub(crate) shards: BTreeSet<ShardId>,
+pub struct CollectionShards {
+    /// The record.
+    pub record: Arc<CollectionRecord>,
+    /// The shards.
+    pub shards: BTreeSet<ShardId>,
 }
 
 /// Stores a node's collections. The agent makes one call of `admit` or `release` at a time.
 #[async_trait]
-pub(crate) trait CollectionHost: Send + Sync + 'static {
+pub trait CollectionHost: Send + Sync + 'static {
     /// Whether the node holds no copies of `default`.
     fn is_named_only(&self) -> bool;
 
@@ -39,6 +41,12 @@ pub(crate) trait CollectionHost: Send + Sync + 'static {
 
     /// Returns the stored records.
     fn records(&self) -> Vec<CollectionRecord>;
+}
+
+/// Whether a node with `record` refuses a request under `name`, which the gateway found in the record of `revision`. An older
+/// record may lack the name because it has not received it yet.
+pub fn refuses_name(record: &CollectionRecord, name: &str, revision: Revision) -> bool {
+    record.revision > revision && !record.has_name(name)
 }
 
 /// The collections of a node's assignments. It has `default` only if that has a record.

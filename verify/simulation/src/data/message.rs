@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ruvector_cluster_data_node::copies::{Addressee, ConfirmCall, Outcome};
 use ruvector_cluster_data_node::replica::fencing::Confirmation;
 use ruvector_cluster_data_node::replica::wire::{Answer, Request};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Position, Revision, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,30 @@ pub enum Message {
         /// The client's timeout, after which it disconnects.
         timeout_ms: u64,
     },
+    /// From a gateway, which has found the shard by a collection's name.
+    Named {
+        /// The intended recipient.
+        to: NodeId,
+        /// The name.
+        name: Name,
+        /// The key's shard.
+        shard: ShardId,
+        /// The key.
+        key: String,
+        /// The operation.
+        act: Act,
+    },
+}
+
+/// The name by which a gateway has found a collection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Name {
+    /// The collection.
+    pub collection: CollectionId,
+    /// Its name or alias.
+    pub name: String,
+    /// The revision of the gateway's record.
+    pub revision: Revision,
 }
 
 /// A client's operation on a key.

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use ruvector_cluster_data_node::agent::{Agent, AgentConfig, AgentError, LeaseWatch, Outbox, Reporter};
 use ruvector_cluster_data_node::copies::{Copies, Parts};
 use ruvector_cluster_data_node::replica::Status;
+use ruvector_cluster_data_node::unstable::with_collections;
 use ruvector_cluster_protocol::chance::seeded;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
@@ -15,6 +16,7 @@ use ruvector_cluster_protocol::wire::RegisterRequest;
 use tokio_util::sync::CancellationToken;
 
 use super::clock::SimClock;
+use super::collections::Collections;
 use super::failures::Failures;
 use super::service::{HostSpawn, Service, Shards, Transport, Wire};
 use super::store::{DataDisk, OpenDisk};
@@ -38,6 +40,8 @@ pub struct DataMachine {
     pub net: Net,
     /// The node's transport to other data nodes.
     pub transport: Transport,
+    /// Whether the node offers to hold named collections.
+    pub holds_collections: bool,
     /// Checks the requests that all data nodes serve.
     pub served: Served,
     /// Its disk.
@@ -82,19 +86,21 @@ impl DataNode {
         let lease = LeaseWatch::new(clock.clone());
         let (reporter, outbox) = Outbox::new();
         let shards = machine.open(&host, lease.clone(), reporter);
+        let collections = Arc::new(Collections::open(machine.disk.clone(), shards.clone()));
         let service = Service {
             node: machine.node.clone(),
             who: format!("{}: answering", machine.node),
             transport: machine.transport,
             shards: shards.clone(),
             disk: machine.disk.clone(),
+            collections: collections.clone(),
             lease: lease.clone(),
             served: machine.served.clone(),
             failures: machine.failures.clone(),
         };
         machine.net.listen_data(&machine.addr, &host, Arc::new(service));
         let state = Arc::new(Mutex::new(AgentState::Runs));
-        let parts = (shards.clone(), clock, lease.clone(), outbox);
+        let parts = (shards.clone(), collections, clock, lease.clone(), outbox);
         let running = run(parts, machine.clone(), host.clone(), state.clone());
         machine.failures.spawn(&host, "the agent", seeded(machine.rng.bits(), running));
         Self { machine, host, shards, lease, agent: state }
@@ -205,7 +211,7 @@ impl DataMachine {
     }
 }
 
-type AgentParts = (Arc<Shards>, Arc<dyn Clock>, LeaseWatch, Outbox);
+type AgentParts = (Arc<Shards>, Arc<Collections>, Arc<dyn Clock>, LeaseWatch, Outbox);
 
 /// Runs the agent until it exits, then ends the process, as the reference data node does.
 async fn run(parts: AgentParts, machine: DataMachine, host: Host, state: Arc<Mutex<AgentState>>) {
@@ -226,7 +232,7 @@ async fn run(parts: AgentParts, machine: DataMachine, host: Host, state: Arc<Mut
 }
 
 async fn serve(
-    (shards, clock, lease, outbox): AgentParts,
+    (shards, collections, clock, lease, outbox): AgentParts,
     machine: &DataMachine,
     host: &Host,
 ) -> Result<(), AgentError> {
@@ -234,5 +240,7 @@ async fn serve(
     let options = ControlOptions::new(machine.control.clone());
     let control = ControlClient::over(options, machine.net.exchange(host)).map_err(AgentError::Refused)?;
     let config = AgentConfig::new(machine.node.clone(), machine.registration());
-    Agent::new(config, control, shards, clock, lease, outbox).run(CancellationToken::new()).await
+    let agent = Agent::new(config, control, shards, clock, lease, outbox);
+    let agent = if machine.holds_collections { with_collections(agent, collections) } else { agent };
+    agent.run(CancellationToken::new()).await
 }

@@ -18,6 +18,7 @@ use ruvector_cluster_data_node::unstable::{ClientWrite, submit_writes};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
+use super::collections::Collections;
 use super::failures::Failures;
 use super::message::{Act, Message, Reply, decode, encode};
 use super::store::{DataDisk, DiskCopy, OpenDisk};
@@ -48,6 +49,7 @@ pub(crate) struct Service {
     pub(crate) transport: Transport,
     pub(crate) shards: Arc<Shards>,
     pub(crate) disk: DataDisk,
+    pub(crate) collections: Arc<Collections>,
     pub(crate) lease: LeaseWatch,
     pub(crate) served: Served,
     pub(crate) failures: Failures,
@@ -60,6 +62,7 @@ impl Service {
             Message::Peer { to, .. }
             | Message::Confirm { to, .. }
             | Message::Probe { to }
+            | Message::Named { to, .. }
             | Message::Client { to, .. }
                 if to != self.node =>
             {
@@ -79,6 +82,15 @@ impl Service {
                 // Cancel the request when the client would have disconnected.
                 let acted = tokio::time::timeout(Duration::from_millis(timeout_ms), acting).await;
                 acted.unwrap_or(Reply::Unknown)
+            }
+            Message::Named { name, .. } if !self.collections.admits(&name) => {
+                Reply::Refused { epoch: None, primary: None }
+            }
+            Message::Named { name, shard, key, act, .. } => {
+                let acted =
+                    tokio::time::timeout(CALL_TIMEOUT, self.act_and_record(shard, None, &key, act)).await;
+                // The request may have waited for a promotion, which came with a newer record.
+                acted.ok().filter(|_| self.collections.admits(&name)).unwrap_or(Reply::Unknown)
             }
         }
     }

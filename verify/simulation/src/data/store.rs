@@ -6,6 +6,7 @@
 //! Each process has a *life* number. When a new life begins, the previous one's in-flight groups are resolved, and its workers
 //! can no longer change anything. [`MemoryStore`] holds the content, and the disk follows the contract of `ReplicaStore`.
 
+mod collections;
 mod copy;
 mod halves;
 mod snapshot;
@@ -20,10 +21,11 @@ use ruvector_cluster_data_node::replica::memory::{MemoryCopy, MemoryStore};
 use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreAction, StoreResult, StoreState};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::hashing::Cuts;
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 
 use ruvector_cluster_witness::SharedRng;
 
+pub(crate) use collections::StoredCollection;
 pub(crate) use copy::{DiskCopy, OpenDisk};
 pub(crate) use halves::Stall;
 
@@ -62,6 +64,7 @@ struct State {
     age: DiskAge,
     life: u64,
     copies: BTreeMap<ShardId, Slot>,
+    collections: BTreeMap<CollectionId, StoredCollection>,
     is_full: bool,
     fail_next: u32,
     stall: Option<Stall>,
@@ -101,6 +104,7 @@ impl DataDisk {
             age: DiskAge::default(),
             life: 0,
             copies: BTreeMap::new(),
+            collections: BTreeMap::new(),
             is_full: false,
             fail_next: 0,
             stall: None,
@@ -165,6 +169,7 @@ impl DataDisk {
         state.cluster_id = None;
         state.age = DiskAge::default();
         state.copies.clear();
+        state.collections.clear();
         state.fail_next = 0;
         state.counts.wipes += 1;
     }

@@ -7,6 +7,8 @@
 //! In runs with splits, a backup may have a split in progress, and lacks later cuts. The control nodes may be lost just
 //! after they have committed a cut, which some data nodes then make late or never.
 //!
+//! In runs with collections, the first backup lacks a collection and its alias, which the data nodes must bring back.
+//!
 //! In half of the runs, the control nodes first bootstrap a different cluster, as they do when started on empty disks. The data
 //! nodes still hold the old cluster's copies. They must reject the new cluster, and keep their copies until the backup is
 //! restored.
@@ -64,6 +66,9 @@ impl Run {
         let (began, rng) = (Instant::now(), self.world().rng.fork());
         let mut backups = vec![self.back_up().await?];
         self.write_more().await;
+        if self.world().plan.has_collections() {
+            self.fill_collection(bound).await?;
+        }
         if self.world().plan.founds_another() {
             self.found_another(bound).await;
         }
@@ -98,6 +103,9 @@ impl Run {
             if more > 0 && rng.per_mille(500) {
                 restart_holders(&self.cluster);
             }
+        }
+        if self.world().plan.has_collections() {
+            self.check_collections(bound, true).await?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use ruvector_cluster_protocol::wire::CollectionRecord;
 use serde::{Deserialize, Serialize};
 
 use super::Collections;
+use crate::agent::collections::refuses_name;
 use crate::node::peer_error::PeerError;
 use crate::node::request_error::RequestError;
 use crate::node::store::ShardStore;
@@ -31,9 +32,8 @@ impl NameFence {
     /// The status of a call that is refused by its fence.
     pub(in crate::node) const REFUSED: StatusCode = StatusCode::GONE;
 
-    /// An older record may lack the name because it has not received it yet.
     fn is_refused_by(&self, record: &CollectionRecord) -> bool {
-        record.revision > self.revision && !record.has_name(&self.name)
+        refuses_name(record, &self.name, self.revision)
     }
 
     fn changed(&self) -> RequestError {

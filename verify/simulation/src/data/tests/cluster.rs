@@ -244,6 +244,7 @@ impl Cluster {
 
 fn machine(n: u64, net: &Net, rng: &SharedRng, failures: &Failures) -> DataMachine {
     DataMachine {
+        holds_collections: false,
         node: NodeId::new(&format!("d{n}")).unwrap(),
         addr: format!("10.0.1.{n}:7100"),
         zone: None,
