@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::catalog::Catalog;
 use super::options::reference;
 use super::settlement::Settlement;
-use super::{is_dropped, path, path_of};
+use super::{is_dropped, path};
 use crate::admin::connected::{Connected, typed};
 use crate::admin::failure::Failure;
 use crate::admin::output::{View, counted, time};
@@ -54,14 +54,12 @@ impl Removal {
             found => found?.1,
         };
         let CollectionRecord { id, name, aliases, revision, .. } = &before.record;
-        let call = if id.is_default() || !aliases.is_empty() {
-            // The cluster refuses this revision and says why, so there is nothing to confirm.
-            self.call(path(&self.name))?.if_match(*revision)
-        } else {
+        // Otherwise the cluster refuses this revision and says why, so there is nothing to confirm.
+        if !id.is_default() && aliases.is_empty() {
             self.consent.confirm(&self.consequences(&before))?;
-            // Another collection may have the name by now.
-            self.call(path_of(*id))?
-        };
+        }
+        // Another collection may have the name by now.
+        let call = self.call(path(&self.name))?.if_match(*revision);
         let json = cluster.send(call).await?;
         if self.grace_ms() == Some(0) {
             self.settlement
