@@ -199,6 +199,9 @@ async fn node_that_missed_a_purge_deletes_only_that_collection() {
     fill(&nodes[0], "kept", 7).await;
     split(&cluster, "docs", old).await;
     assert_eq!(count(&nodes[2], "docs").await, Ok(20));
+    // Released tools ask this before they call a node safe to stop.
+    let held: Value = cluster.any().get_as("/v1/shards?node=d3").await.unwrap();
+    assert!(held["shards"].as_array().unwrap().iter().any(|shard| shard["collection"] == old), "{held}");
 
     nodes[2].stop().await;
     change(&cluster, "DELETE", "/v1/collections/docs?grace_ms=0", json!({})).await;

@@ -33,9 +33,9 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let state = app.read(&params).await?;
     let leader_view = app.leader_view();
     let after = after.map(ShardId);
-    // `None` selects all collections.
-    let collection =
-        (params.given("collection") != Some("*")).then(|| collection_in(&state, &params)).transpose()?;
+    // Released tools decide from a node's list whether it is safe to stop, so that list covers all collections.
+    let is_all = params.given("collection").map_or(node.is_some(), |name| name == "*");
+    let collection = (!is_all).then(|| collection_in(&state, &params)).transpose()?;
     let is_selected = |id: &ShardId| {
         let own = state.collection_of(*id);
         collection.is_none_or(|wanted| wanted == own) && !(own.is_default() && state.is_default_unused())
