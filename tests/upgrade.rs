@@ -4,6 +4,7 @@
 //! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
 
 mod clients;
+mod collections;
 mod mixed;
 mod rolling;
 mod splits;

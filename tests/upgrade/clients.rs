@@ -13,6 +13,17 @@ use crate::upgrade::splits::split;
 
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
 
+/// Returns the directory of the released clients. Without it, reports the test as skipped.
+pub(super) fn built_clients() -> Option<PathBuf> {
+    let built = std::env::var_os("RUVECTOR_CLUSTER_TEST_CLIENTS").map(PathBuf::from);
+    if built.is_none() {
+        skip::for_lack_of(
+            "the released clients: run scripts/test-upgrade.sh in a clone with the whole history",
+        );
+    }
+    built
+}
+
 /// Starts the Python program with the client in the source tree `source`.
 fn python(cluster: &ControlCluster, name: &str, source: &Path, mode: &str) -> Process {
     let name = format!("python-{name}-{mode}");
@@ -24,7 +35,7 @@ fn python(cluster: &ControlCluster, name: &str, source: &Path, mode: &str) -> Pr
 }
 
 /// Starts the programs with each release's clients, and the Python program also with the current client.
-fn start_programs(cluster: &ControlCluster, built: &Path, suffix: &str) -> Vec<Process> {
+pub(super) fn start_programs(cluster: &ControlCluster, built: &Path, suffix: &str) -> Vec<Process> {
     let mut programs = vec![python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow")];
     for release in super::releases() {
         let commit = release.file_name().unwrap().to_str().unwrap();
@@ -42,7 +53,7 @@ fn rounds(program: &Process) -> usize {
 }
 
 /// Waits until each program has passed a round that began after this call.
-async fn wait_for_rounds(programs: &mut [Process]) {
+pub(super) async fn wait_for_rounds(programs: &mut [Process]) {
     let before: Vec<usize> = programs.iter().map(rounds).collect();
     for (program, before) in programs.iter_mut().zip(before) {
         let has_passed = async || {
@@ -71,11 +82,7 @@ async fn move_primary(control: &Api, nodes: &[DataNode], shard: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_clients_get_correct_results_across_splits() {
-    let Some(built) = std::env::var_os("RUVECTOR_CLUSTER_TEST_CLIENTS").map(PathBuf::from) else {
-        return skip::for_lack_of(
-            "the released clients: run scripts/test-upgrade.sh in a clone with the whole history",
-        );
-    };
+    let Some(built) = built_clients() else { return };
     let options = Options { count: 1, ..Options::default() }.shards(2);
     let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
     let (control, nodes) =

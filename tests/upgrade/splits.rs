@@ -31,7 +31,7 @@ async fn one_shard(copies: &str) -> ControlCluster {
     ControlCluster::start_with(options.flags(&["--replication-factor", copies])).await
 }
 
-fn start_released(cluster: &ControlCluster, name: &str, release: &Path) -> DataNode {
+pub(super) fn start_released(cluster: &ControlCluster, name: &str, release: &Path) -> DataNode {
     let mut node = DataNode::prepare(cluster, name);
     node.spawn_program(&release.join("vector-node"), &[]);
     node

@@ -1,0 +1,86 @@
+//! Released clients and data nodes keep working on `default` while a named collection is created, split and purged.
+
+use serde_json::{Value, json};
+
+use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
+use crate::upgrade::clients::{built_clients, start_programs, wait_for_rounds};
+use crate::upgrade::splits::{split, start_released};
+
+/// Creates the collection `docs`, whose dimensions differ from those of `default`, and returns its id.
+async fn create_docs(cluster: &ControlCluster, node: &DataNode) -> u64 {
+    let request =
+        json!({"name": "docs", "num_shards": 2, "replication_factor": 1, "config": {"dimensions": 2}});
+    let created: Value = cluster.any().post_as("/v1/collections", &request).await.unwrap();
+    let points: Vec<_> = (0..20).map(|n| json!({"id": format!("v{n}"), "vector": [1, n]})).collect();
+    wait_for("the first write", DEADLINE, async || {
+        node.api().post_as::<Value>("/v1/collections/docs/vectors", &json!({ "points": points })).await
+    })
+    .await;
+    created["id"].as_u64().unwrap()
+}
+
+async fn purge_docs(cluster: &ControlCluster, id: u64) {
+    let control = cluster.any();
+    control
+        .send("DELETE", "/v1/collections/docs?grace_ms=0", &[], None)
+        .await
+        .unwrap()
+        .ok::<Value>()
+        .unwrap();
+    wait_for("the purge", DEADLINE, async || {
+        let response = control.get(&format!("/v1/collections/@{id}")).await?;
+        if response.status == 404 { Ok(()) } else { Err(format!("{response:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_data_nodes_serve_default_beside_a_collection() {
+    for release in super::releases() {
+        let options = Options { count: 1, ..Options::default() }.shards(2);
+        let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
+        let (mut old, new) =
+            (start_released(&cluster, "released", &release), DataNode::start(&cluster, "current", None));
+        cluster.wait_for_healthy(2).await;
+        let id = create_docs(&cluster, &new).await;
+        // This split neither waits for a node that can't split, nor locks it out.
+        split(&cluster.any(), id).await;
+        old.stop().await;
+        old.spawn_program(&release.join("vector-node"), &[]);
+        for n in 0..20 {
+            let (key, vector) = (format!("v{n}"), [n as f32; 4]);
+            wait_for("a write", DEADLINE, async || old.write(&key, vector).await).await;
+            assert_eq!(new.read(&key).await, Ok(vector.to_vec()));
+        }
+        cluster.wait_for_healthy(2).await;
+        let held: Value = cluster.any().get_as("/v1/shards?node=released&collection=docs").await.unwrap();
+        assert_eq!(held["shards"], json!([]));
+        let count: Value = new.api().post_as("/v1/collections/docs/count", &json!({})).await.unwrap();
+        assert_eq!(count["count"], 20);
+
+        purge_docs(&cluster, id).await;
+        assert_eq!(old.read("v7").await, Ok(vec![7.0; 4]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_clients_get_correct_results_beside_a_collection() {
+    let Some(built) = built_clients() else { return };
+    let options = Options { count: 1, ..Options::default() }.shards(2);
+    let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
+    let nodes = ["d1", "d2"].map(|name| DataNode::start(&cluster, name, None));
+    cluster.wait_for_healthy(2).await;
+
+    let mut programs = start_programs(&cluster, &built, "before");
+    wait_for_rounds(&mut programs).await;
+    let id = create_docs(&cluster, &nodes[0]).await;
+    split(&cluster.any(), id).await;
+    wait_for_rounds(&mut programs).await;
+    drop(programs);
+
+    // These load a map that has the collection.
+    let mut programs = start_programs(&cluster, &built, "after");
+    wait_for_rounds(&mut programs).await;
+    purge_docs(&cluster, id).await;
+    wait_for_rounds(&mut programs).await;
+}
