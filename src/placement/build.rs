@@ -188,7 +188,11 @@ impl Gathered {
             for (shard, role) in source.metadata.roles_of(node) {
                 while reported.next_if(|(held, _)| **held < shard).is_some() {}
                 let reported = reported.next_if(|(held, _)| **held == shard).map(|(_, held)| held);
-                gathered.are_known &= role != Role::Primary || (has_listed_copies && reported.is_some());
+                // A collection with an invalid config never gets its copies, which must not stop the balancing of the others.
+                let is_creating =
+                    || source.metadata.named_collection_of(shard).is_some_and(|row| !row.is_initialized);
+                gathered.are_known &=
+                    role != Role::Primary || (has_listed_copies && reported.is_some()) || is_creating();
                 if let Some(place) = place_of(ids, shard) {
                     gathered.hold(place, number, role, reported);
                 }
