@@ -78,7 +78,7 @@ impl<S: ShardStore> Inner<S> {
                     "messages" => {
                         let Message { from, to, layout, placeholders, request } = read(body)?;
                         check_sender(sender, &from)?;
-                        self.check_layout(layout)?;
+                        self.check_layout(Some(shard), layout)?;
                         let answer = self.copies.message_for(to, shard, from, request).await;
                         // A fill waits while another in-sync copy may have the row, since a move may delete
                         // that copy next.
@@ -88,7 +88,7 @@ impl<S: ShardStore> Inner<S> {
                     "versions" => to_json(&integrity.answer_versions(shard, read(body)?).await),
                     "writes" => {
                         let call: WriteCall = read(body)?;
-                        self.check_layout(call.layout)?;
+                        self.check_layout(Some(shard), call.layout)?;
                         self.check_throttle(shard, &call.writes)?;
                         to_json(&self.gateway.write_here(shard, call).await.map_err(fenced)?)
                     }
@@ -98,7 +98,7 @@ impl<S: ShardStore> Inner<S> {
             }
             ["search"] => {
                 let call: SearchCall<S::Query> = read_query(body).await?;
-                self.check_layout(call.layout)?;
+                self.check_layout(call.shards.first().map(|(shard, _)| *shard), call.layout)?;
                 serde_json::to_vec(&self.gateway.search_here(call).await.map_err(fenced)?)
                     .map_err(unencodable)
             }
@@ -108,8 +108,11 @@ impl<S: ShardStore> Inner<S> {
 }
 
 impl<S: ShardStore> Inner<S> {
-    fn check_layout(&self, theirs: Option<LayoutHash>) -> Result<(), BadRequest> {
-        if theirs.zip(self.peers.layout_hash()).is_none_or(|(theirs, ours)| theirs == ours) {
+    /// The layout describes only `default`, so a node with a wrong one can still hand over its other copies.
+    fn check_layout(&self, shard: Option<ShardId>, theirs: Option<LayoutHash>) -> Result<(), BadRequest> {
+        if theirs.zip(self.peers.layout_hash()).is_none_or(|(theirs, ours)| theirs == ours)
+            || shard.is_some_and(|shard| self.gateway.collections().is_named(shard))
+        {
             return Ok(());
         }
         let why = format!(

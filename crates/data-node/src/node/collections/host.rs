@@ -132,10 +132,13 @@ impl<S: ShardStore> CollectionHost for Host<S> {
         let unassigned: Vec<_> = {
             let state = self.collections.read();
             let staying = state.by_id.iter().filter(|(_, entry)| !entry.is_leaving);
-            staying.map(|(id, _)| *id).filter(|id| !assigned.contains(id)).collect()
+            staying
+                .map(|(id, entry)| (*id, entry.is_foreign))
+                .filter(|(id, _)| !assigned.contains(id))
+                .collect()
         };
-        for id in unassigned {
-            if purged.contains(&id) || self.is_unused(id).await {
+        for (id, is_foreign) in unassigned {
+            if (purged.contains(&id) && !is_foreign) || self.is_unused(id).await {
                 self.start_deletion(id).await;
             }
         }

@@ -286,6 +286,22 @@ async fn only_a_purge_deletes_copies() {
 }
 
 #[tokio::test]
+async fn purge_of_another_collection_with_the_same_id_deletes_nothing() {
+    let running = Running::start(tempfile::tempdir().unwrap(), record(1, &[])).await;
+    running.until(|it| it.serves(SHARD)).await;
+    running.script.lock().unwrap().record = None;
+    running
+        .until(|it| it.node.held().iter().any(|copy| copy.shard == SHARD && copy.status.role.is_none()))
+        .await;
+
+    let (copies, mut namesake) = (&running.node.inner.copies, record(9, &[]));
+    namesake.created = Revision(8);
+    copies.node_store().collections.accept(&Arc::new(namesake), &[SHARD].into()).unwrap_err();
+    Collections::host(copies, &running.node.inner.lease).unwrap().release(&BTreeSet::new(), &[ID]).await;
+    assert!(copies.size(SHARD).is_some());
+}
+
+#[tokio::test]
 async fn shard_that_was_opened_before_its_record_moves_to_its_collection() {
     use crate::agent::ShardHost as _;
     let running = Running::start(tempfile::tempdir().unwrap(), record(1, &[])).await;
