@@ -14,6 +14,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{get, post};
 use ruvector_cluster_data_node::node::{DataNode, GatewayError, RequestError};
+use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use serde::Deserialize;
 
 use super::problem::Repeat;
@@ -81,6 +82,13 @@ async fn in_collection<S: Store>(
         let is_info = operation_of(head.uri.path()) == Some("info");
         let is_final = match response.extensions().get().copied().or(is_info.then_some(Repeat::IfMoved)) {
             Some(Repeat::Always) => false,
+            // Clients go on with the id in this response, which no fence would stop. So a primary must confirm the alias.
+            Some(Repeat::IfMoved) if is_info && is_alias(&node, &name) => {
+                match node.try_read(&"".into(), None).await {
+                    Err(RequestError::CollectionChanged(_)) => false,
+                    read => read.map(|_| true)?,
+                }
+            }
             Some(Repeat::IfMoved) => !has_moved(&node).await,
             None => true,
         };
@@ -96,6 +104,12 @@ async fn in_collection<S: Store>(
     }
     let why = format!("{name:?} has moved to another collection {MAX_TARGETS} times during the request");
     Err(RequestError::from(GatewayError::Unavailable(why)).into())
+}
+
+fn is_alias<S: Store>(node: &DataNode<S>, name: &str) -> bool {
+    let map = node.router().cache().load();
+    let record = map.as_ref().and_then(|map| map.collection_by_id(node.collection_id())?.record);
+    !name.starts_with('@') && record.is_none_or(|record| record.name != name) && name != DEFAULT_COLLECTION
 }
 
 /// Whether a primary says that the handle's collection has lost its name. No point has the empty id, so the read is cheap.

@@ -77,6 +77,8 @@ pub(super) struct Client {
     tls: Option<Https>,
     address: String,
     collection: Option<String>,
+    /// The id of the collection that must serve every request.
+    pinned: Option<u32>,
     retry_for: Duration,
 }
 
@@ -103,6 +105,7 @@ impl Client {
             tls,
             address: host_port(&connection.url).to_owned(),
             collection: connection.collection.clone(),
+            pinned: None,
             retry_for: Duration::from_millis(connection.retry_for_ms),
         })
     }
@@ -115,13 +118,18 @@ impl Client {
         }
     }
 
-    /// Sends all later requests to the collection that has served `info`, even if its name moves.
+    /// Sends all later requests to the collection that has served `info`, even if its name moves. A token that covers only an
+    /// alias may not use the id. The requests then fail once the alias has moved.
     pub(super) async fn pin_collection(&mut self) -> Result<(), RequestError> {
-        if self.collection.is_some() {
-            let (_, id) = self.request(Method::GET, &self.path("info"), Bytes::new()).await?;
-            self.collection = id.map(|id| format!("@{id}")).or(self.collection.take());
+        if self.collection.is_none() {
+            return Ok(());
         }
-        Ok(())
+        self.pinned = self.request(Method::GET, &self.path("info"), Bytes::new()).await?.1;
+        let Some(by_id) = self.pinned.map(|id| format!("@{id}")) else { return Ok(()) };
+        match self.get(&format!("/v1/collections/{by_id}/info")).await {
+            Err(RequestError::Rejected { status: StatusCode::FORBIDDEN, .. }) => Ok(()),
+            info => info.map(|_| self.collection = Some(by_id)),
+        }
     }
 
     /// Returns the body of the response.
@@ -176,6 +184,12 @@ impl Client {
         let collection =
             response.headers().get("x-collection-id").and_then(|id| id.to_str().ok()?.parse().ok());
         let body = response.bytes().await.map_err(|error| no_response(&error))?;
+        if let Some((pinned, now)) = self.pinned.zip(collection).filter(|(pinned, now)| pinned != now) {
+            let detail = format!(
+                "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
+            );
+            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail });
+        }
         if status == StatusCode::OK {
             Ok((body, collection))
         } else {
