@@ -98,7 +98,7 @@ async fn alias_switches_under_load_without_a_failed_request_or_a_mixed_result() 
             )
             .await;
             let id = found.number("x-collection-id").unwrap_or_else(|| panic!("{found:?}"));
-            let results = found.ok::<Value>().unwrap()["hits"].as_array().unwrap().clone();
+            let results = found.ok::<Value>().unwrap()["results"].as_array().unwrap().clone();
             let tags: BTreeSet<_> =
                 results.iter().map(|hit| hit["metadata"]["tag"].as_str().unwrap()).collect();
             assert_eq!((results.len(), tags), (60, BTreeSet::from([if id == v1 { "v1" } else { "v2" }])));
@@ -226,7 +226,16 @@ async fn bad_config_disturbs_no_other_collection() {
     nodes[0].stop().await;
     nodes[0].spawn();
     create(&cluster, "later", json!({})).await;
-    cluster.wait_for_healthy(3).await;
+    // The shards of `bad` never become active, which causes only a notice.
+    wait_for("health", DEADLINE, async || {
+        let health: Value = cluster.any().get_as("/v1/health").await?;
+        if health["status"] == "healthy" && health["healthy_nodes"] == 3 {
+            Ok(())
+        } else {
+            Err(health.to_string())
+        }
+    })
+    .await;
     for name in ["good", "later"] {
         fill(&nodes[0], name, 10).await;
     }
