@@ -121,7 +121,7 @@ impl Rebuilds {
             self.recorder.violation("names are fenced", detail);
             return Ok(());
         };
-        let hits = body["hits"].as_array().map_or(&[][..], Vec::as_slice);
+        let hits = body["results"].as_array().map_or(&[][..], Vec::as_slice);
         if is_write {
             self.progress().written.entry(id).or_default().push(point);
         } else if hits.len() != MARKERS || hits.iter().any(|hit| hit["metadata"]["collection"] != id) {
