@@ -132,7 +132,7 @@ async fn bad_requests_name_their_cause() {
         (json!({"name": "my docs"}), 422, "\"my docs\" is not a valid name"),
         (json!({"name": "x", "config": [4]}), 400, "field `config`"),
         (json!({"name": "x", "dimensions": 4}), 400, "`dimensions`"),
-        (json!({"name": "x", "placement": {"requires": {}}}), 400, "unknown field `placement.requires`"),
+        (json!({"name": "x", "placement": {"requires": {}}}), 422, "unknown field `placement.requires`"),
         (
             json!({"name": "x", "placement": {"require": {"disk": "ssd"}}}),
             400,

@@ -12,6 +12,11 @@ def before_call(context, case, kwargs):
         for field in ("client_url", "peer_url"):
             if isinstance(case.body.get(field), str):
                 case.body[field] = os.environ["OWN_URL"]
+    # For a date-time that may be null, schemathesis draws an empty string, and takes it for valid.
+    if case.path.endswith("/heartbeat") and case.meta.generation.mode.is_positive and isinstance(case.body, dict):
+        for record in (case.body.get("collections") or {}).get("records", []):
+            if record.get("purge_at") == "":
+                record["purge_at"] = "2030-01-01T00:00:00Z"
     # The test needs this token.
     if case.path == "/v1/tokens/{id}" and case.path_parameters.get("id") == "admin":
         case.path_parameters["id"] = "other"

@@ -98,7 +98,7 @@ pub(crate) async fn create(
     State(app): State<Arc<App>>,
     write: Write<CreateCollectionRequest>,
 ) -> HandlerResult {
-    check_known_fields(&write.ignored).map_err(HttpError::malformed)?;
+    check_known_fields(&write.ignored).map_err(HttpError::invalid)?;
     let (name, command) = (write.body.name.clone(), Op::Collection(plan_creation(write.body)?));
     changed(&app, StatusCode::ACCEPTED, &name, app.propose_for(&write.caller, write.key, command).await?)
         .await
@@ -110,7 +110,7 @@ pub(crate) async fn patch(
     Path(name): Path<String>,
     write: Write<PatchCollectionRequest>,
 ) -> HandlerResult {
-    check_known_fields(&write.ignored).map_err(HttpError::malformed)?;
+    check_known_fields(&write.ignored).map_err(HttpError::invalid)?;
     let command = Op::Collection(plan_update(name.clone(), &write.body, write.if_match)?);
     changed(&app, StatusCode::OK, &name, app.propose_for(&write.caller, write.key, command).await?).await
 }
