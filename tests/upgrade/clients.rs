@@ -25,22 +25,31 @@ pub(super) fn built_clients() -> Option<PathBuf> {
 }
 
 /// Starts the Python program with the client in the source tree `source`.
-fn python(cluster: &ControlCluster, name: &str, source: &Path, mode: &str) -> Process {
+fn python(cluster: &ControlCluster, name: &str, source: &Path, mode: &str, named_shards: u32) -> Process {
     let name = format!("python-{name}-{mode}");
     let path = format!("PYTHONPATH={}/clients/python/src", source.display());
     let program = format!("{REPOSITORY}/verify/released/routing.py");
+    let named = format!("NAMED_SHARDS={named_shards}");
     // With -S, Python can't fall back to an installed client.
-    let args = [&path, "python3", "-BS", &program, &cluster.addr(0), &name, mode].map(str::to_owned);
+    let args = [&path, &named, "python3", "-BS", &program, &cluster.addr(0), &name, mode].map(str::to_owned);
     Process::spawn(&name, Path::new("env"), &args, &cluster.folder().join(format!("{name}.log")))
 }
 
 /// Starts the programs with each release's clients, and the Python program also with the current client.
-pub(super) fn start_programs(cluster: &ControlCluster, built: &Path, suffix: &str) -> Vec<Process> {
-    let mut programs = vec![python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow")];
+pub(super) fn start_programs(
+    cluster: &ControlCluster,
+    built: &Path,
+    suffix: &str,
+    named_shards: u32,
+) -> Vec<Process> {
+    let mut programs =
+        vec![python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow", named_shards)];
     for release in super::releases() {
         let commit = release.file_name().unwrap().to_str().unwrap();
         let name = format!("{commit}-{suffix}");
-        programs.extend(["follow", "poll"].map(|mode| python(cluster, &name, &built.join(commit), mode)));
+        programs.extend(
+            ["follow", "poll"].map(|mode| python(cluster, &name, &built.join(commit), mode, named_shards)),
+        );
         let (name, binary) = (format!("rust-{name}"), built.join(commit).join("routing"));
         let log = cluster.folder().join(format!("{name}.log"));
         programs.push(Process::spawn(&name, &binary, &[cluster.addr(0), name.clone()], &log));
@@ -92,7 +101,7 @@ async fn released_clients_get_correct_results_across_splits() {
 
     // The second programs start in a cluster that already has split-off shards.
     for (shard, suffix) in [(0, "first"), (1, "second")] {
-        let mut programs = start_programs(&cluster, &built, suffix);
+        let mut programs = start_programs(&cluster, &built, suffix, 0);
         wait_for_rounds(&mut programs).await;
         let half = split(&control, shard).await;
         wait_for_rounds(&mut programs).await;

@@ -6,6 +6,9 @@ use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 use crate::upgrade::clients::{built_clients, start_programs, wait_for_rounds};
 use crate::upgrade::splits::{split, start_released};
 
+/// The shards of `docs` after its split.
+const NAMED_SHARDS: u32 = 3;
+
 /// Creates the collection `docs`, whose dimensions differ from those of `default`, and returns its id.
 async fn create_docs(cluster: &ControlCluster, node: &DataNode) -> u64 {
     let request =
@@ -71,7 +74,7 @@ async fn released_clients_get_correct_results_beside_a_collection() {
     let nodes = ["d1", "d2"].map(|name| DataNode::start(&cluster, name, None));
     cluster.wait_for_healthy(2).await;
 
-    let mut programs = start_programs(&cluster, &built, "before");
+    let mut programs = start_programs(&cluster, &built, "before", NAMED_SHARDS);
     wait_for_rounds(&mut programs).await;
     let id = create_docs(&cluster, &nodes[0]).await;
     split(&cluster.any(), id).await;
@@ -79,7 +82,7 @@ async fn released_clients_get_correct_results_beside_a_collection() {
     drop(programs);
 
     // These load a map that has the collection.
-    let mut programs = start_programs(&cluster, &built, "after");
+    let mut programs = start_programs(&cluster, &built, "after", NAMED_SHARDS);
     wait_for_rounds(&mut programs).await;
     purge_docs(&cluster, id).await;
     wait_for_rounds(&mut programs).await;

@@ -10,6 +10,7 @@ import asyncio
 import http.client
 import itertools
 import json
+import os
 import sys
 import time
 from contextlib import closing
@@ -21,6 +22,8 @@ from ruvector_cluster import Client
 KEYS = 24
 ORIGIN = [0, 0, 0, 0]
 TIMEOUT_S = 15
+#: The most shards that the cluster's named collections have at any time.
+NAMED_SHARDS = int(os.environ.get("NAMED_SHARDS", "0"))
 
 
 def expect(found: object, expected: object) -> None:
@@ -85,7 +88,8 @@ class Application:
 
     def read_control_nodes(self) -> None:
         """Requires the client to decode the responses and the events of the watch."""
-        total, shards = self.client.health().shards.total, list(self.client.shards(page_size=3))
+        # Health also counts the shards of named collections, which the list omits.
+        total, shards = self.client.health().shards.total - NAMED_SHARDS, list(self.client.shards(page_size=3))
         assert len({shard.id for shard in shards}) == len(shards) >= total, shards
         expect(self.client.explain(shards[-1].id).shard, shards[-1].id)
         assert list(self.client.events())
