@@ -276,7 +276,8 @@ pub(crate) async fn healthy_map(cluster: &Cluster) -> Result<FullShardMap, Strin
         serde_json::from_value(get(cluster, "/v1/map").await?).map_err(|e| e.to_string())?;
     let health = get(cluster, "/v1/health").await?;
     let are_alive = health["healthy_nodes"] == health["total_nodes"];
-    if !are_alive || health["shards"]["active"] != full.map.shards.len() + full.split_off.len() {
+    let named: usize = full.collections.iter().map(|one| one.shards.len() + one.split_off.len()).sum();
+    if !are_alive || health["shards"]["active"] != full.map.shards.len() + full.split_off.len() + named {
         return Err(format!("health: {health}"));
     }
     let active = get(cluster, "/v1/migrations?active=true").await?;
