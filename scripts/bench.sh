@@ -11,7 +11,7 @@
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
-#   scripts/bench.sh collections  creates 200 collections: their first writes, balance and memory; exits with 1 on a miss
+#   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node's searches beside faiss and usearch, its memory and its loading; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
@@ -146,7 +146,10 @@ if wants tls; then run bench-control tls ${control[@]+"${control[@]}"}; fi
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
-if wants collections; then run bench-migration collections; fi
+if wants collections; then
+    run bench-migration collections
+    "$bin/bench-placement" --collections || status=$?
+fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
 if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}; fi
 if [ "$part" = search ]; then

@@ -49,21 +49,21 @@ pub(crate) struct Targets<'s> {
 
 impl<'s> Targets<'s> {
     pub(crate) fn of(layout: &Layout<'_>, shares: &'s Shares, upto_thousandths: u64) -> Self {
-        let nodes = 0..layout.count().len();
-        let marks = nodes.clone().map(|node| Marks {
-            low: if layout.takes(node) { shares.low(node, upto_thousandths) } else { 0 },
-            high: match layout.usage()[node].gives() {
-                true => shares.high(node, upto_thousandths),
-                false => u64::MAX,
-            },
-        });
-        let keep = nodes.clone().map(|node| match layout.takes(node) {
-            true => shares.floor(node),
-            // A node that can't take copies has its share capped by its count, so going below the share would lower it.
-            false => shares.ceil(node),
-        });
-        let fill = nodes.map(|node| if layout.takes(node) { shares.ceil(node) } else { 0 });
-        Self { shares, marks: marks.collect(), keep: keep.collect(), fill: fill.collect() }
+        // This runs several times for each collection, so it visits the nodes only once.
+        let nodes = layout.usage().iter().zip(&layout.problem.nodes).enumerate();
+        let (marks, keep, fill) = nodes
+            .map(|(node, (usage, spec))| {
+                let high = if usage.gives() { shares.high(node, upto_thousandths) } else { u64::MAX };
+                let (floor, ceil) = (shares.floor(node), shares.ceil(node));
+                if usage.takes() && spec.weight > 0 {
+                    (Marks { low: shares.low(node, upto_thousandths), high }, floor, ceil)
+                } else {
+                    // Its share is capped by its count, so going below the share would lower it.
+                    (Marks { low: 0, high }, ceil, 0)
+                }
+            })
+            .collect();
+        Self { shares, marks, keep, fill }
     }
 
     /// Whether any node is outside of its marks.
@@ -85,9 +85,9 @@ pub(crate) fn balance_by_scans(layout: &mut Layout<'_>, targets: &Targets<'_>) {
         return;
     }
     for _ in 0..too_many.max(too_few) {
-        let count = layout.count();
+        let (count, usage) = (layout.count(), layout.usage());
         let fullness = |node: NodeIndex| layout.fullness(Unit::Copies, targets.shares, node);
-        let is_spare = |node: &NodeIndex| layout.usage()[*node].gives() && count[*node] > targets.keep[*node];
+        let is_spare = |node: &NodeIndex| count[*node] > targets.keep[*node] && usage[*node].gives();
         let sources = nodes.clone().filter(is_spare);
         let from = sources.max_by_key(|node| (count[*node] > targets.marks[*node].high, fullness(*node)));
         let sinks = nodes.clone().filter(|node| count[*node] < targets.fill[*node]);

@@ -12,6 +12,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 
+use smallvec::SmallVec;
+
 use super::layout::{Layout, Unit};
 use super::problem::{Copy, NodeIndex};
 use super::shares::Shares;
@@ -35,10 +37,9 @@ struct Link {
 
 /// Whether a node's number of primaries is outside of `upto_thousandths` of its share.
 pub(crate) fn are_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths: u64) -> bool {
-    let nodes = 0..layout.count().len();
-    nodes.filter(|node| layout.usage()[*node].leads()).any(|node| {
-        layout.primaries()[node] > shares.high(node, upto_thousandths)
-            || layout.primaries()[node] < shares.low(node, upto_thousandths)
+    let nodes = layout.primaries().iter().zip(layout.usage()).enumerate();
+    nodes.filter(|(_, (_, usage))| usage.leads()).any(|(node, (held, _))| {
+        *held > shares.high(node, upto_thousandths) || *held < shares.low(node, upto_thousandths)
     })
 }
 
@@ -60,8 +61,8 @@ struct Balancer<'l, 'a, 's> {
     layout: &'l mut Layout<'a>,
     shares: &'s Shares,
     upto: u64,
-    /// Each node's shards whose primary may change.
-    held: Vec<Vec<usize>>,
+    /// Each node's shards whose primary may change. In a large cluster, a node has only a few of each collection.
+    held: Vec<SmallVec<[usize; 4]>>,
     over: BTreeSet<(Reverse<i128>, NodeIndex)>,
     under: BTreeSet<(i128, NodeIndex)>,
     is_closed: Vec<bool>,
@@ -70,7 +71,7 @@ struct Balancer<'l, 'a, 's> {
 impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     fn of(layout: &'l mut Layout<'a>, shares: &'s Shares, upto: u64) -> Self {
         let nodes = layout.count().len();
-        let mut held = vec![Vec::new(); nodes];
+        let mut held = vec![SmallVec::new(); nodes];
         for shard in layout.shards().filter(|shard| layout.is_movable(*shard)) {
             layout.copies[shard].iter().for_each(|copy| held[copy.node].push(shard));
         }

@@ -147,6 +147,7 @@ impl Layout<'_> {
         }
     }
 
+    #[inline]
     fn tally(&self) -> &Tally {
         &self.tallies[self.scope.index()]
     }
@@ -198,6 +199,7 @@ impl Layout<'_> {
     }
 
     /// Returns how each node may be used in the scope.
+    #[inline]
     pub(crate) fn usage(&self) -> &[NodeUse] {
         match self.scope {
             Scope::Totals => &self.overall_usage,
@@ -206,6 +208,7 @@ impl Layout<'_> {
     }
 
     /// Whether new copies of the scope may be put on `node` at all.
+    #[inline]
     pub(crate) fn takes(&self, node: NodeIndex) -> bool {
         self.usage()[node].takes() && self.problem.nodes[node].weight > 0
     }
@@ -304,6 +307,7 @@ impl Layout<'_> {
 
     /// Returns a key that orders the nodes from the emptiest to the fullest. Within a collection, many nodes are equally far from
     /// their rounded share, and their totals break the tie. The shares of the totals must have been computed.
+    #[inline]
     pub(crate) fn fullness(&self, unit: Unit, shares: &Shares, node: NodeIndex) -> i128 {
         let held = self.tally().of(unit).held[node];
         if self.scope == Scope::Totals {

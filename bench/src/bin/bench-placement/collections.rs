@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Condition, Node, Shard};
 use crate::{Case, settled};
 
 const COLLECTIONS: usize = 200;
-const RUNS: usize = 7;
+const RUNS: usize = 15;
 
 /// Prints both tables.
 pub(crate) fn table() {
@@ -32,14 +32,8 @@ fn times(shards: usize, nodes: usize) {
             ("join", with_new_node(balanced)),
         ]
     };
-    let measure = |(name, cluster)| {
-        let case = Case::new(name, cluster);
-        let moves = case.plan().plan.moves;
-        (
-            case.best(RUNS).as_secs_f64() * 1e3,
-            moves.iter().filter(|step| step.kind == MigrationKind::Move).count(),
-        )
-    };
+    let transfers =
+        |case: &Case| case.plan().plan.moves.iter().filter(|step| step.kind == MigrationKind::Move).count();
     println!("\n{shards} shards on {nodes} nodes, in one collection and in {COLLECTIONS}");
     println!(
         "{:<10} {:>9} {:>9} {:>6} {:>13} {:>14}",
@@ -47,7 +41,14 @@ fn times(shards: usize, nodes: usize) {
     );
     for (one, many) in cases(0).into_iter().zip(cases(COLLECTIONS)) {
         let name = one.0;
-        let ((one_ms, of_one), (many_ms, of_many)) = (measure(one), measure(many));
+        let (one, many) = (Case::new(name, one.1), Case::new(name, many.1));
+        // The runs alternate, because the machine's speed varies.
+        let (mut one_ms, mut many_ms) = (f64::MAX, f64::MAX);
+        for _ in 0..RUNS {
+            one_ms = one_ms.min(one.best(1).as_secs_f64() * 1e3);
+            many_ms = many_ms.min(many.best(1).as_secs_f64() * 1e3);
+        }
+        let (of_one, of_many) = (transfers(&one), transfers(&many));
         println!(
             "{name:<10} {one_ms:>9.1} {many_ms:>9.1} {:>6.2} {of_one:>13} {of_many:>14}",
             many_ms / one_ms
