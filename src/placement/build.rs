@@ -371,7 +371,7 @@ impl Source<'_> {
         };
         if shard.founding {
             // If none of its nodes is alive, reassign it: it has never accepted a write.
-            return if shard.copies().any(alive) { ShardUse::Pinned } else { ShardUse::Unassigned };
+            return if shard.copies().any(alive) { ShardUse::Initializing } else { ShardUse::Unassigned };
         }
         if shard.lost || !shard.in_sync.iter().any(is_reached) {
             return ShardUse::Unavailable;

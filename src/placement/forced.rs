@@ -49,7 +49,7 @@ pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Un
         for shard in run.iter().copied() {
             let mut force = Force { layout, candidates: &mut candidates, shard };
             let blocked = match specs[shard].usage {
-                ShardUse::Pinned => None,
+                ShardUse::Initializing | ShardUse::Pinned => None,
                 ShardUse::Unavailable => Some(Blocked::Unavailable),
                 ShardUse::Unassigned => {
                     let added = force.add_missing();
@@ -69,7 +69,7 @@ pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Un
 fn is_wrong(layout: &Layout<'_>, shard: usize) -> bool {
     let spec = &layout.problem.shards[shard];
     match spec.usage {
-        ShardUse::Pinned => return false,
+        ShardUse::Initializing | ShardUse::Pinned => return false,
         ShardUse::Unavailable | ShardUse::Unassigned => return true,
         ShardUse::Open => {}
     }

@@ -288,7 +288,7 @@ impl<'a> Layout<'a> {
         match self.problem.shards[shard].usage {
             ShardUse::Open => !self.only_new_move,
             ShardUse::Unassigned => true,
-            ShardUse::Pinned | ShardUse::Unavailable => false,
+            ShardUse::Initializing | ShardUse::Pinned | ShardUse::Unavailable => false,
         }
     }
 

@@ -144,7 +144,10 @@ pub(crate) enum ShardUse {
     Unassigned,
     /// May be changed.
     Open,
-    /// Is migrating or initializing, or has a surplus copy while one catches up. Counted in its future state, and left alone.
+    /// Its first copies are being created. Left alone like a pinned shard, but nothing waits for it: with an invalid config, its
+    /// collection stays in this state.
+    Initializing,
+    /// Is migrating, or has a surplus copy while one catches up. Counted in its future state, and left alone.
     Pinned,
     /// No in-sync copy is reachable, so there is no source to copy from.
     Unavailable,

@@ -314,6 +314,7 @@ fn balance(layout: &mut Layout<'_>, balancing: Balancing, unplaced: &mut Unplace
 fn balance_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced) -> Shares {
     let stop = stop.upto_thousandths;
     let mut shares = layout.shares(Unit::Copies);
+    // Once a pinned shard is free again, it may offer a shorter way.
     let may_chain = !layout.has_pinned();
     for _ in 0..MAX_ROUNDS {
         balance_copies(layout, &Targets::of(layout, &shares, stop), may_chain);

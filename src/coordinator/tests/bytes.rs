@@ -84,6 +84,25 @@ fn bytes_are_balanced_by_exchanges_to_the_stop_threshold() {
     }
 }
 
+/// The data nodes never create the copies of a collection whose config is invalid, so they report no sizes for it.
+#[test]
+fn collection_that_stays_creating_does_not_prevent_byte_balancing() {
+    let mut world = settled();
+    world.join_named_only("named");
+    world.nodes.get_mut(&id("named")).unwrap().idles = true;
+    world.holds_proposals = true;
+    let bad = ShardId(world.create("bad", 1, 1).0);
+    world.tick_until(|world| world.metadata.shard(bad).unwrap().primary.is_some());
+    skew(&mut world);
+    world.tick();
+    assert!(
+        world.metadata.shard(bad).unwrap().founding && world.leader_view.held(&id("named"), bad).is_none()
+    );
+    let policy = world.metadata.policy();
+    let options = PlanOptions::for_operator(world.now_ms, policy);
+    assert!(planned(&world.metadata, &world.leader_view, policy, &options).for_load > 0);
+}
+
 /// An unknown size could be anything, so it prevents byte balancing.
 #[test]
 fn byte_balancing_waits_for_all_primary_sizes() {

@@ -136,14 +136,14 @@ impl Case<'_> {
                 let why = infeasible.map_or("no in-sync copy is reachable", |why| &why.detail);
                 return ("unavailable", format!("nothing can be copied: {why}"));
             }
-            ShardUse::Pinned | ShardUse::Unassigned if self.row.founding => {
+            ShardUse::Initializing | ShardUse::Unassigned if self.row.founding => {
                 return (
                     "pinned",
                     "the shard is initializing: its primary has not reported an in-sync set yet".to_owned(),
                 );
             }
             ShardUse::Pinned if self.row.migration.is_none() => return ("pinned", self.why_pinned()),
-            ShardUse::Pinned | ShardUse::Unassigned | ShardUse::Open => {}
+            ShardUse::Initializing | ShardUse::Pinned | ShardUse::Unassigned | ShardUse::Open => {}
         }
         if role == Role::Learner {
             return (

@@ -82,6 +82,25 @@ fn small_collections_need_no_later_transfer_with_more_racks_than_copies() {
     }
 }
 
+/// Regression: a collection with an invalid config stays initializing, which kept the planner from using chains of moves.
+#[test]
+fn initializing_collection_does_not_delay_a_chain_of_moves() {
+    // Node 0 can pass a copy only to node 1, and only node 1 can pass one to node 2.
+    let mut problem = cluster(4);
+    for (shard, (node, excluded)) in
+        [(0, [2, 3]), (0, [2, 3]), (1, [0, 3]), (1, [0, 3]), (3, [0, 1])].into_iter().enumerate()
+    {
+        create(&mut problem, 1, class(1, 4, &excluded));
+        place(&mut problem, shard, &[node]);
+    }
+    let transfers_with = |usage| {
+        let mut problem = problem.clone();
+        problem.shards[4].usage = usage;
+        transfers(&solve(&problem, Some(Balancing::FULL)))
+    };
+    assert_eq!([ShardUse::Open, ShardUse::Initializing, ShardUse::Pinned].map(transfers_with), [2, 2, 0]);
+}
+
 #[test]
 fn totals_follow_the_capacities() {
     let mut problem = cluster(4);
