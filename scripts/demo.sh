@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# An end-to-end demo. It builds and starts 3 control nodes and 5 vector nodes on loopback, and loads 1,797 digit vectors. Under
-# continuous client load it then adds a node, kills a primary, kills all control nodes, migrates a shard, drains a node,
-# rebalances a hot node and splits a shard. Exits with 1 if data is lost or wrong, or if a request fails for any reason other than the
-# killed primary.
+# An end-to-end demo. It builds and starts 3 control nodes and 5 vector nodes on loopback, and loads 1,797 digit vectors into a
+# collection. Under continuous client load it then adds a node, kills a primary, kills all control nodes, migrates a shard,
+# drains a node, rebalances a hot node, splits a shard, and rebuilds the collection behind its alias. Exits with 1 if data is
+# lost or wrong, or if a request fails for any reason other than the killed primary.
 #   scripts/demo.sh --keep         leaves the cluster running and prints its URLs
 #   scripts/demo.sh --secure       uses TLS, tokens and roles
 #   scripts/demo.sh --built DIR    uses the binaries in DIR instead of building

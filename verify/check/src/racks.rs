@@ -198,7 +198,18 @@ impl RackWatch {
         self.advance(event.revision);
     }
 
-    fn take_shard(&mut self, revision: Revision, shard: &Shard) {
+    /// Adds the shards of the named collections in `full`. They must have the replication factor of `default`.
+    pub fn add_collections(&mut self, full: &FullShardMap) {
+        for collection in &full.collections {
+            let first = (collection.record.id.0..).map(ShardId).zip(&collection.shards);
+            for (id, shard) in first.chain(collection.split_off.iter().map(|off| (off.id, &off.shard))) {
+                self.copies.insert(id, shard.primary.iter().chain(&shard.replicas).cloned().collect());
+            }
+        }
+    }
+
+    /// Applies and checks the change of one shard. [`RackWatch::take`] does this only for those of `default`.
+    pub fn take_shard(&mut self, revision: Revision, shard: &Shard) {
         let after: Vec<NodeId> = shard.primary.iter().chain(&shard.replicas).cloned().collect();
         // A split-off shard starts with its parent's copies, which no plan has changed.
         let Some(was) = self.copies.insert(shard.id, after.clone()) else { return };

@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 
 use crate::shard_requests::ShardRequests;
 
+/// The alias that the client reads and searches.
+pub(crate) const ALIAS: &str = "digits";
 /// Timeout for an operation including its retries. Exceeding it ends the demo.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before a retry.
@@ -32,7 +34,7 @@ pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
 }
 
-/// A point as `POST /v1/vectors` takes it.
+/// A point as a write takes it.
 pub(crate) fn point(id: &str, vector: &[f32], metadata: Value) -> Value {
     json!({"id": id, "vector": vector, "metadata": metadata})
 }
@@ -41,6 +43,8 @@ pub(crate) fn point(id: &str, vector: &[f32], metadata: Value) -> Value {
 #[derive(Clone)]
 pub(crate) struct DataClient {
     client: VectorClient,
+    /// The collections that each write goes to. There are two during a rebuild.
+    written: Arc<Mutex<Vec<&'static str>>>,
     /// Has the addresses of the live data nodes.
     balancer: Balancer<String>,
     /// Held during a refresh, so that an older list never replaces a newer one.
@@ -54,7 +58,8 @@ impl DataClient {
     /// Creates a client that knows no node until [`Self::refresh`] has run.
     pub(crate) fn new(num_shards: u32, credentials: Option<&Credentials>) -> Result<Self> {
         Ok(Self {
-            client: VectorClient::new(credentials)?,
+            client: VectorClient::new(credentials)?.in_collection(ALIAS),
+            written: Arc::new(Mutex::new(vec![ALIAS])),
             balancer: Balancer::new(Vec::new(), Retry::Until { timeout: OPERATION_TIMEOUT, pause: PAUSE }),
             refreshing: Arc::default(),
             requests: Arc::new(ShardRequests::new(num_shards)),
@@ -74,6 +79,11 @@ impl DataClient {
     /// Sets the number of shards that a search must cover.
     pub(crate) fn expect_shards(&self, shards: RangeInclusive<u32>) {
         *self.shards.lock().unwrap_or_else(PoisonError::into_inner) = shards;
+    }
+
+    /// Makes the writes that start from now on go to each of these collections.
+    pub(crate) fn write_to(&self, collections: &[&'static str]) {
+        *self.written.lock().unwrap_or_else(PoisonError::into_inner) = collections.to_vec();
     }
 
     fn expected_shards(&self) -> RangeInclusive<u32> {
@@ -101,10 +111,14 @@ impl DataClient {
 
     /// Writes points; on return they are acknowledged.
     pub(crate) async fn write(&self, turn: usize, points: &[Value]) -> Result<()> {
-        let send = |target: String| async move {
-            self.client.write(&target, points).await.map_err(|failure| failure.reason)
-        };
-        self.retry(Kind::Write, turn, send).await?;
+        let collections = self.written.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for collection in collections {
+            let client = &self.client.in_collection(collection);
+            let send = |target: String| async move {
+                client.write(&target, points).await.map_err(|failure| failure.reason)
+            };
+            self.retry(Kind::Write, turn, send).await?;
+        }
         points.iter().filter_map(|point| point["id"].as_str()).for_each(|id| self.requests.wrote(id));
         Ok(())
     }

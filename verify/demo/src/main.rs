@@ -1,6 +1,6 @@
 //! The demo behind scripts/demo.sh: a cluster of processes on loopback, with real vectors. A client continuously reads, writes
 //! and searches while nodes join, die, return, hand shards over and leave, and one becomes hot. For a while, all control nodes are
-//! dead. Finally, a shard splits.
+//! dead. Then a shard splits. Finally, the collection is rebuilt into another, and the client's alias is switched to that.
 //!
 //! The demo prints its progress, then its findings. It exits with 1 if anything was lost or wrong, or if a request failed for any
 //! reason other than the killed data node. It always stops all processes, unless `--keep` is given.
@@ -8,6 +8,7 @@
 mod clients;
 mod data;
 mod digits;
+mod map;
 mod racks;
 mod script;
 mod shard_requests;
@@ -110,8 +111,8 @@ async fn run(args: Args) -> Result<ExitCode> {
 }
 
 fn setup() -> Setup {
-    // Five data nodes start at once, and one joins later.
-    Setup { vector_nodes: 6, dimensions: digits::DIMENSIONS, control_args: Vec::new() }
+    // Five data nodes start at once, and one joins later. The collections bring their own dimensions.
+    Setup { vector_nodes: 6, dimensions: 0, control_args: Vec::new() }
 }
 
 /// Does what `security init` does, and returns the admin's credentials.

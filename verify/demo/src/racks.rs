@@ -22,8 +22,14 @@ impl RackFollower {
         tasks.spawn(follow_watch(control, Revision(0), move |update| {
             let mut seen = shared.lock().unwrap_or_else(PoisonError::into_inner);
             match update {
-                Update::Snapshot(map) => seen.begin_full(&map),
-                Update::Change(event) => seen.take(&event),
+                Update::Snapshot(map) => {
+                    seen.begin_full(&map);
+                    seen.add_collections(&map);
+                }
+                Update::Change(event, shards) => {
+                    seen.take(&event);
+                    shards.iter().for_each(|shard| seen.take_shard(event.revision, shard));
+                }
                 Update::Bookmark(revision) => seen.revision = seen.revision.max(revision),
             }
         }));

@@ -6,11 +6,12 @@ use anyhow::{Context, Result, bail, ensure};
 use reqwest::Method;
 use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::map::NodeView;
 use ruvector_cluster_protocol::wire::{
-    ClusterView, Health, Intent, LeaderInfo, MigrateRequest, Migration, Node, Phase, Plan, ShardMap,
+    ClusterView, Health, Intent, LeaderInfo, MigrateRequest, Migration, Node, Phase, Plan,
 };
 use ruvector_cluster_security::Credentials;
-use ruvector_cluster_witness::control::{connect, get, is_healthy, shards_led_by, write};
+use ruvector_cluster_witness::control::{connect, get, is_healthy, write};
 use ruvector_cluster_witness::ledger::Ledger;
 use ruvector_cluster_witness::workload::Workload;
 use serde::Deserialize;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use crate::clients;
 use crate::data::{DataClient, point};
 use crate::digits::Digit;
+use crate::map::{Map, holders};
 use crate::racks::RackFollower;
 use crate::summary::Summary;
 use crate::totals::{Gap, Totals};
@@ -30,6 +32,7 @@ use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 use ruvector_cluster_local::progress::{ProgressLog, format_count, format_duration};
 
 mod balance;
+mod collections;
 mod failures;
 mod split;
 
@@ -86,12 +89,9 @@ impl<'a> Demo<'a> {
         let control = connect(coordinators, credentials.as_ref())?;
         let view = wait_for_leader(processes, &control, None).await?;
         let leader = view.leader.context("the control cluster has no leader")?;
-        progress.print(format!(
-            "{} is the Raft leader; the cluster has {} shards with {} copies each",
-            leader.id, view.num_shards, view.replication_factor
-        ));
+        progress.print(format!("{} is the Raft leader", leader.id));
 
-        let client = DataClient::new(view.num_shards, credentials.as_ref())?;
+        let client = DataClient::new(collections::FIRST_SHARDS, credentials.as_ref())?;
         let mut tasks = JoinSet::new();
         tasks.spawn(client.clone().follow_nodes(control.clone()));
         let racks = RackFollower::start(control.clone());
@@ -114,6 +114,7 @@ impl<'a> Demo<'a> {
     /// Runs all steps, and returns the summary.
     pub(crate) async fn run_steps(mut self) -> Result<Summary> {
         self.start_vector_nodes().await.context("starting the data nodes")?;
+        self.create_first_collection().await.context("creating a collection")?;
         self.load_digits().await.context("loading the digits")?;
         self.progress.print("starting a client that continuously reads, writes and searches");
         self.workload = Some(clients::start(&self.client, &self.ledger, self.digits));
@@ -125,6 +126,7 @@ impl<'a> Demo<'a> {
         self.drain_a_node().await.context("draining a node")?;
         self.create_hotspot().await.context("rebalancing a skewed load")?;
         self.split_a_shard().await.context("splitting a shard")?;
+        self.rebuild().await.context("rebuilding the collection")?;
         self.finish().await.context("verifying the data")
     }
 
@@ -136,7 +138,7 @@ impl<'a> Demo<'a> {
         self.progress.print("starting 5 data nodes: d1 and d5 in rack r1, d2 in r2, d3 in r3, d4 in r4");
         self.wait_until_settled(u64::from(INITIAL_NODES)).await?;
         self.client.refresh(&self.control).await;
-        self.progress.print_after(started, "all shard copies are in sync");
+        self.progress.print_after(started, "all data nodes are healthy");
         Ok(())
     }
 
@@ -198,7 +200,7 @@ impl<'a> Demo<'a> {
     async fn migrate_a_shard(&mut self) -> Result<()> {
         let started = Instant::now();
         let begin = async |control: &ControlClient| {
-            let map: ShardMap = get(control, "/v1/map").await?;
+            let map = Map::read(control).await?;
             let (shard, from, to) = find_move(&map).context("no shard's primary can move to another node")?;
             let request = MigrateRequest { shard, to: to.clone(), from: None, if_epoch: None };
             let call = Call::write(Method::POST, "/v1/migrations", &request)?;
@@ -218,8 +220,10 @@ impl<'a> Demo<'a> {
         };
         let ended = self.wait("the migration to finish", ended).await?;
         ensure!(ended.phase == Phase::Done, "the migration was aborted: {:?}", ended.error);
-        let map: ShardMap = get(&self.control, "/v1/map").await?;
-        ensure!(shards_led_by(&map, &to).contains(&shard), "{to} is not the primary of shard {shard}");
+        ensure!(
+            Map::read(&self.control).await?.led_by(&to).contains(&shard),
+            "{to} is not the primary of shard {shard}"
+        );
         self.progress.print_after(started, format!("{to} is the primary of shard {shard}"));
         Ok(())
     }
@@ -249,7 +253,7 @@ impl<'a> Demo<'a> {
         self.progress.print("stopped the client; reading every vector back");
         let totals = Totals::of(self.client.log(), self.gap.as_ref());
         let verified = verify(&self.client, self.digits, &self.ledger).await?;
-        let end = get::<ShardMap>(&self.control, "/v1/map").await?.revision;
+        let end = get::<ClusterView>(&self.control, "/v1/cluster").await?.revision;
         let racks = &self.racks;
         let watched = async |_: &ControlClient| Ok((racks.revision() >= end).then(|| racks.result()));
         let seen = wait(self.processes, &mut None, &self.control, "the watch to catch up", watched).await?;
@@ -343,13 +347,11 @@ fn point_of(digit: &Digit) -> Value {
 }
 
 /// Finds a shard, its primary, and a target without a copy whose rack holds no replica of the shard.
-fn find_move(map: &ShardMap) -> Option<(ShardId, NodeId, NodeId)> {
-    let rack = |node: &NodeId| map.nodes.get(node).and_then(|node| node.rack.clone());
-    (0..).map(ShardId).zip(&map.shards).find_map(|(id, shard)| {
-        let primary = shard.primary.as_ref()?;
-        let taken: Vec<_> = shard.replicas.iter().map(rack).collect();
-        let is_copy = |node: &NodeId| node == primary || shard.replicas.contains(node);
-        let to = map.nodes.keys().find(|node| !is_copy(node) && !taken.contains(&rack(node)))?;
-        Some((id, primary.clone(), to.clone()))
+fn find_move(map: &Map) -> Option<(ShardId, NodeId, NodeId)> {
+    map.digits().shards().find_map(|shard| {
+        let has_copy = |node: &NodeView<'_>| holders(shard).any(|holder| holder.id == node.id);
+        let shares_rack = |node: &NodeView<'_>| shard.replicas().any(|replica| replica.rack() == node.rack());
+        let to = map.nodes().find(|node| !has_copy(node) && !shares_rack(node))?;
+        Some((shard.id, shard.primary()?.id.clone(), to.id.clone()))
     })
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::ShardMap;
+
+use crate::map::{Map, holders};
 
 /// Successful requests per shard since the start.
 #[derive(Debug)]
@@ -57,13 +58,14 @@ impl ShardRequests {
 
 impl Counts {
     /// Returns the requests per node since `before`. Reads count for the primary, and writes for every copy.
-    pub(crate) fn by_node(&self, before: &Counts, map: &ShardMap, nodes: &[NodeId]) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn by_node(&self, before: &Counts, map: &Map, nodes: &[NodeId]) -> BTreeMap<NodeId, u64> {
         let mut loads: BTreeMap<NodeId, u64> = nodes.iter().map(|node| (node.clone(), 0)).collect();
-        for ((now, before), shard) in self.0.iter().zip(&before.0).zip(&map.shards) {
+        for ((now, before), shard) in self.0.iter().zip(&before.0).zip(map.digits().shards()) {
             let (reads, writes) = (now.0 - before.0, now.1 - before.1);
-            for node in shard.primary.iter().chain(&shard.replicas) {
-                let reads = if shard.primary.as_ref() == Some(node) { reads } else { 0 };
-                *loads.entry(node.clone()).or_default() += reads + writes;
+            for node in holders(shard) {
+                let reads =
+                    if shard.primary().is_some_and(|primary| primary.id == node.id) { reads } else { 0 };
+                *loads.entry(node.id.clone()).or_default() += reads + writes;
             }
         }
         loads

@@ -11,6 +11,7 @@ pub fn control_node(name: &str, addr: &str, data_dir: &Path, seeds: &str) -> Vec
 }
 
 /// Returns the flags of `vector-node`. `coordinators` is a comma-separated list of addresses.
+/// With 0 `dimensions`, it holds only named collections.
 pub fn vector_node(
     name: &str,
     addr: &str,
@@ -18,8 +19,9 @@ pub fn vector_node(
     coordinators: &str,
     dimensions: usize,
 ) -> Vec<String> {
-    let (data_dir, dimensions) = (data_dir.to_string_lossy(), dimensions.to_string());
+    let (data_dir, layout) = (data_dir.to_string_lossy(), (dimensions > 0).then(|| dimensions.to_string()));
     let network = ["--node-id", name, "--listen", addr, "--coordinators", coordinators];
-    let storage = ["--data-dir", &data_dir, "--dimensions", &dimensions];
+    let storage =
+        ["--data-dir", &data_dir].into_iter().chain(layout.iter().flat_map(|count| ["--dimensions", count]));
     network.into_iter().chain(storage).map(str::to_owned).collect()
 }

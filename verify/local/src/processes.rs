@@ -27,7 +27,7 @@ const LAST_LINES: usize = 12;
 pub struct Setup {
     /// The maximum number of data nodes, including those that join later.
     pub vector_nodes: u16,
-    /// Components of each vector.
+    /// Components of each vector of `default`. With 0, the data nodes hold only named collections.
     pub dimensions: usize,
     /// Extra flags for every control node.
     pub control_args: Vec<String>,

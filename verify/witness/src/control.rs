@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::watch::EventReader;
 use ruvector_cluster_protocol::wire::{
-    FullShardMap, Health, HealthStatus, ShardMap, WatchBookmark, WatchEvent,
+    CollectionChange, FullShardMap, Health, HealthStatus, Shard, ShardMap, WatchBookmark, WatchEvent,
 };
 use ruvector_cluster_security::{Access, Credentials, SecurityDir, now_ms};
 use serde::Serialize;
@@ -86,8 +86,8 @@ pub fn shards_led_by(map: &ShardMap, node: &NodeId) -> Vec<ShardId> {
 pub enum Update {
     /// The whole map.
     Snapshot(Box<FullShardMap>),
-    /// The changes of one revision.
-    Change(WatchEvent),
+    /// The changes of one revision, and the changed shards of named collections.
+    Change(WatchEvent, Vec<Shard>),
     /// The stream has delivered all changes up to this revision.
     Bookmark(Revision),
 }
@@ -119,17 +119,31 @@ async fn read_stream(
         for event in reader.push(&chunk?)? {
             let update = match event.name.as_str() {
                 "snapshot" => Update::Snapshot(serde_json::from_str(&event.data)?),
-                "change" => Update::Change(serde_json::from_str(&event.data)?),
+                "change" => Update::Change(serde_json::from_str(&event.data)?, named_shards(&event.data)?),
                 "bookmark" => Update::Bookmark(serde_json::from_str::<WatchBookmark>(&event.data)?.revision),
                 _ => continue,
             };
             *from = match &update {
                 Update::Snapshot(full) => full.map.revision,
-                Update::Change(change) => change.revision,
+                Update::Change(change, _) => change.revision,
                 Update::Bookmark(revision) => (*from).max(*revision),
             };
             on_update(update);
         }
     }
     Ok(())
+}
+
+fn named_shards(event: &str) -> Result<Vec<Shard>> {
+    #[derive(serde::Deserialize)]
+    struct Event {
+        changes: Vec<CollectionChange>,
+    }
+    let changes = serde_json::from_str::<Event>(event)?.changes.into_iter();
+    Ok(changes
+        .filter_map(|change| match change {
+            CollectionChange::CollectionShard { shard, .. } => Some(shard),
+            _ => None,
+        })
+        .collect())
 }

@@ -70,6 +70,8 @@ pub struct Neighbour {
 #[derive(Clone)]
 pub struct VectorClient {
     http: HttpClient,
+    /// What precedes the routes of `write`, `read` and `search`.
+    prefix: String,
 }
 
 impl VectorClient {
@@ -79,7 +81,13 @@ impl VectorClient {
     /// If the HTTP client can't be set up.
     pub fn new(credentials: Option<&Credentials>) -> reqwest::Result<Self> {
         let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
-        Ok(Self { http: HttpClient::new(tls, REQUEST_TIMEOUT)? })
+        Ok(Self { http: HttpClient::new(tls, REQUEST_TIMEOUT)?, prefix: "/v1".to_owned() })
+    }
+
+    /// Returns a client that writes, reads and searches the collection `name` instead of `default`.
+    #[must_use]
+    pub fn in_collection(&self, name: &str) -> Self {
+        Self { http: self.http.clone(), prefix: format!("/v1/collections/{name}") }
     }
 
     /// Writes points through the node at `addr`. Returns the epoch in the acknowledgement.
@@ -88,7 +96,7 @@ impl VectorClient {
     /// Unless all points were acknowledged.
     pub async fn write(&self, addr: &str, points: &[Value]) -> Result<Option<Epoch>, Failure> {
         let Response { body, epoch, .. } =
-            self.post(addr, "/v1/vectors", &json!({ "points": points })).await?;
+            self.post(addr, &format!("{}/vectors", self.prefix), &json!({ "points": points })).await?;
         if body["written"] == points.len() {
             Ok(epoch)
         } else {
@@ -101,7 +109,7 @@ impl VectorClient {
     /// # Errors
     /// If there is no response, or its status is neither a success nor 404.
     pub async fn read(&self, addr: &str, id: &str) -> Result<Response, Failure> {
-        self.get(addr, &format!("/v1/vectors/{id}")).await
+        self.get(addr, &format!("{}/vectors/{id}", self.prefix)).await
     }
 
     /// Searches for the `k` nearest neighbours through the node at `addr`. The body should parse as [`SearchResults`].
@@ -110,7 +118,7 @@ impl VectorClient {
     /// As [`Self::read`].
     pub async fn search(&self, addr: &str, vector: &[f32], k: usize) -> Result<Response, Failure> {
         let body = json!({ "vector": vector, "k": k });
-        self.post(addr, "/v1/search", &body).await
+        self.post(addr, &format!("{}/search", self.prefix), &body).await
     }
 
     /// Sends a GET request for `path` to the node at `addr`.

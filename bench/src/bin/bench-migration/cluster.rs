@@ -193,7 +193,7 @@ impl Cluster {
             self.control.clone(),
             from,
             move |update| {
-                if let Update::Change(event) = update {
+                if let Update::Change(event, _) = update {
                     on_change(event);
                 }
             },

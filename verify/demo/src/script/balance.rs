@@ -6,9 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
 use ruvector_cluster_protocol::control::ControlClient;
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
-use ruvector_cluster_protocol::wire::{Hotspots, Intent, Node, Plan, ShardMap};
+use ruvector_cluster_protocol::wire::{Hotspots, Intent, Node, Plan};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -16,9 +15,10 @@ use super::Demo;
 use crate::clients::{HOT_READERS, add_hot_readers};
 use crate::data::Nodes;
 use crate::digits::Digit;
+use crate::map::{Map, holders};
 use crate::shard_requests::Spread;
 use ruvector_cluster_local::progress::{format_count, format_duration};
-use ruvector_cluster_witness::control::{get, shards_led_by, write};
+use ruvector_cluster_witness::control::{get, write};
 
 /// The skewed load counts as detected once a node is reported at this multiple of its share.
 const HOTSPOT_FACTOR: Thousandths = Thousandths(1_300);
@@ -30,11 +30,11 @@ const SAMPLING_PERIOD: Duration = Duration::from_secs(3);
 impl Demo<'_> {
     /// Describes the distribution of copies over the schedulable nodes, including those that have none yet.
     pub(super) async fn copies(&self) -> Result<String> {
-        let map: ShardMap = get(&self.control, "/v1/map").await?;
+        let map = Map::read(&self.control).await?;
         let nodes = self.nodes_in_use().await?;
         let mut held: BTreeMap<NodeId, u64> = nodes.into_iter().map(|node| (node, 0)).collect();
-        for node in map.shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas)) {
-            held.entry(node.clone()).and_modify(|held| *held += 1);
+        for node in map.digits().shards().flat_map(holders) {
+            held.entry(node.id.clone()).and_modify(|held| *held += 1);
         }
         let Spread { max, min, factor, .. } = Spread::of(&held).context("no node holds a copy")?;
         Ok(format!("{min} to {max} copies per node (maximum {factor:.2} times the mean)"))
@@ -43,10 +43,10 @@ impl Demo<'_> {
     /// Adds readers that target only one node's primaries, then rebalances that load.
     pub(super) async fn create_hotspot(&mut self) -> Result<()> {
         let hot = NodeId::new("d1")?;
-        let map: ShardMap = get(&self.control, "/v1/map").await?;
-        let led = shards_led_by(&map, &hot);
+        let map = Map::read(&self.control).await?;
+        let led = map.led_by(&hot);
         ensure!(!led.is_empty(), "{hot} is not the primary of any shard");
-        let is_hot = |digit: &&Digit| led.contains(&shard_of_key(&digit.id, map.num_shards));
+        let is_hot = |digit: &&Digit| led.contains(&map.digits().shard_of_key(&digit.id));
         let wanted: Vec<Digit> = self.digits.iter().filter(is_hot).cloned().collect();
         add_hot_readers(
             self.workload.as_mut().context("the clients are not running")?,
@@ -114,7 +114,7 @@ impl Demo<'_> {
         let until = Instant::now() + SAMPLING_PERIOD;
         self.wait("the requests to be counted", async |_| Ok((Instant::now() >= until).then_some(())))
             .await?;
-        let map: ShardMap = get(&self.control, "/v1/map").await?;
+        let map = Map::read(&self.control).await?;
         let nodes = self.nodes_in_use().await?;
         Spread::of(&self.client.requests().counts().by_node(&before, &map, &nodes))
             .context("the client sent no requests")

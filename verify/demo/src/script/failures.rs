@@ -7,15 +7,15 @@ use futures::future::try_join_all;
 use ruvector_cluster_local::processes::CONTROL_NODES;
 use ruvector_cluster_local::progress::{format_count, format_duration};
 use ruvector_cluster_protocol::control::ControlClient;
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{ClusterView, Node, NodeStatus, ShardMap};
-use ruvector_cluster_witness::control::{get, shards_led_by};
+use ruvector_cluster_protocol::wire::{ClusterView, Node, NodeStatus};
+use ruvector_cluster_witness::control::get;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{Demo, point_of, wait_for_leader};
 use crate::data::Nodes;
+use crate::map::Map;
 use crate::totals::{Gap, KINDS};
 
 /// How long the outage of the control nodes lasts at least, after all leases have expired.
@@ -28,8 +28,8 @@ impl Demo<'_> {
         let victim = NodeId::new("d2")?;
         let path = format!("/v1/nodes/{victim}");
         let leads = async |control: &ControlClient| {
-            let map: ShardMap = get(control, "/v1/map").await?;
-            let led = shards_led_by(&map, &victim);
+            let map = Map::read(control).await?;
+            let led = map.led_by(&victim);
             Ok((!led.is_empty()).then_some(led))
         };
         let led = self.wait("d2 to become a primary", &leads).await?;
@@ -37,14 +37,17 @@ impl Demo<'_> {
         self.processes.kill(victim.as_str())?;
         self.progress.print(format!("killed {victim}, the primary of {} shards, with SIGKILL", led.len()));
         let moved = async |control: &ControlClient| {
-            let map: ShardMap = get(control, "/v1/map").await?;
-            Ok(shards_led_by(&map, &victim).is_empty().then_some(map))
+            let map = Map::read(control).await?;
+            Ok(map.led_by(&victim).is_empty().then_some(map))
         };
         let map = self.wait("the killed node's shards to fail over", moved).await?;
         let promoted = format_duration(from.elapsed());
-        let killed = map.nodes.get(&victim).context("the map lacks the killed node")?;
-        ensure!(killed.status != NodeStatus::Down, "the failover waited until {victim} was declared down");
-        self.write_to_shards(&led, map.num_shards).await?;
+        let killed = map.nodes().find(|node| *node.id == victim).context("the map lacks the killed node")?;
+        ensure!(
+            killed.status() != Some(NodeStatus::Down),
+            "the failover waited until {victim} was declared down"
+        );
+        self.write_to_shards(&led, &map).await?;
         let to = Instant::now();
         let writable = format_duration(to - from);
         self.progress.print(format!(
@@ -58,7 +61,12 @@ impl Demo<'_> {
         self.wait("the killed node to be declared down", is_down).await?;
         // The client's list of nodes lags by a few hundred ms.
         self.client.refresh(&self.control).await;
-        self.gap = Some(Gap { from, to, killed: killed.addr.clone(), noticed: Instant::now() });
+        self.gap = Some(Gap {
+            from,
+            to,
+            killed: killed.addr().unwrap_or_default().to_owned(),
+            noticed: Instant::now(),
+        });
         self.progress.print_after(from, format!("the lease of {victim} expired, and it was declared down"));
 
         let started = Instant::now();
@@ -74,9 +82,9 @@ impl Demo<'_> {
     }
 
     /// Rewrites one digit in each of `shards` with its current value, which requires the shard's primary to respond.
-    async fn write_to_shards(&self, shards: &[ShardId], num_shards: u32) -> Result<()> {
+    async fn write_to_shards(&self, shards: &[ShardId], map: &Map) -> Result<()> {
         let writes = shards.iter().map(|shard| {
-            let digit = self.digits.iter().find(|digit| shard_of_key(&digit.id, num_shards) == *shard);
+            let digit = self.digits.iter().find(|digit| map.digits().shard_of_key(&digit.id) == *shard);
             async move {
                 match digit {
                     Some(digit) => self.client.write(0, &[point_of(digit)]).await,

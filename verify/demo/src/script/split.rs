@@ -1,22 +1,22 @@
-//! Splits a shard under the client's load. This is the last step, because the client counts its requests by bootstrap shard.
+//! Splits a shard under the client's load. This comes after the hotspot, because the client counts its requests by initial shard.
 
 use anyhow::{Context, Result};
 use reqwest::Method;
 use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::wire::{FullShardMap, Shard, SplitRequest};
+use ruvector_cluster_protocol::wire::{Shard, SplitRequest};
 use tokio::time::Instant;
 
 use super::Demo;
+use crate::map::Map;
 use ruvector_cluster_witness::control::{get, write};
 
 impl Demo<'_> {
     /// Splits the shard with the most digits.
     pub(super) async fn split_a_shard(&mut self) -> Result<()> {
-        let map: FullShardMap = get(&self.control, "/v1/map").await?;
-        let (count, map) = (map.map.num_shards, CompactMap::from_full(map));
-        let sizes = map.shards().map(|shard| (self.digits_in(&map, shard.id), shard.id));
+        let map = Map::read(&self.control).await?;
+        let count = map.digits().num_shards();
+        let sizes = map.digits().shards().map(|shard| (self.digits_in(&map, shard.id), shard.id));
         let (digits, shard) = sizes.max().context("the cluster has no shards")?;
         self.progress.print(format!(
             "splitting shard {shard}, which has {digits} digits; each node divides its own copy"
@@ -27,8 +27,9 @@ impl Demo<'_> {
         let path = format!("/v1/shards/{shard}/split");
         write::<Shard>(&self.control, Method::POST, &path, &SplitRequest::default()).await?;
         let cut = async |control: &ControlClient| {
-            let map: FullShardMap = get(control, "/v1/map").await?;
-            Ok(map.split_off.first().map(|off| off.id).map(|into| (into, CompactMap::from_full(map))))
+            let map = Map::read(control).await?;
+            let into = map.digits().shards().nth(count as usize).map(|shard| shard.id);
+            Ok(into.map(|into| (into, map)))
         };
         let (into, map) = self.wait("the shard to split", cut).await?;
         let (kept, moved) = (self.digits_in(&map, shard), self.digits_in(&map, into));
@@ -50,7 +51,7 @@ impl Demo<'_> {
         Ok(())
     }
 
-    fn digits_in(&self, map: &CompactMap, shard: ShardId) -> usize {
-        self.digits.iter().filter(|digit| map.shard_of_key(&digit.id) == shard).count()
+    fn digits_in(&self, map: &Map, shard: ShardId) -> usize {
+        self.digits.iter().filter(|digit| map.digits().shard_of_key(&digit.id) == shard).count()
     }
 }
