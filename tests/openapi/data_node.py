@@ -32,7 +32,11 @@ INVALID: list[tuple[str, Any, int]] = [
     ("/v1/delete", {"ids": ["a"], "all": True}, 422),
     ("/v1/delete", {"all": True, "dry_run": "yes"}, 400),
     ("/v1/count", {"filter": {"$id": {"$nin": [1]}}}, 422),
+    ("/v1/update", {"all": True, "set": [1]}, 422),
+    ("/v1/update", {"all": True, "metadata": {}}, 422),
     ("/v1/count", {"filter": {"$not": 1}}, 422),
+    ("/v1/count", {"filter": {"year": {"$not": 1}}}, 422),
+    ("/v1/count", {"filter": {"tags": {"$all": "new"}}}, 422),
     ("/v1/count", {"filter": {"$or": []}}, 422),
     ("/v1/count", {"filter": {"$and": [{}]}}, 422),
     ("/v1/count", {"filter": {"tags": ["new"]}}, 422),
@@ -138,7 +142,7 @@ def check_routes(document: Document) -> None:
     table = (ROOT / "tests/security/roles.rs").read_text().split("const DATA_NODE")[1].split('"')[1]
     weakest = {(method, path): caller for method, path, caller, *_ in map(str.split, table.strip().splitlines())}
     for route, operation in document.operations.items():
-        caller = "plain" if operation["x-needs"] == "Anyone" else operation["x-needs"].lower()
+        caller = {"Anyone": "plain", "Routing": "reader"}.get(operation["x-needs"], operation["x-needs"].lower())
         assert weakest.get(route) == caller, f"{route} needs {operation['x-needs']}, but {weakest.get(route)} in roles.rs"
 
 

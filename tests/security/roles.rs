@@ -97,6 +97,7 @@ const DATA_NODE: &str = "
     GET    /readyz                        plain nobody join reader writer operator admin own other control
     GET    /metrics                       reader writer operator admin control
     GET    /v1/debug                      admin control
+    GET    /v1/coordinators               reader writer operator admin own other control
     GET    /v1/stats                      reader writer operator admin control
     GET    /v1/vectors/{id}               reader writer operator admin control
     POST   /v1/search                     reader writer operator admin control
@@ -108,6 +109,7 @@ const DATA_NODE: &str = "
     GET    /v1/openapi.json               reader writer operator admin control
     POST   /v1/vectors                    writer admin control
     POST   /v1/delete                     writer admin control
+    POST   /v1/update                     writer admin control
     DELETE /v1/vectors/{id}               writer admin control
     GET    /v1/collections/{collection}/vectors/{id}  reader writer operator admin control
     POST   /v1/collections/{collection}/search        reader writer operator admin control
@@ -118,6 +120,7 @@ const DATA_NODE: &str = "
     GET    /v1/collections/{collection}/info          reader writer operator admin control
     POST   /v1/collections/{collection}/vectors       writer admin control
     POST   /v1/collections/{collection}/delete        writer admin control
+    POST   /v1/collections/{collection}/update        writer admin control
     DELETE /v1/collections/{collection}/vectors/{id}  writer admin control
     POST   /peer/v1/{*path}               own other control";
 

@@ -287,7 +287,7 @@ impl<S: ShardStore> DataNode<S> {
         let writes = writes.into_iter().map(|(key, value)| ClientWrite::new(key, value));
         let written = self.inner.gateway.write(&self.scope, writes.collect(), epoch).await?;
         self.inner.write_seconds.observe(begun.elapsed().as_secs_f64());
-        Ok(written)
+        Ok(written.epoch)
     }
 
     /// Deletes each key, whether or not it exists. Equivalent to [`DataNode::try_write`] without values: the same limits and
@@ -309,15 +309,32 @@ impl<S: ShardStore> DataNode<S> {
     /// # Errors
     /// The same as for [`DataNode::try_delete`].
     pub async fn try_delete_unchanged(&self, keys: Vec<(Key, Position)>) -> Result<(), RequestError> {
-        // No write has the default position, and on the wire it means that there is no condition.
-        let stamped = keys.into_iter().filter(|(_, position)| *position != Position::default());
-        let deletes = stamped.map(|(key, stamp)| ClientWrite { key, value: None, if_stamp: Some(stamp) });
-        self.inner
-            .gateway
-            .write(&self.scope, deletes.collect(), None)
+        self.try_write_unchanged(keys.into_iter().map(|(key, stamp)| (key, stamp, None)).collect())
             .await
             .map(drop)
-            .map_err(|failed| failed.error)
+    }
+
+    /// Like [`DataNode::try_delete_unchanged`], but gives each key a new value, or deletes it for `None`. Returns the keys that
+    /// were left alone, in no particular order. Read those again, and repeat.
+    ///
+    /// # Errors
+    /// The same as for [`DataNode::try_write`].
+    pub async fn try_write_unchanged(
+        &self,
+        writes: Vec<(Key, Position, Option<Value>)>,
+    ) -> Result<Vec<Key>, RequestError> {
+        // No write has the default position, and on the wire it means that there is no condition.
+        let (stamped, unstamped): (Vec<_>, Vec<_>) =
+            writes.into_iter().partition(|(_, stamp, _)| *stamp != Position::default());
+        let writes =
+            stamped.into_iter().map(|(key, stamp, value)| ClientWrite { key, value, if_stamp: Some(stamp) });
+        let written = self
+            .inner
+            .gateway
+            .write(&self.scope, writes.collect(), None)
+            .await
+            .map_err(|failed| failed.error)?;
+        Ok(written.skipped.into_iter().chain(unstamped.into_iter().map(|(key, ..)| key)).collect())
     }
 
     /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
@@ -386,6 +403,13 @@ impl<S: ShardStore> DataNode<S> {
     /// Returns the node's TLS credentials, for its listener. Returns `None` in an open (unsecured) cluster.
     pub fn credentials(&self) -> Option<Credentials> {
         self.inner.security.as_ref().map(|security| security.credentials().clone())
+    }
+
+    /// Returns the addresses of the control nodes that this node knows, as `host:port`.
+    pub fn coordinators(&self) -> Vec<String> {
+        let control = &self.inner.control;
+        let address = |url: String| url.split_once("://").map_or(url.as_str(), |(_, rest)| rest).to_owned();
+        (0..control.coordinators()).map(|index| address(control.url_of(index))).collect()
     }
 
     /// Returns this node's readable copies of all collections, ordered by shard.

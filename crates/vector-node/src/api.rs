@@ -13,7 +13,9 @@ mod points;
 mod problem;
 mod response;
 mod search;
+mod selection;
 mod shards;
+mod update;
 mod vector;
 
 use std::collections::BTreeMap;
@@ -215,12 +217,14 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
         .route("/v1/vectors", post(write_points))
         .route("/v1/vectors/{id}", get(read_point).delete(delete::one))
         .route("/v1/delete", post(delete::many))
+        .route("/v1/update", post(update::update))
         .route("/v1/get", post(points::get))
         .route("/v1/count", post(points::count))
         .route("/v1/scroll", post(points::scroll))
         .route("/v1/search", post(search::search))
         .route("/v1/search/batch", post(search::search_batch))
         .route("/v1/info", get(info))
+        .route("/v1/coordinators", get(coordinators))
         .route("/v1/stats", get(stats))
         .route("/v1/debug", get(debug))
         .route("/v1/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI)))
@@ -242,6 +246,11 @@ async fn info<S: Store>(service: Service<S>) -> Json<Info> {
     let (indexed, index_backlog) =
         service.options.indexer().map_or((0, 0), |_| service.options.index_counts());
     Json(Info { version: env!("CARGO_PKG_VERSION"), dimensions, metric, index, indexed, index_backlog })
+}
+
+/// Lets a client that was given this node's address find the control nodes.
+async fn coordinators<S: Store>(State(service): State<Service<S>>) -> Response {
+    Json(serde_json::json!({"coordinators": service.node.coordinators()})).into_response()
 }
 
 async fn debug<S: Store>(State(service): State<Service<S>>) -> Response {

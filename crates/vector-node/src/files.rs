@@ -1,20 +1,28 @@
 //! The commands `vector-node import` and `vector-node export`, which copy points between a file and a cluster.
 //!
-//! Both are HTTP clients of one data node, and use only its public API. Both stream, so their memory does not depend on the size
-//! of the file. Progress and errors go to stderr, because stdout may carry the points.
+//! Both are HTTP clients of one data node, and use only its public API. Both stream, so their memory is bounded for files of any
+//! size. Progress and errors go to stderr, because stdout may carry the points.
 
 mod batch;
 mod client;
+mod columns;
+mod csv;
 mod export;
 mod gzip;
 mod import;
 mod input;
+mod json_array;
 mod json_lines;
 mod npy;
+mod npz;
 mod output;
 mod point;
 mod progress;
+mod record;
+mod repeats;
 mod rows;
+mod transposed;
+mod vector_text;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -30,10 +38,10 @@ const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or interrupted, 2 a bad f
 #[derive(Parser)]
 #[command(name = "vector-node")]
 pub(crate) enum Command {
-    /// Writes the points of a JSON Lines, .npy or .fvecs file to a cluster.
+    /// Writes the points of a JSON, JSON Lines, CSV, .npy, .npz or .fvecs file to a cluster.
     ///
-    /// Each line of JSON Lines is an object such as {"id": "a", "vector": [0.1, 0.2], "metadata": {"year": 2020}}. The file may be
-    /// gzipped. A point replaces the one with the same id, so it is safe to repeat an import.
+    /// A record such as {"id": "a", "vector": [0.1, 0.2], "year": 2020} becomes a point, with its other fields as metadata. The
+    /// file may be gzipped. A point replaces the one with the same id, so it is safe to repeat an import.
     #[command(after_help = EXIT_CODES)]
     Import(import::Options),
     /// Writes the points of a cluster to a JSON Lines file, which `import` reads.

@@ -9,6 +9,7 @@ pub mod api;
 mod command_line;
 mod compat;
 mod filter;
+mod json;
 mod metadata;
 mod metric;
 pub mod node;

@@ -2,6 +2,7 @@
 //! library. The module `files` has the commands `import` and `export`.
 
 mod files;
+mod json;
 
 use std::ffi::OsString;
 use std::pin::pin;

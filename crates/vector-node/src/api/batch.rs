@@ -85,6 +85,11 @@ impl Batch {
         Ok(Self::validate_ids(ids, "read")?.ids)
     }
 
+    /// Like [`Batch::ids_to_read`], for an update.
+    pub(super) fn ids_to_update(ids: List<String>) -> Result<Vec<Key>, ApiError> {
+        Ok(Self::validate_ids(ids, "updated")?.ids)
+    }
+
     /// Returns the number of distinct points.
     pub(super) fn len(&self) -> usize {
         self.writes.len()
@@ -193,7 +198,7 @@ fn point_name(field: &str, index: usize, id: &str) -> String {
     format!("{field}[{index}] {}", id_in_parentheses(id))
 }
 
-fn id_in_parentheses(id: &str) -> String {
+pub(super) fn id_in_parentheses(id: &str) -> String {
     let shown: String = id.chars().take(SHOWN_CHARS).collect();
     format!("(id {shown:?}{})", if shown.len() < id.len() { "..." } else { "" })
 }

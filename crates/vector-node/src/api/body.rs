@@ -67,6 +67,8 @@ pub(super) async fn receive<S: Store>(
         // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
         _ if is_read => node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
+        // Like the map, it is open to a token that is limited to other collections.
+        "/v1/coordinators" => node.receive_from(Need::Routing, &parts, body.into_data_stream()).await?,
         "/v1/debug" => node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
         _ => node.receive(&parts, body.into_data_stream()).await?,
     };
@@ -75,7 +77,7 @@ pub(super) async fn receive<S: Store>(
     let is_from_client = has_json && !path.starts_with(PEER_PATH);
     let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
     let is_forwarded_query = path.starts_with(PEER_PATH) && path.ends_with("/search");
-    let _parsed = if is_read || operation == Some("delete") || is_forwarded_query {
+    let _parsed = if is_read || matches!(operation, Some("delete" | "update")) || is_forwarded_query {
         let (budget, json) = (if is_forwarded_query { forwarded_queries } else { queries }, received.clone());
         Some(off_runtime(json.len(), move || Ok(budget.reserve(&json)?)).await?)
     } else {

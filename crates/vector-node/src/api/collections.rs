@@ -19,7 +19,8 @@ use serde::Deserialize;
 
 use super::problem::Repeat;
 use super::{
-    ApiError, SHARD_EPOCH, Service, Store, delete, info, narrowing, points, read_point, search, write_points,
+    ApiError, SHARD_EPOCH, Service, Store, delete, info, narrowing, points, read_point, search, update,
+    write_points,
 };
 
 /// The response header with the id of the collection that served the request.
@@ -40,6 +41,7 @@ pub(super) fn routes<S: Store>(service: &Service<S>) -> Router<Service<S>> {
         .route("/v1/collections/{collection}/vectors", post(write_points))
         .route("/v1/collections/{collection}/vectors/{id}", get(read_point).delete(delete::one))
         .route("/v1/collections/{collection}/delete", post(delete::many))
+        .route("/v1/collections/{collection}/update", post(update::update))
         .route("/v1/collections/{collection}/get", post(points::get))
         .route("/v1/collections/{collection}/count", post(points::count))
         .route("/v1/collections/{collection}/scroll", post(points::scroll))

@@ -22,14 +22,12 @@ use super::batch::Batch;
 use super::body::{Changed, parse_change, parse_with, reject_unknown};
 use super::list::List;
 use super::narrowing::{self, Effect};
-use super::points::parse_filter;
+use super::selection::{Selection, next_page, reject_mistaken_paths};
 use super::shards::{Shards, Store};
 use super::{ApiError, DeleteResponse, PointPath, Service, check_id, requested_epoch, with_epoch};
 use crate::filter::Filter;
 use crate::query::With;
 
-/// The number of points that a delete by filter finds at a time.
-const DELETES_AT_A_TIME: usize = 2_048;
 /// How often a delete by filter reads a page again, if its points keep being overwritten.
 const MAX_RECHECKS: usize = 3;
 /// How often it repeats deletes whose outcome is unknown.
@@ -52,32 +50,6 @@ struct DeleteBody {
     all: Option<bool>,
     #[serde(default)]
     dry_run: Option<bool>,
-}
-
-enum Deletion {
-    Ids(Batch),
-    /// Without a filter, all points.
-    Matching(Option<Filter>),
-}
-
-impl DeleteBody {
-    fn validate(self) -> Result<Deletion, ApiError> {
-        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was deleted")));
-        match (self.ids, self.filter, self.all == Some(true)) {
-            (Some(ids), None, false) => Batch::of_ids(ids).map(Deletion::Ids),
-            (None, json @ Some(_), false) => match parse_filter(json)? {
-                None => refuse(
-                    r#"an empty filter would delete every point: if you mean that, send {"all": true}"#,
-                ),
-                filter => Ok(Deletion::Matching(filter)),
-            },
-            (None, None, true) => Ok(Deletion::Matching(None)),
-            (None, None, false) => Err(ApiError::malformed(
-                "the body needs the field `ids`, `filter` or `all`; nothing was done".to_owned(),
-            )),
-            _ => refuse("the body may have only one of `ids`, `filter` and `all`"),
-        }
-    }
 }
 
 pub(super) async fn one<S: Store>(
@@ -110,15 +82,17 @@ pub(super) async fn many<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let take = move |body: DeleteBody| Ok((effect.and(body.dry_run), body.validate()?));
-    let ((effect, deletion), ignored) = parse_change(&headers, body, take).await?;
-    let (deleted, epoch) = match deletion {
-        Deletion::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?, effect).await?,
-        Deletion::Matching(filter) => {
+    let take = move |DeleteBody { ids, filter, all, dry_run }| {
+        Ok((effect.and(dry_run), Selection::parse(ids, filter, all, "delete", Batch::of_ids)?))
+    };
+    let ((effect, selection), ignored) = parse_change(&headers, body, take).await?;
+    let (deleted, epoch) = match selection {
+        Selection::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?, effect).await?,
+        Selection::Matching(filter) => {
             reject_unknown(&ignored, "`filter` or `all`, and `dry_run`")?;
             let mut deleted = 0;
             let done = by_filter(service.primaries(), filter.as_ref(), effect, &mut deleted).await;
-            done.map_err(|error| error.without_repeat().after_deleting(deleted))?;
+            done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;
             (deleted, None)
         }
     };
@@ -133,7 +107,7 @@ async fn by_filter<S: Store>(
     deleted: &mut usize,
 ) -> Result<(), ApiError> {
     if let Some(filter) = filter {
-        reject_mistaken_paths(&shards, filter).await?;
+        reject_mistaken_paths(&shards, filter, "deleted").await?;
     }
     if effect == Effect::DryRun {
         *deleted = count_matching(&mut shards, filter).await?;
@@ -152,36 +126,6 @@ async fn delete_ids<S: Store>(
         let reason = failed.why_unknown.map(|why| format!("; {why}")).unwrap_or_default();
         ApiError::from(failed.error).reworded(|error| format!("{error}{reason}"))
     })
-}
-
-/// Rejects a filter such as `{"id": {"$nin": [..]}}` if no point has that field in its metadata. The client
-/// means something else, and the condition would hold for every point.
-async fn reject_mistaken_paths<S: Store>(shards: &Shards<'_, S>, filter: &Filter) -> Result<(), ApiError> {
-    for (path, hint) in filter.doubtful_paths() {
-        let exists = serde_json::value::to_raw_value(&serde_json::json!({ path: { "$exists": true } }));
-        let exists = parse_filter(Some(exists.expect("a JSON value can be serialized")))?;
-        if shards.count(exists).await? == 0 && shards.count(None).await? > 0 {
-            return Err(ApiError::invalid(format!(
-                "no point has a metadata field `{path}`, so the condition on it holds for every point: {hint}; \
-                 nothing was deleted"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the next points to delete, and the id to continue after.
-async fn next_page<S: Store>(
-    shards: &mut Shards<'_, S>,
-    after: Option<Key>,
-    filter: Option<&Filter>,
-) -> Result<(Vec<Write>, Option<Key>), ApiError> {
-    let (page, last) = shards.scroll(after, DELETES_AT_A_TIME, filter, With::default()).await?;
-    // Only its id can show that a lost point matches.
-    let matches = |point: &Write| {
-        point.value.is_some() || filter.is_none_or(|filter| filter.matches_id(&point.key) == Some(true))
-    };
-    Ok((page.into_values().filter(matches).collect(), last))
 }
 
 /// Counts what a delete would remove. Unlike a count, that includes lost points.

@@ -52,7 +52,7 @@ impl Kind {
     fn hint(self) -> &'static str {
         match self {
             Self::Filter => {
-                "a filter must be named `filter`, and belongs in the body of a count, a scroll, a delete or \
+                "a filter must be named `filter`, and belongs in the body of a count, a scroll, an update, a delete or \
                  a search (in a batch, inside each search)"
             }
             Self::DryRun => "for a dry run of the whole request, send `dry_run`",

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use mutants::{Mutant, is_on};
 use ruvector_cluster_data_node::node::{GatewayError, RequestError};
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch};
 use ruvector_cluster_protocol::wire::Problem;
@@ -73,7 +74,7 @@ impl ApiError {
 
     /// Keeps the request from being repeated in another collection.
     pub(super) fn without_repeat(self) -> Self {
-        Self { repeat: None, ..self }
+        Self { repeat: self.repeat.filter(|_| is_on(Mutant::DeleteFollowsAlias)), ..self }
     }
 
     /// A value is over the limit.
@@ -110,14 +111,15 @@ impl ApiError {
         Self::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail.to_owned())
     }
 
-    /// Adds the progress of a delete by filter. Once it has deleted points, it can't fail with 429, which promises no effect.
-    pub(super) fn after_deleting(self, points: usize) -> Self {
+    /// Adds the progress of a request that works in pages. Once it has changed points, it can't fail with 429, which promises
+    /// no effect. `verb` is "deleted" or "updated".
+    pub(super) fn after_changing(self, points: usize, verb: &str) -> Self {
         if points == 0 {
             return self;
         }
         let why = self.detail.trim_end_matches("; nothing was done");
         let detail =
-            format!("{why}; matching points deleted so far: about {points}; repeat the request for the rest");
+            format!("{why}; matching points {verb} so far: about {points}; repeat the request for the rest");
         match self.status {
             StatusCode::TOO_MANY_REQUESTS => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)

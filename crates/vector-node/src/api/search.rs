@@ -42,6 +42,7 @@ struct SearchBody {
     with: Option<Vec<Part>>,
     exact: Option<bool>,
     ef: Option<usize>,
+    max_score: Option<f32>,
     partial: Option<bool>,
 }
 
@@ -58,6 +59,7 @@ struct Searches {
     queries: Vec<Search>,
     with: Vec<With>,
     partial: Vec<bool>,
+    max_scores: Vec<Option<f32>>,
 }
 
 #[derive(Serialize)]
@@ -104,7 +106,7 @@ pub(super) async fn search_batch<S: Store>(
 
 impl Searches {
     fn and(mut self, body: SearchBody, options: &StoreOptions) -> Result<Self, ApiError> {
-        let SearchBody { vector, k, filter, with, exact, ef, partial } = body;
+        let SearchBody { vector, k, filter, with, exact, ef, max_score, partial } = body;
         let vector = vector.validate(options)?;
         if let Some((name, _)) =
             [("k", Some(k)), ("ef", ef)].iter().find(|(_, value)| *value > Some(MAX_RESULTS))
@@ -119,6 +121,7 @@ impl Searches {
             ef,
         });
         self.with.push(with_of(&with.unwrap_or_default()));
+        self.max_scores.push(max_score);
         self.partial.push(partial == Some(true));
         Ok(self)
     }
@@ -146,6 +149,13 @@ impl Searches {
             all => Err(ApiError::invalid(format!(
                 "the sum of `k` in a batch must be at most {MAX_RESULTS}, but is {all}"
             ))),
+        }
+    }
+
+    /// Removes the hits that are farther away than their search allows.
+    fn apply_max_scores(&self, hits: &mut Hits) {
+        for (max_score, hits) in self.max_scores.iter().zip(&mut hits.by_search) {
+            hits.retain(|hit| max_score.is_none_or(|max_score| hit.score <= max_score));
         }
     }
 
@@ -181,6 +191,7 @@ impl Searches {
             });
             *hits = crate::store::nearest_of(std::mem::take(hits), search.k);
         }
+        self.apply_max_scores(hits);
         is_unchanged
     }
 }
@@ -208,6 +219,7 @@ async fn run<S: Store, T: Serialize>(
                 RequestError::from(GatewayError::Unavailable("no shard can be searched".to_owned())).into()
             );
         }
+        searches.apply_max_scores(&mut hits);
         let (ids, parts) = searches.to_read(&hits);
         let values = shards.get(ids, parts).await?;
         // The response has a point once for each search that found it.

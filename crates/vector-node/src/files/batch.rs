@@ -116,7 +116,7 @@ mod tests {
 
     fn first_batch(lines: &str, encoding: Encoding) -> Batch {
         let mut batch = Batch::default();
-        batch.fill(&mut JsonLines::new(lines.as_bytes()), encoding).unwrap();
+        batch.fill(&mut JsonLines::new(lines.as_bytes(), Default::default()), encoding).unwrap();
         batch
     }
 

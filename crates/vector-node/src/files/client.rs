@@ -10,7 +10,7 @@ use http::{Method, StatusCode, header};
 use ruvector_cluster_process::arguments::{duration_ms, host_port, is_https};
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, check_host_port};
-use ruvector_cluster_protocol::wire::Problem;
+use ruvector_cluster_protocol::wire::{Node, NodeStatus, Problem};
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SendError, TOKEN_VARIABLE, send};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,7 +27,7 @@ const MAX_DELAY: Duration = Duration::from_secs(2);
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection options")]
 pub(super) struct Connection {
-    /// The address of any data node, as HOST:PORT or a URL.
+    /// The address of any node, as HOST:PORT or a URL.
     #[arg(long, default_value = "127.0.0.1:7100", value_parser = node_url)]
     pub(super) url: String,
     /// The collection: its name, an alias or @ID. Defaults to the collection `default`.
@@ -75,6 +75,7 @@ type Served = (Bytes, Option<u32>);
 pub(super) struct Client {
     http: reqwest::Client,
     tls: Option<Https>,
+    credentials: Option<Credentials>,
     address: String,
     collection: Option<String>,
     /// The id of the collection that must serve every request.
@@ -86,11 +87,10 @@ impl Client {
     /// Reads the access file. Does not connect yet.
     pub(super) fn new(connection: &Connection) -> anyhow::Result<Self> {
         let has_token = std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
-        let tls = match &connection.access {
+        let credentials = match &connection.access {
             Some(path) => {
                 let credentials = Access::read(path).and_then(|access| Credentials::of_client(&access));
-                let credentials = credentials.map_err(|error| UsageError(format!("--access: {error}")))?;
-                Some(Https::new(&credentials, NodeKind::Data))
+                Some(credentials.map_err(|error| UsageError(format!("--access: {error}")))?)
             }
             None if has_token || is_https(&connection.url) => {
                 anyhow::bail!(UsageError(format!(
@@ -102,7 +102,8 @@ impl Client {
         let http = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
         Ok(Self {
             http: http.connect_timeout(CONNECT_TIMEOUT).build()?,
-            tls,
+            tls: credentials.as_ref().map(|credentials| Https::new(credentials, NodeKind::Data)),
+            credentials,
             address: host_port(&connection.url).to_owned(),
             collection: connection.collection.clone(),
             pinned: None,
@@ -116,6 +117,51 @@ impl Client {
             Some(name) => format!("/v1/collections/{name}/{operation}"),
             None => format!("/v1/{operation}"),
         }
+    }
+
+    /// If the address is that of a control node, replaces it with that of a data node that serves the collection.
+    pub(super) async fn find_data_node(&mut self) -> Result<(), RequestError> {
+        #[derive(serde::Deserialize)]
+        struct Nodes {
+            nodes: Vec<Node>,
+        }
+        let info = self.path("info");
+        match self.get(&info).await {
+            // A control node has no such route, and its certificate is not that of a data node.
+            Err(
+                RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
+            ) => {}
+            Err(error @ RequestError::Transient(_)) => return Err(error),
+            // Later requests report any other error, with its context.
+            Ok(_) | Err(RequestError::Rejected { .. }) => return Ok(()),
+        }
+        let tls = self.credentials.as_ref().map(|credentials| Https::new(credentials, NodeKind::Control));
+        let listed = match (Self { tls, ..self.clone() }).get("/v1/nodes?limit=1000").await {
+            Err(
+                RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
+            ) => return Ok(()),
+            listed => listed?,
+        };
+        let Ok(Nodes { nodes }) = serde_json::from_slice(&listed) else { return Ok(()) };
+        let detail = format!("{} is a control node, and its cluster has no live data node", self.address);
+        let mut failure = RequestError::Rejected { status: StatusCode::SERVICE_UNAVAILABLE, detail };
+        for node in nodes.into_iter().filter(|node| node.status == NodeStatus::Alive) {
+            let candidate = Self { address: node.addr, ..self.clone() };
+            match timeout(CONNECT_TIMEOUT, candidate.attempt(Method::GET, &info, Bytes::new())).await {
+                Ok(Ok(_)) => {
+                    *self = candidate;
+                    return Ok(());
+                }
+                Ok(Err(error)) => failure = error,
+                Err(_) => {
+                    failure = RequestError::Transient(format!(
+                        "the data node {} did not respond",
+                        candidate.address
+                    ))
+                }
+            }
+        }
+        Err(failure)
     }
 
     /// Sends all later requests to the collection that has served `info`, even if its name moves. A token that covers only an
@@ -213,7 +259,7 @@ impl Client {
                 format!("{} holds only named collections: pass --collection", self.address)
             }
             (404, _) => {
-                format!("{summary}: pass the address of a data node in --url, and upgrade it if it is older")
+                format!("{summary}: pass the address of a node in --url, and upgrade it if it is older")
             }
             (_, Some(detail)) => format!("{summary}: {detail}"),
             (_, None) => format!("{summary}: check that --url is the address of a data node"),

@@ -111,7 +111,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         print_line(&format!("warning: {lost}"));
     }
     output.commit().with_context(failed)?;
-    progress.finish();
+    progress.finish("");
     Ok(())
 }
 
@@ -127,8 +127,9 @@ async fn copy_points(
     output: &mut Output,
     progress: &mut Progress,
 ) -> anyhow::Result<Vec<String>> {
-    // A switch of an alias would otherwise end the scroll.
     let mut client = client.clone();
+    client.find_data_node().await?;
+    // A switch of an alias would otherwise end the scroll.
     client.pin_collection().await?;
     let (mut request, mut lost) = (ScrollRequest { limit: PAGE_POINTS, filter, cursor: None }, Vec::new());
     loop {

@@ -17,11 +17,12 @@ use vector_node::api::WriteResponse;
 
 use super::batch::{Batch, Encoding};
 use super::client::{Client, Connection, RequestError};
+use super::columns::Columns;
 use super::input::{self, Format, Offset};
 use super::point::{Location, Points};
 use super::progress::{Progress, print_line};
-use super::rows::RowIds;
-use super::until_signal;
+use super::repeats::Repeats;
+use super::{UsageError, until_signal};
 
 /// Enough for the node to parse one batch while it replicates and syncs others.
 const MAX_IN_FLIGHT: usize = 4;
@@ -30,11 +31,11 @@ const MAX_IN_FLIGHT: usize = 4;
 pub(crate) struct Options {
     /// The file to read, or - for stdin.
     file: PathBuf,
-    /// The file's format. Needed only for .fvecs data whose file name does not end in .fvecs or .fvecs.gz.
+    /// The file's format. By default, its content and its name decide. Only .fvecs data need the name or this option.
     #[arg(long, value_enum)]
     format: Option<Format>,
     #[command(flatten)]
-    ids: RowIds,
+    columns: Columns,
     #[command(flatten)]
     connection: Connection,
 }
@@ -43,14 +44,18 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let client = Client::new(&options.connection)?;
     let name = if options.file.as_os_str() == "-" { "stdin".into() } else { options.file.to_string_lossy() };
     let failed = format!("cannot import {name}");
-    let (points, offset) = input::open(&options.file, options.format, options.ids).context(failed.clone())?;
+    let (points, offset) =
+        input::open(&options.file, options.format, options.columns).context(failed.clone())?;
     let mut import = Import::new(client, Some(offset));
     let result = until_signal(import.write_all(points)).await;
-    result.map_err(|error| anyhow!("{failed}: {error:#}\n{}", import.partial_outcome()))?;
+    let repeats = result.map_err(|error| match error.downcast::<UsageError>() {
+        Ok(usage) => anyhow!(usage).context(failed),
+        Err(error) => anyhow!("{failed}: {error:#}\n{}", import.partial_outcome()),
+    })?;
     if import.written_through.is_none() {
         print_line(&format!("warning: {name} contains no points"));
     }
-    import.progress.finish();
+    import.progress.finish(&repeats.summary());
     Ok(())
 }
 
@@ -76,7 +81,8 @@ impl Import {
         Self { client, offset, in_flight: VecDeque::new(), progress, written_through: None }
     }
 
-    async fn write_all(&mut self, points: Points) -> anyhow::Result<()> {
+    async fn write_all(&mut self, points: Points) -> anyhow::Result<Repeats> {
+        self.client.find_data_node().await?;
         // A switch of an alias must not divide the file between two collections.
         self.client.pin_collection().await?;
         // A node without this route does not accept base64 either. If the rejection has another cause, the first write reports it.
@@ -160,13 +166,16 @@ impl Import {
 }
 
 /// Sends batches until the points end, a point is unreadable, or the receiver is gone.
-fn read_batches(mut points: Points, encoding: Encoding, sender: &mpsc::Sender<Batch>) -> anyhow::Result<()> {
+fn read_batches(points: Points, encoding: Encoding, sender: &mpsc::Sender<Batch>) -> anyhow::Result<Repeats> {
+    let mut repeats = Repeats::default();
+    let mut points = points.inspect(|point| point.iter().for_each(|point| repeats.observe(point)));
     loop {
         let mut batch = Batch::default();
         let result = batch.fill(&mut points, encoding);
         let is_last = !batch.is_full();
         if batch.locations.is_empty() || sender.blocking_send(batch).is_err() || is_last {
-            return result;
+            drop(points);
+            return result.map(|()| repeats);
         }
     }
 }
@@ -207,8 +216,8 @@ mod tests {
 
     async fn import(node: Router, lines: String) -> (anyhow::Result<()>, String) {
         let mut import = Import::new(client_of(node, 60_000).await, None);
-        let result = import.write_all(Box::new(JsonLines::new(Cursor::new(lines)))).await;
-        (result, import.partial_outcome())
+        let result = import.write_all(Box::new(JsonLines::new(Cursor::new(lines), Columns::default()))).await;
+        (result.map(drop), import.partial_outcome())
     }
 
     fn lines(count: usize) -> String {

@@ -7,20 +7,26 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 
-use super::json_lines::JsonLines;
+use super::columns::Columns;
+use super::csv::Csv;
+use super::json_array::JsonArray;
+use super::json_lines::{BYTE_ORDER_MARK, JsonLines};
 use super::point::Points;
-use super::rows::{Layout, RowIds, Rows};
-use super::{UsageError, gzip, npy};
+use super::rows::{Layout, Rows};
+use super::transposed::spool;
+use super::{UsageError, gzip, npy, npz};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// Enough for the longest signature.
 const SIGNATURE_BYTES: u64 = 8;
-const CONVERT: &str = "convert it to JSON Lines, .npy or .fvecs";
+const CONVERT: &str = "convert it to JSON Lines, CSV or .npy";
+const USE_PYTHON: &str = "install the Python client with its extra `parquet`, and run \
+    `python -m ruvector_cluster import FILE.parquet --url ADDRESS`, which takes the same options";
 const DECOMPRESS: &str = "decompress it, and pipe it to `vector-node import -`";
 /// The signature, the name and the remedy for each common format that is not supported.
 const UNSUPPORTED: &[(&[u8], &str, &str)] = &[
-    (b"PK\x03\x04", "a ZIP archive, such as .npz", "unzip it, and import the files in it"),
-    (b"PAR1", "in Parquet format", CONVERT),
+    (b"PAR1", "in Parquet format", USE_PYTHON),
+    (b"\xd0\xcf\x11\xe0", "an Excel workbook", "save it as CSV"),
     (b"\x89HDF", "in HDF5 format", CONVERT),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", DECOMPRESS),
     (b"\xfd7zXZ", "compressed with xz", DECOMPRESS),
@@ -32,19 +38,27 @@ type Reader = Box<dyn BufRead + Send>;
 /// A format that can be imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Format {
-    /// JSON Lines: one object {id, vector, metadata?} per line
+    /// JSON Lines: one record per line
     Jsonl,
+    /// One JSON array, of records or of vectors
+    Json,
+    /// Rows whose cells are separated by commas, semicolons or tabs
+    Csv,
     /// A NumPy matrix of float16, float32 or float64, with one vector per row
     Npy,
+    /// An archive of NumPy arrays: such a matrix, and optionally ids and metadata
+    Npz,
     /// Little-endian rows, each with its dimensions as int32 and its components as float32
     Fvecs,
 }
 
 impl Format {
-    /// Returns the binary format that the extension names. Ignores a final `.gz`.
+    /// Returns the format that the extension names. Ignores a final `.gz`.
     fn of_name(path: &Path) -> Option<Self> {
         let name = path.to_string_lossy().to_ascii_lowercase();
         match name.trim_end_matches(".gz").rsplit_once('.')?.1 {
+            "jsonl" | "ndjson" | "json" => Some(Self::Jsonl),
+            "csv" | "tsv" => Some(Self::Csv),
             "npy" => Some(Self::Npy),
             "fvecs" => Some(Self::Fvecs),
             _ => None,
@@ -60,7 +74,8 @@ impl Format {
         }
         match (start, named) {
             _ if start.starts_with(npy::MAGIC) => Ok(Self::Npy),
-            (_, Some(format @ (Self::Npy | Self::Fvecs))) => Ok(format),
+            _ if start.starts_with(npz::SIGNATURE) => Ok(Self::Npz),
+            (_, Some(format @ (Self::Npy | Self::Npz | Self::Fvecs))) => Ok(format),
             (
                 [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, 1..=255, 0, ..] | [0, b'{', 0, 1..=255, ..],
                 _,
@@ -75,7 +90,13 @@ impl Format {
                     "the file is in an unknown binary format: pass `--format fvecs` if it is an fvecs file, or {CONVERT}"
                 )
             }
-            _ => Ok(Self::Jsonl),
+            (_, Some(format @ (Self::Csv | Self::Json))) => Ok(format),
+            // Programs save both kinds of JSON under either name.
+            _ => Ok(match start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(start).trim_ascii_start() {
+                [b'[', ..] => Self::Json,
+                [] | [b'{', ..] => Self::Jsonl,
+                _ => named.unwrap_or(Self::Csv),
+            }),
         }
     }
 }
@@ -90,8 +111,12 @@ impl Offset {
     }
 }
 
-/// Opens `path`, or stdin for `-`. Reads only the header, unless it has to verify gzip data.
-pub(super) fn open(path: &Path, format: Option<Format>, ids: RowIds) -> anyhow::Result<(Points, Offset)> {
+/// Opens `path`, or stdin for `-`. Reads only the header, unless it has to verify or reorder the data.
+pub(super) fn open(
+    path: &Path,
+    format: Option<Format>,
+    columns: Columns,
+) -> anyhow::Result<(Points, Offset)> {
     let file = match path.to_str() {
         Some("-") => io::stdin().as_fd().try_clone_to_owned().map(File::from),
         _ => File::open(path),
@@ -100,6 +125,9 @@ pub(super) fn open(path: &Path, format: Option<Format>, ids: RowIds) -> anyhow::
     let offset = Offset(file.try_clone()?);
     let is_regular = file.metadata()?.is_file();
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+    if is_regular && file.fill_buf().context("cannot read the file")?.starts_with(npz::SIGNATURE) {
+        return Ok((npz::read(file, columns)?, offset));
+    }
     let reader: Reader =
         if is_regular && file.fill_buf().context("cannot read the file")?.starts_with(gzip::SIGNATURE) {
             let decoder = gzip::read_file(file).context("nothing was imported")?;
@@ -107,26 +135,32 @@ pub(super) fn open(path: &Path, format: Option<Format>, ids: RowIds) -> anyhow::
         } else {
             Box::new(file)
         };
-    Ok((read_points(reader, format.or_else(|| Format::of_name(path)), ids)?, offset))
+    Ok((read_points(reader, format.or_else(|| Format::of_name(path)), columns)?, offset))
 }
 
-fn read_points(reader: Reader, named: Option<Format>, ids: RowIds) -> anyhow::Result<Points> {
+fn read_points(reader: Reader, named: Option<Format>, columns: Columns) -> anyhow::Result<Points> {
     let (mut start, mut reader) = peek(reader)?;
     if start.starts_with(gzip::SIGNATURE) {
         let decoder = gzip::Piped::new(reader);
         (start, reader) = peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder)))?;
     }
-    Ok(match Format::detect(&start, named)? {
-        Format::Jsonl if ids.id_prefix.is_some() || ids.first_id.is_some() => {
-            let why = "--id-prefix and --first-id apply only to .npy and .fvecs, since JSON Lines have their own ids";
-            bail!(UsageError(why.to_owned()))
-        }
-        Format::Jsonl => Box::new(JsonLines::new(reader)),
-        Format::Npy => {
-            let layout = npy::read_header(&mut reader)?;
-            Box::new(Rows::new(reader, layout, ids))
-        }
-        Format::Fvecs => Box::new(Rows::new(reader, Layout::Fvecs, ids)),
+    let format = Format::detect(&start, named)?;
+    if matches!(format, Format::Npy | Format::Fvecs)
+        && (columns.id_column.is_some() || columns.vector_column.is_some())
+    {
+        bail!(UsageError(
+            "--id-column and --vector-column don't apply to .npy and .fvecs, which have only vectors"
+                .to_owned()
+        ));
+    }
+    Ok(match format {
+        Format::Jsonl => Box::new(JsonLines::new(reader, columns)),
+        Format::Json => Box::new(JsonArray::new(reader, columns)?),
+        Format::Csv => Box::new(Csv::new(reader, columns)?.into_iter().flatten()),
+        Format::Npy => npy::read_header(&mut reader)?.into_points(reader, columns)?,
+        // The list of an archive's members is at its end.
+        Format::Npz => npz::read(spool(reader)?.0, columns)?,
+        Format::Fvecs => Box::new(Rows::new(reader, Layout::Fvecs, columns)),
     })
 }
 
@@ -147,14 +181,19 @@ mod tests {
 
     fn read(name: &str, file: &[u8]) -> anyhow::Result<Vec<Vec<f32>>> {
         let reader = Box::new(Cursor::new(file.to_vec()));
-        let points = read_points(reader, Format::of_name(Path::new(name)), RowIds::default())?;
+        let points = read_points(reader, Format::of_name(Path::new(name)), Columns::default())?;
         points.map(|point| Ok(point?.vector)).collect()
     }
 
     #[test]
     fn each_format_is_detected_with_and_without_gzip() {
         let npy = [&npy::tests::header("'<f4'", "False", "(1, 1)"), &FVECS_ROW[4..]].concat();
-        for (name, file) in [("-", LINE), ("-", &npy), ("a.FVECS", FVECS_ROW), ("a.fvecs.gz", FVECS_ROW)] {
+        let (array, csv) = (&b" [{\"id\":0,\"vector\":[2]}]"[..], &b"id,vector\n0,[2]"[..]);
+        let texts =
+            [("-", LINE), ("a.json", LINE), ("a.jsonl", array), ("-", array), ("-", csv), ("a.csv", csv)];
+        for (name, file) in
+            texts.into_iter().chain([("-", &npy[..]), ("a.FVECS", FVECS_ROW), ("a.fvecs.gz", FVECS_ROW)])
+        {
             assert_eq!(read(name, file).unwrap(), [[2.0]], "{name}");
             assert_eq!(read(name, &gzip(file)).unwrap(), [[2.0]], "{name}");
         }
@@ -169,7 +208,7 @@ mod tests {
             ("a.jsonl", &b"\xff\xfe{\0\"\0"[..], "UTF-16"),
             ("a.jsonl", b"\0{\0\"", "UTF-16"),
             ("a.npz", b"PK\x03\x04\0\0", "ZIP archive"),
-            ("a.parquet", b"PAR1", "Parquet"),
+            ("a.parquet", b"PAR1", "python -m ruvector_cluster import"),
             ("a.ivecs", FVECS_ROW, "unknown binary format"),
             ("a.npy", LINE, "no .npy header"),
             ("a.gz", &gzipped[..gzipped.len() - 1], "gzip data is truncated"),
@@ -185,7 +224,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let count = |bytes: &[u8]| {
             std::fs::write(file.path(), bytes).unwrap();
-            open(file.path(), None, RowIds::default()).map(|(points, _)| points.flatten().count())
+            open(file.path(), None, Columns::default()).map(|(points, _)| points.flatten().count())
         };
         let mut bytes = gzip(LINE).repeat(2);
         assert_eq!(count(&bytes).unwrap(), 2);
@@ -194,8 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn id_flags_are_rejected_for_json_lines() {
-        let ids = RowIds { first_id: Some(1), ..RowIds::default() };
-        assert!(read_points(Box::new(LINE), None, ids).is_err_and(|error| error.is::<UsageError>()));
+    fn id_flags_are_rejected_for_records_with_ids() {
+        let columns = Columns { first_id: Some(1), ..Columns::default() };
+        let first = read_points(Box::new(LINE), None, columns).unwrap().next().unwrap();
+        assert!(first.is_err_and(|error| error.is::<UsageError>()));
     }
 }

@@ -1,66 +1,52 @@
-//! Reads points from JSON Lines: one object `{id, vector, metadata?}` per line.
-//!
-//! An unknown field is an error, because ignoring it would lose data.
+//! Reads points from JSON Lines: one record per line.
 
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
-use super::point::{Location, Point, check_finite};
+use super::columns::Columns;
+use super::point::{Location, MAX_RECORD_BYTES, Point, excerpt};
+use super::record;
+use crate::json::parse_entries;
 
-/// Four times the 8 MiB that a node stores for a point, to allow for escapes and whitespace. Half of a request's limit.
-const MAX_LINE_BYTES: usize = 32 << 20;
-/// Characters of a value that an error shows.
-const SHOWN_CHARS: usize = 32;
 /// May begin any line, since files get concatenated.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const TRUNCATED: &str =
     "the file ends in the middle of this line, so it is truncated: copy or create it again";
-
-/// The fields of a line, as text.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fields<'a> {
-    #[serde(borrow)]
-    id: &'a RawValue,
-    #[serde(borrow)]
-    vector: &'a RawValue,
-    metadata: Option<Box<RawValue>>,
-}
 
 /// An iterator over the points of JSON Lines.
 pub(super) struct JsonLines<R> {
     reader: R,
     line: Vec<u8>,
     number: u64,
+    columns: Columns,
+    /// The number of points so far.
+    row: u64,
 }
 
 impl<R: BufRead> JsonLines<R> {
-    pub(super) fn new(reader: R) -> Self {
-        Self { reader, line: Vec::new(), number: 0 }
+    pub(super) fn new(reader: R, columns: Columns) -> Self {
+        Self { reader, line: Vec::new(), number: 0, columns, row: 0 }
     }
 
     fn read_point(&mut self) -> anyhow::Result<Option<Point>> {
         loop {
             self.number += 1;
             self.line.clear();
-            if (&mut self.reader).take(MAX_LINE_BYTES as u64 + 1).read_until(b'\n', &mut self.line)? == 0 {
+            if (&mut self.reader).take(MAX_RECORD_BYTES as u64 + 1).read_until(b'\n', &mut self.line)? == 0 {
                 return Ok(None);
             }
             let line = self.line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.line);
             // This check comes first, because a JSON array on one line often exceeds the length limit too.
             check_start(line.trim_ascii())?;
             ensure!(
-                self.line.len() <= MAX_LINE_BYTES,
+                self.line.len() <= MAX_RECORD_BYTES,
                 "the line is longer than {} MiB: put each point on its own line, or shorten its metadata",
-                MAX_LINE_BYTES >> 20
+                MAX_RECORD_BYTES >> 20
             );
             if !line.trim_ascii().is_empty() {
-                return parse(line, Location::Line(self.number)).map(Some);
+                self.row += 1;
+                return parse(line, &self.columns, (Location::Line(self.number), self.row - 1)).map(Some);
             }
         }
     }
@@ -78,27 +64,23 @@ fn check_start(line: &[u8]) -> anyhow::Result<()> {
     match line {
         [] | [b'{', ..] => Ok(()),
         [b'[', ..] => bail!(
-            "expected one JSON object per line, but found a JSON array: \
-             convert an array of points with `jq -c '.[]' FILE | vector-node import -`"
+            "expected one JSON object per line, but found a JSON array: import each array as a file of its own"
         ),
         _ => bail!(
             "expected a JSON object such as {{\"id\": \"a\", \"vector\": [0.1, 0.2]}}, but found `{}`: \
-             convert the file to JSON Lines, .npy or .fvecs",
+             if the file is CSV, pass `--format csv`",
             excerpt(&String::from_utf8_lossy(line))
         ),
     }
 }
 
-fn parse(line: &[u8], location: Location) -> anyhow::Result<Point> {
+fn parse(line: &[u8], columns: &Columns, place: (Location, u64)) -> anyhow::Result<Point> {
     let text = std::str::from_utf8(line).map_err(|error| match error.error_len() {
         Some(_) => anyhow!("byte {} is not UTF-8: save the file as UTF-8", error.valid_up_to() + 1),
         None => anyhow!(TRUNCATED),
     })?;
-    let fields: Fields<'_> =
-        serde_json::from_str(text.trim_ascii_end()).map_err(|error| explain(&error, text))?;
-    let (id, vector) = (parse_id(fields.id.get())?, parse_vector(fields.vector.get())?);
-    check_finite(&vector)?;
-    Ok(Point { location, id, vector, metadata: fields.metadata })
+    let fields = parse_entries(text.trim_ascii_end()).map_err(|error| explain(&error, text))?;
+    record::to_point(&fields, columns, place)
 }
 
 /// Adds the likely cause and a remedy to the parser's error.
@@ -114,10 +96,6 @@ fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
         anyhow!(
             "the object does not end on this line: if the file is pretty-printed, convert it with `jq -c . FILE`"
         )
-    } else if message.starts_with("unknown field") {
-        anyhow!("{message}: rename the field, move it into `metadata`, or remove it")
-    } else if error.is_data() {
-        anyhow!("{message}: a point has one `id`, one `vector`, and optionally `metadata`")
     } else if let Some(word) = ["NaN", "Infinity"].into_iter().find(|word| rest.starts_with(word)) {
         anyhow!("JSON does not allow the {word} at column {column}: correct or remove this point")
     } else if message.starts_with("trailing characters") {
@@ -129,47 +107,6 @@ fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
     }
 }
 
-/// Parses a string, or an integer of any size. An integer becomes its decimal text.
-fn parse_id(json: &str) -> anyhow::Result<String> {
-    if json.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
-        return Ok(json.to_owned());
-    }
-    serde_json::from_str(json)
-        .map_err(|_| anyhow!("`id` must be a Unicode string or an integer, but is {}", excerpt(json)))
-}
-
-/// Parses an array of numbers, a string that contains such an array (as from pgvector), or base64 of little-endian `f32`.
-fn parse_vector(json: &str) -> anyhow::Result<Vec<f32>> {
-    let string = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
-    let text = string.as_deref().unwrap_or(json);
-    if let Some(list) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        return parse_components(list);
-    }
-    let bytes = string.and_then(|text| STANDARD.decode(text).ok());
-    match bytes.as_deref().map(<[u8]>::as_chunks) {
-        Some((components, [])) => Ok(components.iter().copied().map(f32::from_le_bytes).collect()),
-        _ => {
-            bail!("`vector` must be an array of numbers or base64 of 32-bit floats, but is {}", excerpt(json))
-        }
-    }
-}
-
-/// Parses each number directly as `f32`. serde_json rounds to `f64` first, which changes some values.
-fn parse_components(list: &str) -> anyhow::Result<Vec<f32>> {
-    ensure!(!list.trim_ascii().is_empty(), "`vector` is empty: correct or remove this point");
-    let parse = |(at, text): (usize, &str)| {
-        text.parse().map_err(|_| anyhow!("vector[{at}] must be a number, but is {}", excerpt(text)))
-    };
-    list.split(',').map(str::trim_ascii).enumerate().map(parse).collect()
-}
-
-/// Returns the start of `text`, without control characters.
-fn excerpt(text: &str) -> String {
-    let mut chars = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
-    let shown: String = chars.by_ref().take(SHOWN_CHARS).collect();
-    if chars.next().is_some() { shown + "..." } else { shown }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{BufReader, repeat};
@@ -177,7 +114,9 @@ mod tests {
     use super::*;
 
     fn read(reader: impl BufRead) -> Result<Vec<Point>, String> {
-        JsonLines::new(reader).collect::<anyhow::Result<_>>().map_err(|error| format!("{error:#}"))
+        JsonLines::new(reader, Columns::default())
+            .collect::<anyhow::Result<_>>()
+            .map_err(|error| format!("{error:#}"))
     }
 
     #[test]
@@ -212,14 +151,32 @@ mod tests {
     }
 
     #[test]
+    fn other_fields_become_metadata_and_options_name_the_columns() {
+        let line = r#"{"key":7,"id":"x","z":1.50,"emb":[2],"metadata":{"a":[1]},"none":null}"#;
+        let (id_column, vector_column) = (Some("key".to_owned()), Some("emb".to_owned()));
+        let columns = Columns { id_column, vector_column, ..Columns::default() };
+        let point = JsonLines::new(line.as_bytes(), columns).next().unwrap().unwrap();
+        assert_eq!((point.id.as_str(), point.vector[0]), ("7", 2.0));
+        assert_eq!(point.metadata.unwrap().get(), r#"{"a":[1],"id":"x","z":1.50,"none":null}"#);
+
+        let columns = Columns { id_prefix: Some("doc-".to_owned()), ..Columns::default() };
+        let points = JsonLines::new(&b"{\"embedding\":[1]}\n\n{\"embedding\":[2]}"[..], columns);
+        assert_eq!(points.map(|point| point.unwrap().id).collect::<Vec<_>>(), ["doc-0", "doc-1"]);
+    }
+
+    #[test]
     fn error_names_the_line_and_the_cause() {
         let cases: &[(&[u8], &str)] = &[
             (br#"[{"id":"a","vector":[1]}]"#, "found a JSON array"),
             (b"id,x,y\n", "but found `id,x,y`"),
-            (br#"{"id":"a","vector":[1],"payload":{}}"#, "unknown field `payload`"),
-            (br#"{"id":"a","embedding":[1]}"#, "rename the field"),
-            (br#"{"vector":[1]}"#, "missing field `id`"),
-            (br#"{"id":"a","id":"b","vector":[1]}"#, "duplicate field `id`"),
+            (
+                br#"{"id":"a","vector":[1],"n":1,"metadata":{"n":2}}"#,
+                "`n` is both a field and a key of `metadata`",
+            ),
+            (br#"{"id":"a","vec":[1]}"#, "no `vector` among `id`, `vec`: name it with --vector-column"),
+            (br#"{"vector":[1]}"#, "no `id` among `vector`"),
+            (br#"{"id":"a","id":"b","vector":[1]}"#, "the field `id` twice"),
+            (br#"{"id":{"0":"a"},"vector":{"0":[1]}}"#, "orient='records'"),
             (br#"{"id":1.0,"vector":[1]}"#, "string or an integer, but is 1.0"),
             (br#"{"id":"a","vector":[1,NaN]}"#, "the NaN at column 23"),
             (br#"{"id":"a","vector":[-Infinity]}"#, "the Infinity at column"),

@@ -4,6 +4,12 @@ use std::fmt;
 
 use serde_json::value::RawValue;
 
+/// The limit of a record: four times the 8 MiB that a node stores for a point, to allow for escapes and whitespace. It is half
+/// of a request's limit.
+pub(super) const MAX_RECORD_BYTES: usize = 32 << 20;
+/// Characters of a value that an error shows.
+const SHOWN_CHARS: usize = 32;
+
 /// The points of a file, in order. The consumer must stop at the first error.
 pub(super) type Points = Box<dyn Iterator<Item = anyhow::Result<Point>> + Send>;
 
@@ -14,7 +20,7 @@ pub(super) struct Point {
     pub(super) id: String,
     /// All components are finite.
     pub(super) vector: Vec<f32>,
-    /// The text as it is in the file.
+    /// JSON values are as they are in the file.
     pub(super) metadata: Option<Box<RawValue>>,
 }
 
@@ -45,4 +51,11 @@ pub(super) fn check_finite(vector: &[f32]) -> anyhow::Result<()> {
         ),
         None => Ok(()),
     }
+}
+
+/// Returns the start of `text`, without control characters.
+pub(super) fn excerpt(text: &str) -> String {
+    let mut chars = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
+    let shown: String = chars.by_ref().take(SHOWN_CHARS).collect();
+    if chars.next().is_some() { shown + "..." } else { shown }
 }

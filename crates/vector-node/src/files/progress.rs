@@ -41,9 +41,9 @@ impl Progress {
         if is_terminal { write(&format!("{ERASE_LINE}{line}")) } else { print_line(&line) }
     }
 
-    /// Reports the final total.
-    pub(super) fn finish(&self) {
-        print_line(&self.with_rate());
+    /// Reports the final total, followed by `remark`.
+    pub(super) fn finish(&self, remark: &str) {
+        print_line(&(self.with_rate() + remark));
     }
 
     /// Returns a text such as "imported 2 points".

@@ -4,28 +4,11 @@ use std::io::{BufRead, Read};
 
 use anyhow::{Context, ensure};
 
+use super::columns::Columns;
 use super::point::{Location, Point, check_finite};
 
 /// The largest value of a node's `--dimensions`. It bounds the memory that a damaged file can claim.
 pub(super) const MAX_DIMENSIONS: u64 = 65_536;
-
-/// The options that turn a row number into an id.
-#[derive(Clone, Default, clap::Args)]
-pub(super) struct RowIds {
-    /// For .npy and .fvecs: the text before the number in each id. Use a different one for each file.
-    #[arg(long, value_name = "TEXT")]
-    pub(super) id_prefix: Option<String>,
-    /// For .npy and .fvecs: the number in the id of the first row [default: 0]
-    #[arg(long, value_name = "NUMBER")]
-    pub(super) first_id: Option<u64>,
-}
-
-impl RowIds {
-    fn id_of(&self, row: u64) -> String {
-        let number = u128::from(self.first_id.unwrap_or(0)) + u128::from(row);
-        format!("{}{number}", self.id_prefix.as_deref().unwrap_or_default())
-    }
-}
 
 /// The type of a component, with the function that decodes its byte order.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +19,16 @@ pub(super) enum Element {
 }
 
 impl Element {
-    fn read_vector(self, reader: &mut impl Read, dimensions: u64) -> anyhow::Result<Vec<f32>> {
+    /// Returns its size in bytes.
+    pub(super) fn width(self) -> usize {
+        match self {
+            Self::F16(_) => 2,
+            Self::F32(_) => 4,
+            Self::F64(_) => 8,
+        }
+    }
+
+    pub(super) fn read_vector(self, reader: &mut impl Read, dimensions: u64) -> anyhow::Result<Vec<f32>> {
         let count = usize::try_from(dimensions)?;
         match self {
             Self::F16(decode) => read_components(reader, count, |bytes| widen_f16(decode(bytes))),
@@ -59,13 +51,13 @@ pub(super) enum Layout {
 pub(super) struct Rows<R> {
     reader: R,
     layout: Layout,
-    ids: RowIds,
+    ids: Columns,
     row: u64,
 }
 
 impl<R: BufRead> Rows<R> {
     /// `reader` must be at the first row.
-    pub(super) fn new(reader: R, layout: Layout, ids: RowIds) -> Self {
+    pub(super) fn new(reader: R, layout: Layout, ids: Columns) -> Self {
         Self { reader, layout, ids, row: 0 }
     }
 
@@ -139,15 +131,16 @@ mod tests {
     use crate::files::npy::read_header;
     use crate::files::npy::tests::header;
 
-    fn read(file: &[u8], layout: Layout, ids: RowIds) -> Result<Vec<(String, Vec<f32>)>, String> {
+    fn read(file: &[u8], layout: Layout, ids: Columns) -> Result<Vec<(String, Vec<f32>)>, String> {
         let points = Rows::new(file, layout, ids).map(|point| point.map(|point| (point.id, point.vector)));
         points.collect::<anyhow::Result<_>>().map_err(|error| format!("{error:#}"))
     }
 
     /// Reads a matrix of 2 rows and 2 columns.
     fn read_npy(dtype: &str, data: &[u8]) -> Result<Vec<(String, Vec<f32>)>, String> {
-        let layout = read_header(&mut header(dtype, "False", "(2, 2)").as_slice()).unwrap();
-        read(data, layout, RowIds::default())
+        let element =
+            read_header(&mut header(dtype, "False", "(2, 2)").as_slice()).unwrap().element().unwrap();
+        read(data, Layout::Npy { element, rows: 2, columns: 2 }, Columns::default())
     }
 
     #[test]
@@ -185,7 +178,8 @@ mod tests {
     #[test]
     fn fvecs_rows_get_ids_from_prefix_and_first_id() {
         let file = [1_i32.to_le_bytes(), 0.5_f32.to_le_bytes()].concat().repeat(2);
-        let ids = RowIds { id_prefix: Some("doc-".to_owned()), first_id: Some(u64::MAX) };
+        let ids =
+            Columns { id_prefix: Some("doc-".to_owned()), first_id: Some(u64::MAX), ..Columns::default() };
         let expected =
             ["doc-18446744073709551615", "doc-18446744073709551616"].map(|id| (id.to_owned(), vec![0.5]));
         assert_eq!(read(&file, Layout::Fvecs, ids).unwrap(), expected);
@@ -200,7 +194,7 @@ mod tests {
             (&[0, 0, 0, 1], "row 1: the row claims 16777216 dimensions"),
         ] {
             let file = [&[1, 0, 0, 0, 0, 0, 0, 0], rest].concat();
-            let error = read(&file, Layout::Fvecs, RowIds::default()).unwrap_err();
+            let error = read(&file, Layout::Fvecs, Columns::default()).unwrap_err();
             assert!(error.starts_with(start), "{start}: {error}");
         }
     }

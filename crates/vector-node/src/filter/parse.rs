@@ -1,21 +1,20 @@
 //! Parses the JSON form of a filter, within fixed limits. An error names the place in the filter, such as `filter.$or[1].year`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
-use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::terms::{MAX_PATH_BYTES, MAX_PATH_KEYS, Term};
 use super::{Candidate, Condition, NullRule, Parsed};
+use crate::json::entries;
 
 const MAX_BYTES: usize = 1 << 20;
-/// The maximum nesting of `$and` and `$or`.
+/// The maximum nesting of `$and`, `$or` and `$not`.
 const MAX_DEPTH: usize = 8;
 /// The maximum number of operators on fields. Each may visit all values of its field in a shard.
 const MAX_CONDITIONS: usize = 256;
-/// The maximum number of operands of all `$in` and `$nin` together.
+/// The maximum number of operands of all `$in`, `$nin` and `$all` together.
 const MAX_VALUES: usize = 10_000;
 /// Characters of a key that an error shows.
 const SHOWN_CHARS: usize = 64;
@@ -54,6 +53,8 @@ struct Parser {
     paths: BTreeSet<String>,
     doubtful_paths: BTreeMap<String, &'static str>,
     has_lacks: bool,
+    /// The current place is inside an odd number of `$not`.
+    is_negated: bool,
     conditions: usize,
     values: usize,
 }
@@ -62,6 +63,11 @@ impl Parser {
     fn filter(&mut self, json: &RawValue, place: &str, depth: usize) -> Result<Condition, String> {
         let entries = entries(json)
             .ok_or_else(|| format!(r#"`{place}` must be an object, such as {{"tenant": "a"}}"#))?;
+        if depth > MAX_DEPTH {
+            return Err(format!(
+                "`{place}`: `$and`, `$or` and `$not` may be nested at most {MAX_DEPTH} levels deep"
+            ));
+        }
         if entries.is_empty() && depth > 0 {
             return Err(format!("`{place}` is empty"));
         }
@@ -70,9 +76,10 @@ impl Parser {
             match key.as_str() {
                 "$and" => self.filters(value, &place, depth + 1).map(Condition::All),
                 "$or" => self.filters(value, &place, depth + 1).map(Condition::Any),
+                "$not" => self.negated(value, &place, depth + 1),
                 "$id" => self.operators(value, &place, Self::id_operator),
                 _ if key.starts_with('$') => Err(format!(
-                    "`{place}` is an unknown operator: use `$and`, `$or`, `$id` or a field's name"
+                    "`{place}` is an unknown operator: use `$and`, `$or`, `$not`, `$id` or a field's name"
                 )),
                 path => self.field(path, value, &place),
             }
@@ -81,9 +88,6 @@ impl Parser {
     }
 
     fn filters(&mut self, json: &RawValue, place: &str, depth: usize) -> Result<Vec<Condition>, String> {
-        if depth > MAX_DEPTH {
-            return Err(format!("`{place}`: `$and` and `$or` may be nested at most {MAX_DEPTH} levels deep"));
-        }
         let parts = elements(json).filter(|parts| !parts.is_empty());
         let parts = parts.ok_or_else(|| format!("`{place}` must be an array of at least one filter"))?;
         parts
@@ -91,6 +95,13 @@ impl Parser {
             .enumerate()
             .map(|(at, part)| self.filter(part, &format!("{place}[{at}]"), depth))
             .collect()
+    }
+
+    fn negated(&mut self, json: &RawValue, place: &str, depth: usize) -> Result<Condition, String> {
+        self.is_negated = !self.is_negated;
+        let inner = self.filter(json, place, depth);
+        self.is_negated = !self.is_negated;
+        inner.map(not)
     }
 
     fn field(&mut self, path: &str, json: &RawValue, place: &str) -> Result<Condition, String> {
@@ -108,7 +119,7 @@ impl Parser {
         let condition = self.operators(json, place, |parser, name, operand, place| {
             parser.operator(path, name, operand, place)
         })?;
-        let hint = hint_for(path).filter(|_| condition.holds(&Candidate::default()));
+        let hint = hint_for(path).filter(|_| condition.holds(&Candidate::default()) != self.is_negated);
         self.doubtful_paths.extend(hint.map(|hint| (path.to_owned(), hint)));
         Ok(condition)
     }
@@ -121,12 +132,7 @@ impl Parser {
         operator: impl Fn(&mut Self, &str, &RawValue, &str) -> Result<Condition, String>,
     ) -> Result<Condition, String> {
         let operators = entries(json);
-        self.conditions += operators.as_ref().map_or(1, Vec::len);
-        if self.conditions > MAX_CONDITIONS {
-            return Err(format!(
-                "`filter` has more than {MAX_CONDITIONS} conditions: use `$in` for many values"
-            ));
-        }
+        self.count_conditions(operators.as_ref().map_or(1, Vec::len))?;
         let Some(operators) = operators else { return operator(self, "$eq", json, place) };
         if operators.is_empty() {
             return Err(format!(r#"`{place}` needs a value or an operator, such as {{"$ne": "a"}}"#));
@@ -134,6 +140,16 @@ impl Parser {
         let parts =
             operators.iter().map(|(name, operand)| operator(self, name, operand, &inside(place, name)));
         parts.collect::<Result<_, _>>().map(Condition::All)
+    }
+
+    fn count_conditions(&mut self, more: usize) -> Result<(), String> {
+        self.conditions += more;
+        if self.conditions > MAX_CONDITIONS {
+            return Err(format!(
+                "`filter` has more than {MAX_CONDITIONS} conditions: use `$in` for many values"
+            ));
+        }
+        Ok(())
     }
 
     fn id_operator(&mut self, name: &str, json: &RawValue, place: &str) -> Result<Condition, String> {
@@ -166,6 +182,16 @@ impl Parser {
             "$ne" => Ok(not(self.one_of(path, [scalar(json, place)?].into()))),
             "$in" => self.set(json, place, scalar).map(|values| self.one_of(path, values)),
             "$nin" => self.set(json, place, scalar).map(|values| not(self.one_of(path, values))),
+            "$all" => self.all_of(path, json, place),
+            // As in MongoDB, it takes operators. Without another `$not` among them, the nesting is bounded.
+            "$not" if entries(json).is_some_and(|inner| inner.iter().all(|(name, _)| name != "$not")) => self
+                .operators(json, place, |parser, name, operand, place| {
+                    parser.operator(path, name, operand, place)
+                })
+                .map(not),
+            "$not" => Err(format!(
+                r#"`{place}` takes other operators, such as {{"$gt": 5}}; for a value, use `$ne`"#
+            )),
             "$gt" => ordered(json, place).map(|(term, (_, last))| within((Excluded(term), last))),
             "$gte" => ordered(json, place).map(|(term, (_, last))| within((Included(term), last))),
             "$lt" => ordered(json, place).map(|(term, (first, _))| within((first, Excluded(term)))),
@@ -176,7 +202,7 @@ impl Parser {
                 _ => Err(format!("`{place}` must be true or false")),
             },
             _ => Err(format!(
-                "`{place}` is an unknown operator: use $eq, $ne, $gt, $gte, $lt, $lte, $in, $nin or $exists, \
+                "`{place}` is an unknown operator: use $eq, $ne, $gt, $gte, $lt, $lte, $in, $nin, $all, $not or $exists, \
                  and a dotted path such as \"a.b\" for a nested field"
             )),
         }
@@ -191,9 +217,19 @@ impl Parser {
         let values = elements(json).ok_or_else(|| format!("`{place}` must be an array"))?;
         self.values += values.len();
         if self.values > MAX_VALUES {
-            return Err(format!("`filter` has more than {MAX_VALUES} values in `$in` and `$nin`"));
+            return Err(format!("`filter` has more than {MAX_VALUES} values in `$in`, `$nin` and `$all`"));
         }
         values.into_iter().map(|value| element(value, place)).collect()
+    }
+
+    /// Builds the condition that `path` has each value of an array. As in MongoDB, an empty array matches nothing.
+    fn all_of(&mut self, path: &str, json: &RawValue, place: &str) -> Result<Condition, String> {
+        let values = self.set(json, place, scalar)?;
+        if values.is_empty() {
+            return Ok(self.one_of(path, values));
+        }
+        self.count_conditions(values.len() - 1)?;
+        Ok(Condition::All(values.into_iter().map(|value| self.one_of(path, [value].into())).collect()))
     }
 
     /// Builds the condition that `path` has one of `values`. A missing field counts as null.
@@ -253,21 +289,4 @@ fn inside(place: &str, key: &str) -> String {
 
 fn elements(json: &RawValue) -> Option<Vec<&RawValue>> {
     serde_json::from_str(json.get()).ok()
-}
-
-/// Returns the entries of an object. A repeated key is kept, because dropping one of its conditions would widen the filter.
-fn entries(json: &RawValue) -> Option<Vec<(String, &RawValue)>> {
-    struct Entries;
-    impl<'de> Visitor<'de> for Entries {
-        type Value = Vec<(String, &'de RawValue)>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            std::iter::from_fn(|| map.next_entry().transpose()).collect()
-        }
-    }
-    serde_json::Deserializer::from_str(json.get()).deserialize_map(Entries).ok()
 }

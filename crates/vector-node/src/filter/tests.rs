@@ -20,6 +20,9 @@ fn filters_follow_the_rules_of_mongodb() {
         r#"{"none":null,"absent":null,"tenant":{"$ne":null}}"#,
         r#"{"absent":{"$ne":1,"$nin":[2],"$exists":false}}"#,
         r#"{"none":{"$exists":true},"empty":{"$exists":true},"doc":{"$exists":true}}"#,
+        r#"{"tags":{"$all":["y","x"]},"tenant":{"$all":["a"]},"absent":{"$all":[null]}}"#,
+        r#"{"$not":{"tenant":"a","year":1},"year":{"$not":{"$gt":2020}},"absent":{"$not":{"$lt":1}}}"#,
+        r#"{"$not":{"$not":{"$id":"p1"}},"tags":{"$not":{"$all":["x","z"]}}}"#,
         r#"{"$or":[{"tenant":"b"},{"$and":[{"year":{"$gt":-1.5}},{"tags":"x"}]}]}"#,
     ];
     let others = [
@@ -33,6 +36,10 @@ fn filters_follow_the_rules_of_mongodb() {
         r#"{"big":9007199254740992}"#,
         r#"{"tags":{"$ne":"x"}}"#,
         r#"{"tags":{"$in":[]}}"#,
+        r#"{"tags":{"$all":["x","z"]}}"#,
+        r#"{"tags":{"$all":[]}}"#,
+        r#"{"$not":{"tenant":"a"}}"#,
+        r#"{"tags":{"$not":{"$gt":"x"}}}"#,
         r#"{"deep":7}"#,
         r#"{"twice":1}"#,
         r#"{"lang":"de"}"#,
@@ -60,7 +67,13 @@ fn malformed_filter_is_refused_with_its_place() {
     let values = format!(r#"{{"a":{{"$in":[{}]}}}}"#, vec!["1"; 10_001].join(","));
     for (json, message) in [
         (r#""tenant = a""#, "`filter` must be an object"),
-        (r#"{"$not":{"a":1}}"#, "`filter.$not` is an unknown operator"),
+        (r#"{"$nor":[{"a":1}]}"#, "`filter.$nor` is an unknown operator"),
+        (r#"{"$not":{}}"#, "`filter.$not` is empty"),
+        (r#"{"a":{"$not":1}}"#, "for a value, use `$ne`"),
+        (r#"{"a":{"$not":{"$not":{"$eq":1}}}}"#, "`filter.a.$not` takes other operators"),
+        (r#"{"a":{"$all":1}}"#, "`filter.a.$all` must be an array"),
+        (&format!(r#"{{"a":{{"$all":{:?}}}}}"#, Vec::from_iter(0..257)), "more than 256 conditions"),
+        (&format!(r#"{}{{"a":1}}{}"#, r#"{"$not":"#.repeat(9), "}".repeat(9)), "at most 8 levels"),
         (r#"{"$or":[{"a":1},{"b":{"$regex":"x"}}]}"#, "`filter.$or[1].b.$regex` is an unknown operator"),
         (r#"{"a":{"b":1}}"#, "a dotted path"),
         (r#"{"a":[1,2]}"#, "use `$in`"),
@@ -81,6 +94,14 @@ fn malformed_filter_is_refused_with_its_place() {
         let error = parse(json).unwrap_err();
         assert!(error.contains(message), "{error}");
     }
+}
+
+#[test]
+fn negated_condition_on_a_field_named_id_is_doubtful() {
+    let is_doubtful = |json| !parse(json).unwrap().doubtful_paths().is_empty();
+    let filters =
+        [r#"{"$not":{"id":"a"}}"#, r#"{"id":{"$not":{"$eq":"a"}}}"#, r#"{"$not":{"id":{"$ne":"a"}}}"#];
+    assert_eq!(filters.map(is_doubtful), [true, true, false]);
 }
 
 #[test]

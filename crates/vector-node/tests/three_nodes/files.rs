@@ -45,6 +45,16 @@ async fn export_returns_the_imported_text_and_failures_name_their_cause() {
     let (_, stderr) = run(&cluster, &["import", "bad.jsonl"], Stdio::null(), 1).await;
     assert!(stderr.contains("bad.jsonl: line 3") && stderr.contains("imported 0 points;"), "{stderr}");
 
+    let row = |id: &str, year: u32| format!("{id};{vector};{year}\r\n");
+    fs::write(path("in.csv"), format!("key;vector;year\r\n{}{}{}", row("a", 1), row("b", 2), row("a", 3)))
+        .unwrap();
+    let (_, stderr) = run(&cluster, &["import", "in.csv", "--id-column", "key"], Stdio::null(), 0).await;
+    assert!(
+        stderr.contains("; 1 of them had a repeated id and replaced the earlier point, first line 4"),
+        "{stderr}"
+    );
+    assert_eq!(json!(cluster.read("d2", "a").await.unwrap().metadata), json!({"year": 3}));
+
     let (_, stderr) = run(&cluster, &["import", "-"], Stdio::null(), 0).await;
     assert!(stderr.contains("warning: stdin contains no points"), "{stderr}");
 }

@@ -9,6 +9,7 @@ mod input;
 mod limits;
 mod model;
 mod search;
+mod updates;
 
 use std::collections::BTreeMap;
 use std::path::Path;

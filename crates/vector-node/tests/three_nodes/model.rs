@@ -1,4 +1,4 @@
-//! Compares a cluster with a brute-force model under random writes, deletes, restarts, crashes and moves.
+//! Compares a cluster with a brute-force model under random writes, updates, deletes, restarts, crashes and moves.
 //!
 //! PROPTEST_RNG_SEED determines the requests and the faults, but not their timing.
 
@@ -125,17 +125,36 @@ impl Model {
         }
     }
 
+    async fn update(&mut self, cluster: &Cluster, mut ids: Vec<String>) {
+        let (mut body, effect) = Fields::random_change(&mut self.rng);
+        let expected = if self.rng.random() {
+            body["ids"] = json!(ids);
+            let mut distinct = BTreeSet::new();
+            ids.retain(|id| distinct.insert(id.clone()));
+            let missing: Vec<_> = ids.extract_if(.., |id| !self.points.contains_key(id)).collect();
+            json!({"updated": ids.len(), "missing": missing})
+        } else {
+            let filter = Filter::narrow(&mut self.rng);
+            ids = self.matching(&filter).map(|(id, _)| id.clone()).collect();
+            body["filter"] = filter.json;
+            json!({"updated": ids.len()})
+        };
+        self.change(cluster, "/v1/update", body, expected).await;
+        ids.iter().for_each(|id| effect(&mut self.points.get_mut(id).unwrap().fields));
+    }
+
     /// Runs three random changes, and checks every kind of query after each.
     async fn steps(&mut self, cluster: &Cluster) {
         for _ in 0..3 {
             let ids = self.ids(40);
-            match self.rng.random_range(0..4) {
+            match self.rng.random_range(0..6) {
                 0 => self.delete(cluster, json!({ "ids": ids }), ids).await,
                 1 => {
                     let filter = Filter::narrow(&mut self.rng);
                     let ids = self.matching(&filter).map(|(id, _)| id.clone()).collect();
                     self.delete(cluster, json!({"filter": filter.json}), ids).await;
                 }
+                2 | 3 => self.update(cluster, ids).await,
                 _ => self.write(cluster, ids).await,
             }
             self.check_searches(cluster).await;

@@ -42,9 +42,17 @@ const SHOWN_CHARS: usize = 64;
 #[derive(Clone)]
 struct Throttling(NodeId);
 
+/// The result of writes that have all succeeded.
+#[derive(Default)]
+pub(in crate::node) struct Written {
+    /// The epoch of the last write, if all belong to one shard.
+    pub(in crate::node) epoch: Option<Epoch>,
+    /// The keys that were left alone, because their condition failed.
+    pub(in crate::node) skipped: Vec<Key>,
+}
+
 impl<S: ShardStore> Gateway<S> {
-    /// Writes each point, or deletes it if it has no value. Returns once all writes are durable on every in-sync copy. If all
-    /// belong to one shard, returns the epoch of the last write.
+    /// Writes each point, or deletes it if it has no value. Returns once all writes are durable on every in-sync copy.
     ///
     /// # Errors
     /// [`BatchError`].
@@ -53,7 +61,7 @@ impl<S: ShardStore> Gateway<S> {
         scope: &Scope,
         points: Vec<ClientWrite>,
         epoch: Option<Epoch>,
-    ) -> Result<Option<Epoch>, BatchError> {
+    ) -> Result<Written, BatchError> {
         let attempts = Attempts::new(scope, &self.server_state);
         let refused = |error: RequestError| {
             BatchError::new(error, points.iter().map(|write| write.key.clone()).collect(), Vec::new())
@@ -63,7 +71,7 @@ impl<S: ShardStore> Gateway<S> {
         let _reserved =
             bytes_of(&points).and_then(|bytes| self.limits.budgets.write(bytes)).map_err(refused)?;
         if points.is_empty() {
-            return Ok(None);
+            return Ok(Written::default());
         }
         let by_shard = {
             let map = self.map(&attempts).await.map_err(refused)?;
@@ -78,18 +86,24 @@ impl<S: ShardStore> Gateway<S> {
         by_shard: ByShard,
         epoch: Option<Epoch>,
         attempts: Attempts,
-    ) -> BoxFuture<'_, Result<Option<Epoch>, BatchError>> {
+    ) -> BoxFuture<'_, Result<Written, BatchError>> {
         Box::pin(async move {
             let is_one_shard = by_shard.len() == 1;
             let each = by_shard
                 .into_iter()
                 .map(|(shard, writes)| self.write_shard(shard, writes, epoch, attempts.clone()));
             let results: Vec<_> = stream::iter(each).buffer_unordered(SHARDS_AT_A_TIME).collect().await;
-            let last = results.iter().flatten().last().copied().flatten();
-            match results.into_iter().filter_map(Result::err).reduce(BatchError::merge) {
-                Some(error) => Err(error),
-                None => Ok(last.filter(|_| is_one_shard)),
+            let (mut all, mut errors) = (Written::default(), Vec::new());
+            for result in results {
+                match result {
+                    Ok(Written { epoch, skipped }) => {
+                        all.epoch = epoch.filter(|_| is_one_shard);
+                        all.skipped.extend(skipped);
+                    }
+                    Err(error) => errors.push(error),
+                }
             }
+            errors.into_iter().reduce(BatchError::merge).map_or(Ok(all), Err)
         })
     }
 
@@ -124,15 +138,18 @@ impl<S: ShardStore> Gateway<S> {
         mut pending: Vec<ClientWrite>,
         epoch: Option<Epoch>,
         mut attempts: Attempts,
-    ) -> Result<Option<Epoch>, BatchError> {
-        let (mut last, mut unknown, mut throttling) = (Epoch(0), Vec::new(), None);
+    ) -> Result<Written, BatchError> {
+        let (mut written, mut unknown, mut throttling) = (Written::default(), Vec::new(), None);
         let error = loop {
             if pending.is_empty() {
-                return Ok(Some(last));
+                return Ok(written);
             }
             match self.reroute(&attempts.scope, (shard, cut_count), &mut pending) {
                 Ok(Some(parts)) => {
-                    return self.write_shards(parts, None, Attempts { hint: None, ..attempts }).await;
+                    let mut rest =
+                        self.write_shards(parts, None, Attempts { hint: None, ..attempts }).await?;
+                    rest.skipped.append(&mut written.skipped);
+                    return Ok(rest);
                 }
                 Ok(None) => {}
                 Err(changed) => break changed,
@@ -165,7 +182,7 @@ impl<S: ShardStore> Gateway<S> {
             };
             throttling = outcomes.as_ref().err().cloned();
             let outcomes = outcomes.unwrap_or_else(|_| vec![Outcome::Unavailable; pending.len()]);
-            let refused = sort_out(outcomes, &mut pending, &mut unknown, &mut last);
+            let refused = sort_out(outcomes, &mut pending, &mut unknown, &mut written);
             pending.extend(later);
             if !unknown.is_empty() {
                 break GatewayError::Unknown.into();
@@ -255,17 +272,20 @@ fn by_shard(map: &CompactMap, collection: CollectionView<'_>, writes: Vec<Client
     by_shard
 }
 
-/// Leaves only the refused writes in `pending`, and returns the last refusal. Raises `last` to the epoch of those that are done.
+/// Leaves only the refused writes in `pending`, and returns the last refusal. Adds those that are done to `written`.
 fn sort_out(
     outcomes: WriteOutcomes,
     pending: &mut Vec<ClientWrite>,
     unknown: &mut Vec<Key>,
-    last: &mut Epoch,
+    written: &mut Written,
 ) -> Option<Outcome<Position>> {
     let mut refused = None;
     for (write, outcome) in std::mem::take(pending).into_iter().zip(outcomes) {
         match outcome {
-            Outcome::Done { epoch, .. } => *last = epoch.max(*last),
+            Outcome::Done { epoch, body: position } => {
+                written.epoch = written.epoch.max(Some(epoch));
+                written.skipped.extend((position == Position::default()).then_some(write.key));
+            }
             Outcome::Unknown => unknown.push(write.key),
             outcome => {
                 pending.push(write);

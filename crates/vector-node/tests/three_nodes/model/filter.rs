@@ -12,11 +12,17 @@ use super::pick;
 const TENANTS: [&str; 3] = ["a", "b", "ü"];
 const YEARS: Range<i32> = 2000..2025;
 
+/// What an update does to a point.
+type Effect = Box<dyn Fn(&mut Fields)>;
+
 /// The metadata of a point.
+#[derive(Clone)]
 pub(super) struct Fields {
     tenant: Option<&'static str>,
     year: Option<i32>,
     tags: Vec<u8>,
+    /// An update leaves an object even if it removes the last field.
+    is_object: bool,
 }
 
 impl Fields {
@@ -25,6 +31,26 @@ impl Fields {
             tenant: rng.random_ratio(3, 4).then(|| pick(rng, &TENANTS)),
             year: rng.random_ratio(3, 4).then(|| rng.random_range(YEARS)),
             tags: (0..rng.random_range(0..3)).map(|_| rng.random_range(0..5)).collect(),
+            is_object: false,
+        }
+    }
+
+    /// Returns the fields of a random update's body, and its effect on a point.
+    pub(super) fn random_change(rng: &mut StdRng) -> (Value, Effect) {
+        let new = Self::random(rng);
+        match new.year.filter(|_| rng.random()) {
+            Some(year) => (
+                json!({"set": {"published": {"year": year}}, "unset": ["tags"]}),
+                Box::new(move |point| (point.year, point.tags) = (Some(year), Vec::new())),
+            ),
+            None if rng.random() => (
+                json!({"unset": ["tenant", "published"]}),
+                Box::new(|point| {
+                    point.is_object = !point.metadata().is_null();
+                    (point.tenant, point.year) = (None, None);
+                }),
+            ),
+            None => (json!({"replace": new.metadata()}), Box::new(move |point| point.clone_from(&new))),
         }
     }
 
@@ -34,7 +60,7 @@ impl Fields {
         fields.extend(self.tenant.map(|tenant| ("tenant".to_owned(), json!(tenant))));
         fields.extend(self.year.map(|year| ("published".to_owned(), json!({ "year": year }))));
         fields.extend((!self.tags.is_empty()).then(|| ("tags".to_owned(), json!(self.tags))));
-        if fields.is_empty() { Value::Null } else { Value::Object(fields) }
+        if fields.is_empty() && !self.is_object { Value::Null } else { Value::Object(fields) }
     }
 }
 
@@ -60,13 +86,15 @@ impl Filter {
         Self::new(json, move |point| point.year == Some(year) && other.matches(point))
     }
 
-    /// Returns a filter with at most `depth` levels of `$and` and `$or`.
+    /// Returns a filter with at most `depth` levels of `$and`, `$or` and `$not`.
     pub(super) fn random(rng: &mut StdRng, depth: usize) -> Self {
         if depth == 0 || rng.random() {
             return Self::condition(rng);
         }
         let (a, b) = (Self::random(rng, depth - 1), Self::random(rng, depth - 1));
-        if rng.random() {
+        if rng.random_ratio(1, 3) {
+            Self::new(json!({"$not": a.json}), move |point| !a.matches(point))
+        } else if rng.random() {
             Self::new(json!({"$and": [a.json, b.json]}), move |point| a.matches(point) && b.matches(point))
         } else {
             Self::new(json!({"$or": [a.json, b.json]}), move |point| a.matches(point) || b.matches(point))
@@ -78,7 +106,7 @@ impl Filter {
         let tenant = pick(rng, &[None, Some(TENANTS[0]), Some(TENANTS[1]), Some(TENANTS[2])]);
         let (year, tag, exists) = (rng.random_range(YEARS), rng.random_range(0..5_u8), rng.random::<bool>());
         let has_either = move |point: &Fields| point.tags.contains(&tag) || point.tags.contains(&0);
-        match rng.random_range(0..9) {
+        match rng.random_range(0..11) {
             0 => Self::new(json!({ "tenant": tenant }), move |point| point.tenant == tenant),
             1 => Self::new(json!({"tenant": {"$ne": tenant}}), move |point| point.tenant != tenant),
             2 => Self::new(json!({"tenant": {"$gt": "a"}}), |point| point.tenant > Some("a")),
@@ -93,6 +121,12 @@ impl Filter {
                 Self::new(json!({"tags": {"$lt": tag}}), move |point| point.tags.iter().any(|own| *own < tag))
             }
             7 => Self::new(json!({"tags": {"$in": [tag, 0]}}), has_either),
+            8 => Self::new(json!({"tags": {"$all": [tag, 0]}}), move |point| {
+                point.tags.contains(&tag) && point.tags.contains(&0)
+            }),
+            9 => Self::new(json!({"published.year": {"$not": {"$gte": year}}}), move |point| {
+                point.year < Some(year)
+            }),
             _ => Self::new(json!({"tags": {"$nin": [tag, 0]}}), move |point| !has_either(point)),
         }
     }

@@ -1,0 +1,211 @@
+//! Serves `POST /v1/update`, which changes the metadata of points and keeps their vectors.
+//!
+//! The node reads each point, and writes its new value on the condition that the point still has the stamp that was read. If
+//! another write came between, the node reads the point again. So each point changes atomically: an update never undoes another
+//! write, never revives a deleted point, and changes only a point that matches its filter at that moment.
+
+mod change;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::http::HeaderMap;
+use ruvector_cluster_data_node::node::{GatewayError, MAX_VALUE_BYTES, RequestError};
+use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_data_node::replica::{Key, Value};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::json;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::Instant;
+
+use super::batch::{Batch, id_in_parentheses};
+use super::body::{Changed, off_runtime, parse_change, reject_unknown};
+use super::list::List;
+use super::narrowing::Effect;
+use super::points::{WHOLE, parse_filter};
+use super::selection::{Selection, next_page, reject_mistaken_paths};
+use super::shards::{Store, Values};
+use super::{ApiError, Service};
+use crate::filter::Filter;
+use crate::value;
+use change::Change;
+
+/// A shard takes this many points in one write. Their ids also fit into one filter, even if each byte is escaped.
+const POINTS_AT_A_TIME: usize = 256;
+/// How long the node repeats the update of points that other writes keep changing.
+const RETRY_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `ids`, `filter` or `all`, and with `set`, `unset` or `replace`")]
+struct UpdateBody {
+    ids: Option<List<String>>,
+    filter: Option<Box<RawValue>>,
+    all: Option<bool>,
+    set: Option<Box<RawValue>>,
+    unset: Option<List<String>>,
+    #[serde(default, deserialize_with = "even_null")]
+    replace: Option<Box<RawValue>>,
+    dry_run: Option<bool>,
+}
+
+fn even_null<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(json).map(Some)
+}
+
+#[derive(Serialize)]
+pub(super) struct UpdateResponse {
+    updated: usize,
+    /// Only for an update by ids.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<Vec<Key>>,
+}
+
+pub(super) async fn update<S: Store>(
+    service: Service<S>,
+    effect: Effect,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Json<Changed<UpdateResponse>>, ApiError> {
+    let take = move |UpdateBody { ids, filter, all, set, unset, replace, dry_run }| {
+        let selection = Selection::parse(ids, filter, all, "update", Batch::ids_to_update)?;
+        // An unknown field such as `metadata` explains a missing change better, so it is reported first.
+        Ok((effect.and(dry_run), selection, Change::parse(set.as_deref(), unset, replace.as_deref())))
+    };
+    let ((effect, selection, change), ignored) = parse_change(&headers, body, take).await?;
+    reject_unknown(&ignored, "`ids`, `filter` or `all`, `set` and `unset` or `replace`, and `dry_run`")?;
+    let mut update = Update { service: &service, change: change?, filter: None, effect, updated: 0 };
+    let missing = match selection {
+        Selection::Ids(ids) => update.by_ids(ids).await.map(Some),
+        Selection::Matching(filter) => {
+            update.by_filter(filter).await.map(|()| None).map_err(ApiError::without_repeat)
+        }
+    };
+    let Update { updated, .. } = update;
+    let changed = if effect == Effect::Real { updated } else { 0 };
+    let missing = missing.map_err(|error| error.after_changing(changed, "updated"))?;
+    Ok(Json(Changed::new(UpdateResponse { updated, missing }, ignored, effect)))
+}
+
+/// An update in progress.
+struct Update<'a, S: Store> {
+    service: &'a Service<S>,
+    change: Change,
+    filter: Option<Filter>,
+    effect: Effect,
+    updated: usize,
+}
+
+impl<S: Store> Update<'_, S> {
+    /// Returns the ids without a point, in the order of the request.
+    async fn by_ids(&mut self, mut ids: Vec<Key>) -> Result<Vec<Key>, ApiError> {
+        let (mut distinct, mut missing) = (BTreeSet::new(), Vec::new());
+        ids.retain(|id| distinct.insert(id.clone()));
+        for ids in ids.chunks(POINTS_AT_A_TIME) {
+            let updated = self.change_points(ids.to_vec()).await?;
+            missing.extend(ids.iter().filter(|id| !updated.contains(*id)).cloned());
+        }
+        Ok(missing)
+    }
+
+    async fn by_filter(&mut self, filter: Option<Filter>) -> Result<(), ApiError> {
+        let (mut shards, mut after) = (self.service.primaries(), None);
+        if let Some(filter) = &filter {
+            reject_mistaken_paths(&shards, filter, "updated").await?;
+        }
+        self.filter = filter;
+        loop {
+            let (page, last) = next_page(&mut shards, after, self.filter.as_ref()).await?;
+            for points in page.chunks(POINTS_AT_A_TIME) {
+                self.change_points(points.iter().map(|point| point.key.clone()).collect()).await?;
+            }
+            after = last;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Updates those of the points that exist and match, and returns their ids.
+    async fn change_points(&mut self, mut pending: Vec<Key>) -> Result<BTreeSet<Key>, ApiError> {
+        let (mut updated, mut deadline) = (BTreeSet::new(), None);
+        loop {
+            pending = self.attempt(pending, &mut updated).await?;
+            let Some(first) = pending.first() else { return Ok(updated) };
+            if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR) {
+                let why = format!("other writes keep changing a point {}", id_in_parentheses(first));
+                return Err(RequestError::from(GatewayError::Unavailable(why)).into());
+            }
+        }
+    }
+
+    /// Reads and writes each point once. Returns the ids of those that another write has changed meanwhile.
+    async fn attempt(&mut self, ids: Vec<Key>, updated: &mut BTreeSet<Key>) -> Result<Vec<Key>, ApiError> {
+        // Unlike a get, a scroll returns large points in several pages.
+        let by_id = to_raw_value(&json!({"$id": {"$in": ids}})).expect("a JSON value can be serialized");
+        let (by_id, mut shards) = (parse_filter(Some(by_id))?, self.service.primaries());
+        let (limit, mut after, mut outdated) = (ids.len() + 1, None, Vec::new());
+        shards.options.keys = Some(ids);
+        loop {
+            let (page, last) = shards.scroll(after, limit, by_id.as_ref(), WHOLE).await?;
+            let (change, filter) = (self.change.clone(), self.filter.clone());
+            let bytes =
+                page.values().map(Write::size_bytes).sum::<usize>() + page.len() * change.size_bytes();
+            shards.reservation.grow_to(bytes)?;
+            let (mut done, writes) = off_runtime(bytes, move || plan(page, &change, filter.as_ref())).await?;
+            if self.effect == Effect::Real {
+                let writes = writes.into_iter().map(|write| (write.key, write.position, write.value));
+                let skipped = self.service.node.try_write_unchanged(writes.collect()).await?;
+                done.retain(|id| !skipped.contains(id));
+                outdated.extend(skipped);
+            }
+            self.updated += done.len();
+            updated.extend(done);
+            after = last;
+            if after.is_none() {
+                return Ok(outdated);
+            }
+        }
+    }
+}
+
+/// Returns the ids of the matching points, and a write for each of those that changes. Its position is its condition.
+fn plan(page: Values, change: &Change, filter: Option<&Filter>) -> Result<(Vec<Key>, Vec<Write>), ApiError> {
+    let (mut matching, mut writes) = (Vec::new(), Vec::new());
+    for (id, point) in page {
+        // A lost point has no vector to keep.
+        let Some(old) = &point.value else { continue };
+        let new = new_value(&id, old, change, filter);
+        let new =
+            new.map_err(|error| error.reworded(|why| format!("a point {}: {why}", id_in_parentheses(&id))))?;
+        let Some(new) = new else { continue };
+        matching.push(id);
+        if new != old {
+            writes.push(Write { value: Some(new), ..point });
+        }
+    }
+    Ok((matching, writes))
+}
+
+/// Returns `None` if the point doesn't match.
+fn new_value(
+    id: &str,
+    old: &Value,
+    change: &Change,
+    filter: Option<&Filter>,
+) -> Result<Option<Value>, ApiError> {
+    let damaged = |error: value::PointError| ApiError::damaged(error.to_string());
+    let (components, metadata) = value::parts(old).map_err(damaged)?;
+    if filter.is_some_and(|filter| !filter.matches(id, metadata)) {
+        return Ok(None);
+    }
+    let metadata = change.apply(metadata).map_err(|error| damaged(error.into()))?;
+    let new = value::join(components, metadata.as_bytes()).map_err(damaged)?;
+    match id.len() + new.len() {
+        0..=MAX_VALUE_BYTES => Ok(Some(new)),
+        bytes => Err(ApiError::too_large(format!(
+            "it would have {bytes} bytes, more than the limit of {MAX_VALUE_BYTES}"
+        ))),
+    }
+}

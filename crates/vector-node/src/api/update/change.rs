@@ -1,0 +1,129 @@
+//! Applies a change to the metadata of a point. The other fields keep their text and their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::value::RawValue;
+
+use crate::api::ApiError;
+use crate::api::list::List;
+use crate::{json, metadata};
+
+/// The node holds a change once for each point that it writes at a time.
+const MAX_BYTES: usize = 128 << 10;
+
+/// A validated change. Cloning is cheap.
+#[derive(Clone)]
+pub(super) enum Change {
+    /// The new metadata, or an empty text for none.
+    Replace(Arc<str>),
+    Edit(Arc<Edit>),
+}
+
+pub(super) struct Edit {
+    /// The names and the JSON values of the fields to set.
+    set: Vec<(String, String)>,
+    unset: BTreeSet<String>,
+}
+
+impl Change {
+    pub(super) fn parse(
+        set: Option<&RawValue>,
+        unset: Option<List<String>>,
+        replace: Option<&RawValue>,
+    ) -> Result<Self, ApiError> {
+        let change = match (replace, set.is_some() || unset.is_some()) {
+            (None, false) => {
+                return Err(ApiError::malformed(
+                    "the body needs the field `set`, `unset` or `replace`; nothing was done".to_owned(),
+                ));
+            }
+            (Some(_), true) => Err("`replace` can't be combined with `set` or `unset`".to_owned()),
+            (Some(json), false) if json.get() == "null" => Ok(Self::Replace("".into())),
+            (Some(json), false) => compact(json, "replace").map(|text| Self::Replace(text.into())),
+            (None, true) => Edit::parse(set, unset).map(Arc::new).map(Self::Edit),
+        };
+        let checked = change.and_then(|change| match change.size_bytes() {
+            0..=MAX_BYTES => Ok(change),
+            bytes => Err(format!("the new metadata have {bytes} bytes, more than the limit of {MAX_BYTES}: write the whole points")),
+        });
+        checked.map_err(|why| ApiError::invalid(format!("{why}; nothing was updated")))
+    }
+
+    /// Returns about how many bytes it can add to a point.
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Replace(text) => text.len(),
+            Self::Edit(edit) => edit.set.iter().map(|(name, value)| name.len() + value.len()).sum(),
+        }
+    }
+
+    /// Returns the new text of a point's metadata.
+    pub(super) fn apply(&self, old: &[u8]) -> serde_json::Result<String> {
+        let edit = match self {
+            Self::Replace(text) => return Ok(text.to_string()),
+            Self::Edit(edit) if old.is_empty() && edit.set.is_empty() => return Ok(String::new()),
+            Self::Edit(edit) => edit,
+        };
+        let old: &RawValue = serde_json::from_slice(if old.is_empty() { b"{}" } else { old })?;
+        let old = json::parse_entries(old.get())?;
+        let new: BTreeMap<&str, &str> =
+            edit.set.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let had: BTreeSet<&str> = old.iter().map(|(name, _)| name.as_str()).collect();
+        let kept = old.iter().filter(|(name, _)| !edit.unset.contains(name));
+        let kept =
+            kept.map(|(name, value)| (name.as_str(), new.get(name.as_str()).copied().unwrap_or(value.get())));
+        let added = edit.set.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Ok(json::object(kept.chain(added.filter(|(name, _)| !had.contains(name)))))
+    }
+}
+
+impl Edit {
+    fn parse(set: Option<&RawValue>, unset: Option<List<String>>) -> Result<Self, String> {
+        let text = set.map_or(Ok("{}".to_owned()), |json| compact(json, "set"))?;
+        let entries = json::parse_entries(&text).map_err(|error| error.to_string())?;
+        let set: Vec<_> = entries.into_iter().map(|(name, value)| (name, value.get().to_owned())).collect();
+        if let Some(list) = unset.as_ref().filter(|list| list.count > list.items.len()) {
+            return Err(format!("`unset` has {} names, which is too many: use `replace`", list.count));
+        }
+        let unset: BTreeSet<String> = unset.into_iter().flat_map(|list| list.items).collect();
+        let mut seen = BTreeSet::new();
+        for name in set.iter().map(|(name, _)| name).chain(&unset) {
+            // Filters take it for a path, so the client most likely means a nested field.
+            if name.contains('.') {
+                return Err(format!(
+                    "`{name:.64}` has a dot, but `set` and `unset` take top-level fields: set the whole object"
+                ));
+            }
+            if !seen.insert(name) {
+                return Err(format!("`set` and `unset` name the field `{name:.64}` twice"));
+            }
+        }
+        Ok(Self { set, unset })
+    }
+}
+
+fn compact(json: &RawValue, field: &str) -> Result<String, String> {
+    metadata::compact(json).map_err(|error| error.to_string().replace("`metadata`", &format!("`{field}`")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn edit(set: &str, unset: &str) -> Result<Change, ApiError> {
+        Change::parse(Some(serde_json::from_str(set).unwrap()), serde_json::from_str(unset).unwrap(), None)
+    }
+
+    #[test]
+    fn other_fields_keep_their_text_and_their_order() {
+        let change = edit(r#"{"new": [1, 2], "b": null}"#, r#"["c", "absent"]"#).unwrap();
+        let old = br#"{"z":1.50,"b":{"x":1},"c":2,"a\"":170141183460469231731687303715884118073}"#;
+        let new = r#"{"z":1.50,"b":null,"a\"":170141183460469231731687303715884118073,"new":[1,2]}"#;
+        assert_eq!(change.apply(old).unwrap(), new);
+        assert_eq!(change.apply(new.as_bytes()).unwrap(), new);
+        assert_eq!(change.apply(b"").unwrap(), r#"{"new":[1,2],"b":null}"#);
+        assert_eq!(edit("{}", r#"["a"]"#).unwrap().apply(b"").unwrap(), "");
+        assert!(change.apply(b"{").is_err());
+    }
+}
