@@ -21,7 +21,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-built="" profile=() folder=debug features=() revision="" packages=(-p ruvector-cluster) data=() others=()
+built="" profile=() folder=debug revision="" packages=(-p ruvector-cluster) data=() others=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --help) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; exit 0 ;;
@@ -30,7 +30,7 @@ while [ $# -gt 0 ]; do
         --beside) revision=$2; shift 2 ;;
         --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
         --sweep | --sweep=*) packages+=(-p vector-node); others+=("$1"); shift ;;
-        --mutant) features=(--features ruvector-cluster/mutants) folder=mutants/debug; export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
+        --mutant) export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
         --) break ;;
         *) others+=("$1"); shift ;;
     esac
@@ -38,16 +38,13 @@ done
 if [ "${1-}" = -- ] && [ "${2-}" = --help ]; then shift; fi
 set -- ${others[@]+"${others[@]}"} "$@"
 
+[ -z "${RUVECTOR_CLUSTER_MUTANT-}" ] || [ "$folder" = debug ] || fail "a release build has no mutants"
 if [ -z "$built" ] && [ "$folder" = debug ]; then
     build_programs ruvector-cluster vector-node chaos
 elif [ -z "$built" ]; then
     need_toolchain
-    target="${CARGO_TARGET_DIR:-target}"
-    built="$target/$folder"
-    # Build mutants in a separate directory, so that they can't be mistaken for normal binaries.
-    if [ ${#features[@]} -gt 0 ]; then target="$target/mutants"; fi
-    CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$target" "${profile[@]}" "${features[@]}" \
-        "${packages[@]}" -p ruvector-cluster-chaos || fail "the build failed"
+    built="${CARGO_TARGET_DIR:-target}/release"
+    cargo build --quiet --locked --release "${packages[@]}" -p ruvector-cluster-chaos || fail "the build failed"
 fi
 
 begin_work chaos

@@ -69,12 +69,6 @@ fn use_small_pages() {
 }
 
 fn run_action(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
-    #[cfg(feature = "mutants")]
-    if let Ok(name) = std::env::var("RUVECTOR_CLUSTER_MUTANT") {
-        let mutant = mutants::Mutant::named(&name);
-        let unknown = || Failure::Usage(format!("RUVECTOR_CLUSTER_MUTANT: there is no mutant {name:?}"));
-        mutants::switch_on(mutant.ok_or_else(unknown)?);
-    }
     let environment = config::environment(std::env::vars_os()).map_err(|e| Failure::Usage(e.to_string()))?;
     let unknown = config::unknown_variables(&environment);
     let (action, extras) = match cli::parse_all(args.clone(), environment) {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::Finding;
@@ -83,6 +84,7 @@ impl Survey {
         }
         // Collections and cuts are committed before the resume, so the plan needs a state that has them.
         let records = collections.newest_records(&leader_view).into_iter().map(view::collections::row);
+        let records = records.filter(|_| !is_on(Mutant::RestoreForgetsCollections));
         let records = Op::Collection(CollectionCommand::Restore(records.collect()));
         let mut prepared = state.clone();
         preview(&mut prepared, records.clone());

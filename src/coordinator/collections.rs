@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionsReport, FullHeartbeat};
 
@@ -83,9 +84,11 @@ impl CollectionReports {
         let mut orphans = BTreeMap::<_, Vec<_>>::new();
         // Until the resume, any of them may be recovered.
         for (node, report) in self.iter().take_while(|_| !state.is_suspended()) {
-            let unknown =
-                report.stored.iter().filter(|id| state.collection(**id).is_none() && !state.is_purged(**id));
-            unknown.for_each(|id| orphans.entry(*id).or_default().push(node));
+            let unknown = report
+                .stored
+                .iter()
+                .filter(|stored| state.collection(stored.id).is_none() && !state.has_purged(**stored));
+            unknown.for_each(|stored| orphans.entry(stored.id).or_default().push(node));
         }
         orphans
     }
@@ -109,7 +112,14 @@ pub(crate) fn unsettled_primaries(state: &Metadata, view: &LeaderView, row: &Col
     if row.id.is_default() && !row.has_had_alias {
         return Vec::new();
     }
-    let unheard = state.shards_in(row.id).filter(|shard| !view.has_heard_primary(state, shard, 0));
+    let has_row = |shard: &ShardRow| {
+        let reported = shard.primary.as_ref().and_then(|primary| view.nodes.get(primary));
+        reported.is_some_and(|reported| reported.installed_revision >= row.revision)
+    };
+    let is_heard = |shard: &ShardRow| {
+        view.has_heard_primary(state, shard, 0) || (is_on(Mutant::SettledBeforeSuccessor) && has_row(shard))
+    };
+    let unheard = state.shards_in(row.id).filter(|shard| !is_heard(shard));
     let mut primaries: Vec<NodeId> = unheard.filter_map(|shard| shard.primary.clone()).collect();
     primaries.sort();
     primaries.dedup();

@@ -14,8 +14,11 @@ mod eligibility;
 
 use std::sync::Arc;
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{CollectionState, DEFAULT_COLLECTION, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::wire::{
+    CollectionState, DEFAULT_COLLECTION, ShardCounts, ShardStatus, StoredCollection,
+};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use command::{AliasEdit, CollectionCommand, NewCollection, SettingsChange};
@@ -59,6 +62,15 @@ pub(crate) struct CollectionRow {
     pub(crate) created: Revision,
     /// The revision of the last change. A restore doesn't raise it, so that it can be compared with the data nodes' records.
     pub(crate) revision: Revision,
+}
+
+/// A collection whose files the data nodes must delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Purged {
+    pub(super) id: CollectionId,
+    /// `None` for an orphan. An operator has then given up all files with that id.
+    pub(super) created: Option<Revision>,
 }
 
 /// The settings that each collection has for itself. They mean the same as the cluster's.
@@ -245,6 +257,17 @@ impl Metadata {
 
     /// Whether `id` is among the collections that were purged last.
     pub(crate) fn is_purged(&self, id: CollectionId) -> bool {
-        self.tables.purged.row().is_some_and(|ids| ids.contains(&id))
+        self.tables.purged.row().is_some_and(|all| all.iter().any(|purged| purged.id == id))
+    }
+
+    /// Whether a data node must delete these files. Those of another collection with a purged id are an orphan instead.
+    pub(crate) fn has_purged(&self, stored: StoredCollection) -> bool {
+        let is_same = |purged: &Purged| {
+            purged.created.is_none() || purged.created == stored.created || is_on(Mutant::PurgeByIdOnly)
+        };
+        self.tables
+            .purged
+            .row()
+            .is_some_and(|all| all.iter().any(|purged| purged.id == stored.id && is_same(purged)))
     }
 }

@@ -20,6 +20,7 @@
 
 use std::sync::Arc;
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{Lineage, Phase};
 
@@ -213,9 +214,10 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         capable: backup.capable.emptied(),
         named_only: backup.named_only.clone(),
         // Their revisions stay, since the data nodes' records are compared with them.
-        collections: backup
-            .collections
-            .map(|row| Arc::new(CollectionRow { purge_at_ms: None, ..CollectionRow::clone(row) })),
+        collections: backup.collections.map(|row| {
+            let purge_at_ms = row.purge_at_ms.filter(|_| is_on(Mutant::RestoreKeepsDeadlines));
+            Arc::new(CollectionRow { purge_at_ms, ..CollectionRow::clone(row) })
+        }),
         last_collection_shard: backup.last_collection_shard.clone(),
         purged: backup.purged.emptied(),
         token_scopes: backup.token_scopes.clone(),

@@ -14,7 +14,7 @@ use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::collections::CollectionRow;
+use super::collections::{CollectionRow, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
 use super::members::MembersRow;
@@ -75,7 +75,7 @@ tables! {
     /// The highest shard id that a named collection has used. `last_shard` would lock out nodes that can't split.
     last_collection_shard: () => ShardId = "last_collection_shard";
     /// The collections that were purged last, oldest first.
-    purged: () => Arc<Vec<CollectionId>> = "purged";
+    purged: () => Arc<Vec<Purged>> = "purged";
     /// The incarnation of a node that supports collections.
     capable: NodeId => Incarnation = "capable";
     /// The nodes that hold no copies of `default`.

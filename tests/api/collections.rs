@@ -70,12 +70,13 @@ async fn collection_is_created_changed_dropped_and_purged() {
     assert_eq!(names(&api, "?dropped&cursor=0").await, ["docs"]);
     let back = call(&api, "POST", "/v1/collections/@2/undrop", Some(json!({"name": "back"})), 200).await.body;
     assert_eq!((&back["name"], back.get("purge_at")), (&json!("back"), None));
-    assert_eq!(heartbeat(&api, json!({"stored": [2]})).await.get("purged"), None);
+    let report = json!({"stored": [{"id": 2, "created": docs["created"]}, {"id": 77, "created": 1}]});
+    assert_eq!(heartbeat(&api, report.clone()).await.get("purged"), None);
 
     let key = [("idempotency-key", "purge")];
     call_with(&api, "DELETE", "/v1/collections/back?grace_ms=0", &key, None, 200).await;
     wait_for("the purge", DEADLINE, async || {
-        let response = heartbeat(&api, json!({"stored": [2, 77]})).await;
+        let response = heartbeat(&api, report.clone()).await;
         if response["purged"] == json!([2]) { Ok(()) } else { Err(response) }
     })
     .await;
@@ -159,7 +160,7 @@ async fn bad_requests_name_their_cause() {
 async fn error_of_a_data_node_ends_the_wait_and_an_orphan_is_purged_only_on_request() {
     let (_cluster, api) = start().await;
     create(&api, "docs").await;
-    let report = json!({"stored": [3, 9], "errors": [{"id": 2, "detail": "too many dimensions"}]});
+    let report = json!({"stored": [{"id": 3, "created": 1}, {"id": 9}], "errors": [{"id": 2, "detail": "too many dimensions"}]});
     let waiting = call(&api, "GET", "/v1/collections/docs?wait_ms=45000", None, 200);
     let (waited, _) = tokio::join!(waiting, heartbeat(&api, report.clone()));
     assert_eq!(waited.body["error"], "d1: too many dimensions");

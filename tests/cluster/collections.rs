@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::restored::{back_up, lose_and_restore};
 use crate::support::http::Answer;
+use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 /// Starts three data nodes that hold only named collections.
@@ -147,6 +148,41 @@ async fn scroll_stays_bound_to_its_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn switch_during_a_delete_by_filter_leaves_the_new_target_untouched() {
+    const POINTS: usize = 8_000;
+    let (cluster, nodes) = start(1).await;
+    change(&cluster, "PATCH", "/v1/nodes/d3", json!({"labels": {"role": "gateway"}})).await;
+    let elsewhere =
+        json!({"num_shards": 1, "replication_factor": 2, "placement": {"exclude": {"role": ["gateway"]}}});
+    for name in ["v1", "v2"] {
+        create(&cluster, name, elsewhere.clone()).await;
+    }
+    fill(&nodes[0], "v2", 50).await;
+    point_alias(&cluster, None, "v1").await;
+    let deleted = wait_for("a delete that is interrupted midway", DEADLINE, async || {
+        fill(&nodes[0], "v1", POINTS).await;
+        let delete = post(&nodes[2], "docs", "delete", json!({"filter": {"tag": {"$ne": "none"}}}));
+        let switch = async {
+            while count(&nodes[0], "v1").await == Ok(POINTS as u64) {}
+            nodes[2].process().pause();
+            // The gateway has at most 256 deletes in flight.
+            let is_midway = count(&nodes[0], "v1").await.unwrap() > 1_000;
+            if is_midway {
+                point_alias(&cluster, Some("v1"), "v2").await;
+            }
+            nodes[2].process().resume();
+            is_midway
+        };
+        let (deleted, is_midway) = tokio::join!(delete, switch);
+        is_midway.then_some(deleted).ok_or("the delete was too fast")
+    })
+    .await;
+    assert_eq!(count(&nodes[0], "v2").await, Ok(50));
+    assert_eq!((deleted.status, &deleted.body["code"]), (409, &json!("collection_changed")), "{deleted:?}");
+    assert!(count(&nodes[0], "v1").await.unwrap() > 0, "the delete stops once the name has moved");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn gateway_that_is_cut_off_cannot_use_a_name_that_has_moved() {
     let (mut cluster, nodes) = start(1).await;
     change(&cluster, "PATCH", "/v1/nodes/d3", json!({"labels": {"role": "gateway"}})).await;
@@ -175,9 +211,11 @@ async fn gateway_that_is_cut_off_cannot_use_a_name_that_has_moved() {
 
     let write = async |name| post(&nodes[2], name, "vectors", points(5..6, "late")).await.status;
     let delete = post(&nodes[2], "docs", "delete", json!({"filter": {"tag": {"$ne": "none"}}}));
-    let (alias, reused, unknown, deleted) =
-        tokio::join!(write("docs"), write("reused"), write("unknown"), delete);
-    assert_eq!([alias, reused, unknown], [503; 3]);
+    // No fence would stop a client that goes on with the id in this response.
+    let info = async { nodes[2].api().get("/v1/collections/docs/info").await.unwrap().status };
+    let (alias, reused, unknown, info, deleted) =
+        tokio::join!(write("docs"), write("reused"), write("unknown"), info, delete);
+    assert_eq!([alias, reused, unknown, info], [503; 4]);
     assert!(matches!(deleted.status, 409 | 503), "{deleted:?}");
     cluster.process(0).resume();
     change(&cluster, "POST", &format!("/v1/collections/@{}/undrop", ids[2]), json!({"name": "old"})).await;
@@ -214,6 +252,73 @@ async fn node_that_missed_a_purge_deletes_only_that_collection() {
     cluster.wait_for_healthy(3).await;
     assert!(has_files(&nodes[2], kept));
     assert_eq!((count(&nodes[2], "docs").await, count(&nodes[2], "kept").await), (Ok(3), Ok(7)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purge_during_a_fill_or_a_split_leaves_no_directory() {
+    let (cluster, mut nodes) = start(1).await;
+    let mut ids = Vec::new();
+    for name in ["filled", "split"] {
+        ids.push(create(&cluster, name, json!({"num_shards": 1, "replication_factor": 2})).await);
+        fill(&nodes[0], name, 5_000).await;
+    }
+    for point in ["hold.report.copying", "hold.split.advance"] {
+        nodes.iter().for_each(|node| node.process().arm(point));
+    }
+    // The split comes first, since it would wait for a node that takes part in the fill.
+    change(&cluster, "POST", &format!("/v1/shards/{}/split", ids[1]), json!({})).await;
+    let is_dividing = async || {
+        let shard: Value = cluster.any().get_as(&format!("/v1/shards/{}", ids[1])).await?;
+        if shard["split"]["phase"] == "dividing" { Ok(()) } else { Err(shard.to_string()) }
+    };
+    wait_for("the split to begin", DEADLINE, is_dividing).await;
+    change(&cluster, "PATCH", "/v1/collections/filled", json!({"replication_factor": 3})).await;
+    let have_files = |id| nodes.iter().filter(|node| has_files(node, id)).count();
+    wait_for("the fill to begin", DEADLINE, async || {
+        (have_files(ids[0]) == 3).then_some(()).ok_or("no copy")
+    })
+    .await;
+
+    for name in ["filled", "split"] {
+        change(&cluster, "DELETE", &format!("/v1/collections/{name}?grace_ms=0"), json!({})).await;
+    }
+    let are_gone =
+        async || ids.iter().all(|id| have_files(*id) == 0).then_some(()).ok_or("a directory exists");
+    wait_for("the purge", DEADLINE, are_gone).await;
+    for point in ["hold.report.copying", "hold.split.advance"] {
+        nodes.iter().for_each(|node| node.process().disarm(point));
+    }
+    // The nodes still split copies, and an orderly stop waits for all their queued work.
+    let later = create(&cluster, "later", json!({"num_shards": 1})).await;
+    fill(&nodes[0], "later", 20).await;
+    split(&cluster, "later", later).await;
+    for node in &mut nodes {
+        node.stop().await;
+        let entries = std::fs::read_dir(node.folder().join("collections")).unwrap();
+        let names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        assert_eq!(names, [later.to_string()], "{}", node.name());
+    }
+}
+
+/// Regression: the directory kept the wrong dimensions, so the node could never hold `default`.
+#[tokio::test(flavor = "multi_thread")]
+async fn mistyped_dimensions_lose_no_named_copy_and_can_be_corrected() {
+    let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }.shards(2)).await;
+    let others = ["d1", "d2"].map(|name| DataNode::start(&cluster, name, None));
+    let mut node = DataNode::start_for(0, &cluster, "d3");
+    wait_for("d3", DEADLINE, async || cluster.any().get_as::<Value>("/v1/nodes/d3").await).await;
+    change(&cluster, "PATCH", "/v1/nodes/d3", json!({"labels": {"has": "docs"}})).await;
+    wait_for("default", DEADLINE, async || others[0].write("a", [1.0; 4]).await).await;
+    let only_there = json!({"replication_factor": 1, "placement": {"require": {"has": ["docs"]}}});
+    create(&cluster, "docs", only_there).await;
+    fill(&node, "docs", 10).await;
+    for dimensions in ["8", "4"] {
+        node.stop().await;
+        node.spawn_program(&program("vector-node"), &["--dimensions", dimensions]);
+        assert_eq!(wait_for("a count", DEADLINE, async || count(&others[0], "docs").await).await, 10);
+    }
+    cluster.wait_for_healthy(3).await;
+    assert_eq!(node.read("a").await, Ok(vec![1.0; 4]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

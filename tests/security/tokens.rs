@@ -221,3 +221,23 @@ async fn scoped_token_reaches_only_the_data_of_its_collections() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_that_covers_only_an_alias_can_import_and_export_through_any_node() {
+    let world = World::start(1, 1).await;
+    world.run("collections create docs-v1 --dimensions 2").await.ok();
+    world.run("aliases create docs docs-v1").await.ok();
+    world.create("app", "writer --collections docs").await;
+    let point = "{\"id\":\"a\",\"vector\":[1.0,2.0]}\n";
+    std::fs::write(world.file("in.jsonl"), point).unwrap();
+    for (action, file, url) in
+        [("import", "in.jsonl", world.cluster.addr(0)), ("export", "out.jsonl", world.nodes[0].addr())]
+    {
+        let mut command = tokio::process::Command::new(crate::support::process::program("vector-node"));
+        command.arg(action).arg(world.file(file)).args(["--collection", "docs", "--url", &url]);
+        let output = command.arg("--access").arg(world.file("app.json")).output().await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let exported: Value = serde_json::from_slice(&std::fs::read(world.file("out.jsonl")).unwrap()).unwrap();
+    assert_eq!((&exported["id"], &exported["vector"]), (&json!("a"), &json!([1.0, 2.0])));
+}

@@ -89,9 +89,6 @@ impl DataNode {
             &self.coordinators,
             self.dimensions,
         ));
-        if let Some(at) = args.iter().position(|arg| arg == "--dimensions" && self.dimensions == 0) {
-            args.drain(at..at + 2);
-        }
         if let Some(rack) = &self.rack {
             args.extend(["--rack".to_owned(), rack.clone()]);
         }

@@ -1,10 +1,11 @@
-//! Switches on deliberate bugs in the production code. The bugs test whether the simulation and the model checker detect faulty
-//! code.
+//! Switches on deliberate bugs in the production code. The bugs show whether the model checker, the simulation and the tests
+//! detect faulty code.
 //!
 //! Each bug (a *mutant*) disables one safety rule. The code that enforces the rule calls [`is_on`], and skips the rule if the
 //! call returns `true`. Without the feature `armed`, that call always returns `false`, so the compiler removes the buggy branch.
-//! With the feature, a process enables at most one mutant, at startup. The feature does not compile without debug assertions, so
-//! a release build can't include a mutant.
+//! Test builds have the feature. A process then enables at most one mutant, which it selects at startup, or finds in the
+//! environment variable `RUVECTOR_CLUSTER_MUTANT`. The feature does not compile without debug assertions, so a release build
+//! can't include a mutant.
 //!
 //! Catching a mutant can take many simulation runs, each with a different random seed. For example, the Raft mutant
 //! `read-joins-older-round` takes 17 seeds. Most mutants of the data nodes' replication protocol are hard to catch by simulation,
@@ -15,7 +16,7 @@
 compile_error!("a release build must not contain mutants: disable the feature `armed`");
 
 #[cfg(feature = "armed")]
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::OnceLock;
 
 macro_rules! mutants {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
@@ -131,6 +132,30 @@ mutants! {
     FailedConditionUnconfirmed = "failed-condition-unconfirmed",
     /// A failed condition is reported before the write that made it fail is acknowledged.
     FailedConditionBeforeAck = "failed-condition-before-ack",
+    /// A primary serves a request under a name that its collection has lost.
+    NameUnfenced = "name-unfenced",
+    /// A primary does not check a request's name again before it responds.
+    NameNotRechecked = "name-not-rechecked",
+    /// A change of a collection settles although a new primary has not installed its promotion.
+    SettledBeforeSuccessor = "settled-before-successor",
+    /// A change of a collection settles although a replaced primary may still have a read promise.
+    SettledBeforePromises = "settled-before-promises",
+    /// A delete by filter goes on in the collection that its alias has moved to.
+    DeleteFollowsAlias = "delete-follows-alias",
+    /// A purge is applied although its collection was undropped, or is not due.
+    PurgeUnchecked = "purge-unchecked",
+    /// A purge deletes the files of another collection that had the same id.
+    PurgeByIdOnly = "purge-by-id-only",
+    /// A data node deletes a collection because no assignment names it.
+    AbsenceDeletes = "absence-deletes",
+    /// A late action of a fill or a cut creates the directory of a purged copy again.
+    PurgedCopyRecreated = "purged-copy-recreated",
+    /// A data node installs the assignments of a collection whose config is invalid.
+    BadConfigInstalled = "bad-config-installed",
+    /// A restored cluster keeps the times at which its backup would purge collections.
+    RestoreKeepsDeadlines = "restore-keeps-deadlines",
+    /// A restored cluster ignores the data nodes' records of collections.
+    RestoreForgetsCollections = "restore-forgets-collections",
 }
 
 impl Mutant {
@@ -150,19 +175,32 @@ pub const fn is_on(_: Mutant) -> bool {
 }
 
 #[cfg(feature = "armed")]
-static ON: AtomicUsize = AtomicUsize::new(usize::MAX);
+static ON: OnceLock<Option<Mutant>> = OnceLock::new();
 
 /// Whether the mutant is enabled in this process.
+///
+/// # Panics
+/// If `RUVECTOR_CLUSTER_MUTANT` names no mutant.
 #[cfg(feature = "armed")]
 #[must_use]
 pub fn is_on(mutant: Mutant) -> bool {
-    ON.load(Ordering::Relaxed) == mutant as usize
+    let from_environment = || {
+        let name = std::env::var("RUVECTOR_CLUSTER_MUTANT").ok()?;
+        Some(
+            Mutant::named(&name)
+                .unwrap_or_else(|| panic!("RUVECTOR_CLUSTER_MUTANT: there is no mutant {name:?}")),
+        )
+    };
+    *ON.get_or_init(from_environment) == Some(mutant)
 }
 
 /// Enables one mutant for the whole process.
+///
+/// # Panics
+/// If the process has already called [`is_on`], or has enabled a mutant.
 #[cfg(feature = "armed")]
 pub fn switch_on(mutant: Mutant) {
-    ON.store(mutant as usize, Ordering::Relaxed);
+    assert!(ON.set(Some(mutant)).is_ok(), "a mutant must be enabled first, and only once");
 }
 
 #[cfg(test)]

@@ -113,7 +113,8 @@ impl Removal {
             detail.starts_with(&named)
                 || detail.split([' ', '(', ')']).any(|word| numbered.is_some() && word == name)
         };
-        let json = if repeated::has_event(cluster, "collection_purged", is_purged).await? {
+        let was_purged = repeated::has_event(cluster, "collection_purged", is_purged).await?;
+        let json = if was_purged && !(numbered.is_some() && is_orphan(cluster, name).await?) {
             json!({ "already_done": true })
         } else if numbered.is_some() && self.grace_ms() == Some(0) {
             self.consent.confirm(&format!(
@@ -128,6 +129,13 @@ impl Removal {
         };
         target.output.print(&json, &View::done(name, &format!("{name} is purged.")))
     }
+}
+
+/// A purged id is also an orphan if a node has files that it can't attribute to that collection. The cluster refuses to drop an
+/// orphan with a grace period, and no collection has revision 0. So this request changes nothing.
+async fn is_orphan(cluster: &Connected, id: &str) -> Result<bool, Failure> {
+    let call = Call::write(Method::DELETE, path(id), &json!({}))?.if_match(Revision(0));
+    Ok(cluster.send(call).await.is_err_and(|failure| failure.is("invalid")))
 }
 
 fn print_dropped(target: &Target, json: &Value, before: &CollectionRecord) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, Revision};
 use ruvector_cluster_protocol::wire::Collection;
 use tokio::time::Instant;
@@ -46,7 +47,8 @@ impl Settlements {
         if known.len() > 2 * MAX_COLLECTIONS {
             known.clear();
         }
-        let settled_at = Instant::now() + PROMISES_EXPIRE;
+        let wait = if is_on(Mutant::SettledBeforePromises) { Duration::ZERO } else { PROMISES_EXPIRE };
+        let settled_at = Instant::now() + wait;
         known.insert(record.id, (record.revision, settled_at));
         Some(settled_at)
     }

@@ -54,6 +54,18 @@ fn later_create_and_alias_switch_are_recovered() {
 }
 
 #[test]
+fn collection_in_the_backup_is_restored_unchanged() {
+    let mut cluster = Cluster::new();
+    let docs = cluster.create_active("docs");
+    cluster.ok(aliases(&[("current", None, Some("docs"))]));
+    let mut restored = Cluster::restored(&cluster);
+    let revision = restored.state.revision();
+    restored.merge(&cluster, &[docs]);
+    assert!(restored.state.named_collections().eq(cluster.state.named_collections()));
+    assert_eq!((restored.state.revision(), restored.unheld()), (revision, vec![2, 3]));
+}
+
+#[test]
 fn later_drop_is_recovered_without_a_deadline() {
     let mut cluster = Cluster::new();
     let docs = cluster.create_active("docs");
@@ -70,6 +82,7 @@ fn backup_of_a_dropped_collection_purges_nothing_and_learns_of_the_undrop() {
     let docs = cluster.create_active("docs");
     cluster.ok(drop_of("docs", 1_000));
     let mut restored = Cluster::restored(&cluster);
+    restored.now_ms += 7 * 24 * 3_600_000;
     restored.refuses(restored.purge_of(docs), RejectionCode::Conflict, "not due");
     cluster.ok(undrop_of(docs, Some("back")));
     restored.merge(&cluster, &[docs]);

@@ -279,7 +279,7 @@ fn large_shard_is_measured_against_its_collections_limit() {
 fn orphan_is_named_with_its_nodes() {
     let mut cluster = Cluster::new();
     cluster.create_on("docs", &["d1"]);
-    cluster.beat("d2", json!({"stored": [4, 77]}));
+    cluster.beat("d2", json!({"stored": [{"id": 4}, {"id": 77}]}));
     cluster.expect("collections_orphaned", Healthy, &["record of: @77 (on d2)", "snapshot restore --help"]);
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{CollectionState, FullShardMap, ShardStatus};
+use ruvector_cluster_protocol::wire::{CollectionState, FullShardMap, ShardStatus, StoredCollection};
 use serde_json::{Value, json};
 
 use super::super::collections::{AliasEdit, CollectionCommand, NewCollection, Rules, SettingsChange};
@@ -14,7 +14,7 @@ pub(crate) struct Cluster {
     pub(crate) state: Metadata,
     /// What a control node would have on disk.
     stored: BTreeMap<Vec<u8>, Vec<u8>>,
-    now_ms: u64,
+    pub(crate) now_ms: u64,
 }
 
 fn id(name: &str) -> NodeId {
@@ -437,4 +437,19 @@ fn id_that_is_or_may_become_a_collection_is_no_orphan() {
     }
     cluster.ok(CollectionCommand::PurgeOrphan { id: CollectionId(3) });
     assert!(cluster.state.is_purged(CollectionId(3)));
+}
+
+/// Regression: a node spared such files only until it restarted.
+#[test]
+fn purge_spares_the_files_of_another_collection_with_the_same_id() {
+    let mut cluster = Cluster::new();
+    let docs = cluster.create("docs");
+    let created = cluster.state.collection(docs).unwrap().created;
+    let stored =
+        [Some(created), Some(Revision(created.0 - 1)), None].map(|at| StoredCollection::new(docs, at));
+    cluster.ok(drop_of("docs", 0));
+    cluster.ok(cluster.purge_of(docs));
+    assert_eq!(stored.map(|stored| cluster.state.has_purged(stored)), [true, false, false]);
+    cluster.ok(CollectionCommand::PurgeOrphan { id: docs });
+    assert_eq!(stored.map(|stored| cluster.state.has_purged(stored)), [true; 3]);
 }

@@ -201,7 +201,7 @@ async fn orphan_is_reported_and_purged_only_on_request() {
     let (world, nodes) = start().await;
     // Shard 5 is no collection, and its id can't become one.
     world.run("collections create docs --shards 2", 0, &[]).await;
-    nodes[0].tell_collections(json!({"stored": [4, 5]}));
+    nodes[0].tell_collections(json!({"stored": [{"id": 4}, {"id": 5}]}));
     world.run_remedy("collections_orphaned").await;
     world
         .run_all(&[
@@ -210,5 +210,11 @@ async fn orphan_is_reported_and_purged_only_on_request() {
             ("collections drop @5 --purge --yes", 0, "@5 is purged"),
         ])
         .await;
+    world.reason("collections_orphaned", false).await;
+
+    // The report doesn't say when this node's collection 4 was created, so the purge leaves its files.
+    world.run("collections drop docs --purge --yes", 0, &[]).await;
+    world.reason("collections_orphaned", true).await;
+    world.run("collections drop @4 --purge --yes", 0, &["@4 is purged"]).await;
     world.reason("collections_orphaned", false).await;
 }

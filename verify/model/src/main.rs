@@ -31,7 +31,6 @@ struct Options {
     #[arg(long, default_value_t = 1)]
     threads: usize,
     /// Enables this mutant, a deliberate bug, and exits 0 if it is detected. `all` tries every mutant and prints a table.
-    #[cfg(feature = "mutants")]
     #[arg(long)]
     mutant: Option<String>,
 }
@@ -98,7 +97,6 @@ fn run(options: &Options, is_quiet: bool) -> anyhow::Result<Option<(&'static str
     Ok(None)
 }
 
-#[cfg(feature = "mutants")]
 fn run_mutant(options: &Options, name: &str) -> anyhow::Result<ExitCode> {
     let mutant = mutants::Mutant::named(name).with_context(|| format!("there is no mutant {name}"))?;
     mutants::switch_on(mutant);
@@ -123,7 +121,6 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     // A panic of the code under test is caught, and printed with its trace.
     std::panic::set_hook(Box::new(|_| {}));
-    #[cfg(feature = "mutants")]
     if let Some(name) = &options.mutant {
         return run_mutant(&options, name);
     }

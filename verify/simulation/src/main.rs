@@ -51,15 +51,12 @@ struct Options {
     #[arg(long, default_value_t = 2)]
     jobs: usize,
     /// Enables this mutant, a deliberate bug, and exits 0 if it is detected. `all` tries every mutant and prints a table.
-    #[cfg(feature = "mutants")]
     #[arg(long)]
     mutant: Option<String>,
     /// With --mutant: skips these seeds, because they also fail without a mutant.
-    #[cfg(feature = "mutants")]
     #[arg(long, value_delimiter = ',')]
     without: Vec<u64>,
     /// With --mutant all: skips this mutant. May be repeated.
-    #[cfg(feature = "mutants")]
     #[arg(long)]
     skip: Vec<String>,
 }
@@ -75,7 +72,6 @@ fn main() -> ExitCode {
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
     }
-    #[cfg(feature = "mutants")]
     if let Some(name) = &options.mutant {
         return mutated::run(name, &options);
     }
@@ -164,7 +160,6 @@ fn one(seed: u64, print: bool) -> ExitCode {
     if first.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-#[cfg(feature = "mutants")]
 mod mutated {
     use std::process::{Command, ExitCode};
     use std::time::Duration;

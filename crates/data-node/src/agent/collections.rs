@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     AssignedCollection, AssignmentsResponse, CollectionRecord, CollectionsReport,
@@ -46,7 +47,7 @@ pub trait CollectionHost: Send + Sync + 'static {
 /// Whether a node with `record` refuses a request under `name`, which the gateway found in the record of `revision`. An older
 /// record may lack the name because it has not received it yet.
 pub fn refuses_name(record: &CollectionRecord, name: &str, revision: Revision) -> bool {
-    record.revision > revision && !record.has_name(name)
+    record.revision > revision && !record.has_name(name) && !is_on(Mutant::NameUnfenced)
 }
 
 /// The collections of a node's assignments. It has `default` only if that has a record.

@@ -281,6 +281,9 @@ impl<N: NodeStore> Copies<N> {
             Some(division) => division,
             None => division.insert(self.divide(job).await?),
         };
+        if fail_point::pass("split", "advance") == fail_point::Go::Without {
+            return Ok(POLL);
+        }
         if let Some((cut, assigned)) = job.cut.filter(|_| division.rows_left == 0) {
             // Freeing the undivided data would compete with the halves' first writes for the disk.
             return self.cut(cut, assigned, &mut *division.halves).await.map(|()| POLL * 4);

@@ -58,8 +58,6 @@ struct Entry<S: ShardStore> {
     has_dir: bool,
     /// Its files are being deleted.
     is_leaving: bool,
-    /// The cluster has given its id to another collection, so a purge of that id does not concern these files.
-    is_foreign: bool,
 }
 
 impl<S: ShardStore> Collections<S> {
@@ -74,14 +72,7 @@ impl<S: ShardStore> Collections<S> {
                 None => Err("its record is damaged".to_owned()),
             };
             state.by_shard.extend(shards.into_iter().map(|shard| (shard, id)));
-            let entry = Entry {
-                saved: record.clone(),
-                record,
-                options,
-                has_dir: true,
-                is_leaving: false,
-                is_foreign: false,
-            };
+            let entry = Entry { saved: record.clone(), record, options, has_dir: true, is_leaving: false };
             state.by_id.insert(id, entry);
         }
         let is_named_only = S::layout(&options) == NAMED_ONLY_LAYOUT;
@@ -137,7 +128,6 @@ impl<S: ShardStore> Collections<S> {
         let is_other = |known: &Arc<CollectionRecord>| known.created != record.created;
         let namesake = by_id.get(&id).and_then(|entry| entry.record.as_ref()).is_some_and(is_other);
         if let Some(other) = owner.copied().or(namesake.then_some(id)) {
-            by_id.entry(id).and_modify(|entry| entry.is_foreign |= namesake);
             return Err(format!(
                 "{} belongs to another collection with the same ids: stop the node, and move that directory away",
                 self.files.dir(other).display()
@@ -149,7 +139,6 @@ impl<S: ShardStore> Collections<S> {
             saved: None,
             has_dir: false,
             is_leaving: false,
-            is_foreign: false,
         });
         if entry.is_leaving {
             return Err("the node is still deleting its earlier files of the collection".to_owned());

@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::metrics::DiskSpace;
 use ruvector_cluster_protocol::wire::NodeFiles;
 
@@ -308,8 +308,13 @@ fn open_identity(dir: &Path, node: &NodeId, layout: &str) -> Result<Stored, Data
         write_with_spare(&file, &stored).map_err(failed)?;
         return Ok(stored);
     };
-    // Such a directory has no database that depends on the layout.
-    let gets_layout = stored.identity.layout == NAMED_ONLY_LAYOUT && layout != NAMED_ONLY_LAYOUT;
+    // Only the copies of `default` depend on the layout. A mistyped one must not lock the node out of its other copies.
+    let holds_only_named = || {
+        let files = CollectionFiles::new(dir);
+        Ok::<_, io::Error>(files.has_copies()? && files.is_unused(CollectionId::DEFAULT)?)
+    };
+    let gets_layout = ![NAMED_ONLY_LAYOUT, &stored.identity.layout].contains(&layout)
+        && (stored.identity.layout == NAMED_ONLY_LAYOUT || holds_only_named().map_err(failed)?);
     if gets_layout {
         layout.clone_into(&mut stored.identity.layout);
     }
@@ -430,6 +435,8 @@ mod tests {
         fs::create_dir(dir.path().join("collections/8/000009")).unwrap();
         assert_eq!(open("4 dimensions").unwrap().cluster_id().as_deref(), Some("c1"));
         assert!(matches!(open(NAMED_ONLY_LAYOUT), Err(DataDirError::OtherLayout { .. })));
+        fs::create_dir_all(open("8 dimensions").unwrap().shard(0)).unwrap();
+        assert!(matches!(open("4 dimensions"), Err(DataDirError::OtherLayout { .. })));
     }
 
     #[test]

@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
+use ruvector_cluster_protocol::wire::StoredCollection;
 
 use super::validate::check_range;
 use crate::metadata::apply::check_match;
 use crate::metadata::apply::tx::{About, Tx};
-use crate::metadata::collections::CollectionRow;
+use crate::metadata::collections::{CollectionRow, Purged};
 use crate::metadata::messages::{CollectionMessage, CollectionReason};
 use crate::metadata::rows::RowId;
 use crate::metadata::state::counts_of;
@@ -72,7 +74,8 @@ impl Tx<'_> {
     ) -> Result<(), Rejection> {
         // An undrop or a new deadline may have been committed since the leader decided.
         let is_due = |row: &Arc<CollectionRow>| {
-            row.revision == if_revision && row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.now_ms())
+            let is_late = row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.now_ms());
+            (row.revision == if_revision && is_late) || is_on(Mutant::PurgeUnchecked)
         };
         let row = self.state.collection(id).filter(is_due).ok_or(CollectionReason::NotDue { id })?;
         for shard in self.state.shards_in(id).cloned().collect::<Vec<_>>() {
@@ -81,7 +84,7 @@ impl Tx<'_> {
         self.rows.extend(self.state.tables.collections.delete(&id));
         self.collections.insert(id);
         self.is_decisive = true;
-        self.record_purged(id);
+        self.record_purged(Purged { id, created: Some(row.created) });
         self.emit(About::default(), CollectionMessage::Purged { name: row.name.clone(), id });
         Ok(())
     }
@@ -116,18 +119,18 @@ impl Tx<'_> {
         if self.state.collection(id).is_some() || id.0 >= self.state.unused_shard_ids().start {
             return Err(CollectionReason::NoOrphan { id }.into());
         }
-        if !self.state.is_purged(id) {
-            self.record_purged(id);
+        if !self.state.has_purged(StoredCollection::new(id, None)) {
+            self.record_purged(Purged { id, created: None });
             self.emit(About::default(), CollectionMessage::OrphanPurged { id });
         }
         Ok(())
     }
 
-    fn record_purged(&mut self, id: CollectionId) {
-        let mut ids = self.state.tables.purged.row().map(|ids| Vec::clone(ids)).unwrap_or_default();
-        ids.push(id);
-        ids.drain(..ids.len().saturating_sub(MAX_PURGED));
-        let row = self.state.tables.purged.put((), Arc::new(ids));
+    fn record_purged(&mut self, purged: Purged) {
+        let mut all = self.state.tables.purged.row().map(|all| Vec::clone(all)).unwrap_or_default();
+        all.push(purged);
+        all.drain(..all.len().saturating_sub(MAX_PURGED));
+        let row = self.state.tables.purged.put((), Arc::new(all));
         self.changed(row);
     }
 }

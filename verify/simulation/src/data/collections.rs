@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use ruvector_cluster_data_node::unstable::{CollectionHost, CollectionShards, refuses_name, remove_copies};
 use ruvector_cluster_protocol::ids::CollectionId;
-use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionsReport};
+use ruvector_cluster_protocol::wire::{self, CollectionRecord, CollectionsReport};
 
 use super::message::Name;
 use super::service::Shards;
@@ -67,7 +67,8 @@ impl CollectionHost for Collections {
 
     fn report(&self) -> CollectionsReport {
         let mut report = CollectionsReport::default();
-        report.stored = self.known().keys().copied().collect();
+        let entry = |record: &CollectionRecord| wire::StoredCollection::new(record.id, Some(record.created));
+        report.stored = self.known().values().map(|known| entry(&known.record)).collect();
         report
     }
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, Revision};
 use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::CollectionRecord;
@@ -93,6 +94,9 @@ impl<S: ShardStore> Collections<S> {
         };
         let had_record = record()?.is_some();
         let result = call().await;
+        if is_on(Mutant::NameNotRechecked) {
+            return Ok(result);
+        }
         match (fence, record()?) {
             // The collection has left this node meanwhile, so its last record is unknown.
             (Some(fence), None) if had_record => Err(fence.changed()),

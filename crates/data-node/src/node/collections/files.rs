@@ -99,7 +99,7 @@ impl CollectionFiles {
     }
 
     /// Whether the collection has no copy, and no damaged files that are kept for the operator.
-    pub(super) fn is_unused(&self, id: CollectionId) -> io::Result<bool> {
+    pub(in crate::node) fn is_unused(&self, id: CollectionId) -> io::Result<bool> {
         if id.is_default() {
             return Ok(numbers_in(&self.default_shards)?.is_empty());
         }

@@ -6,10 +6,13 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::wire::{CollectionError, CollectionRecord, CollectionsReport};
+use ruvector_cluster_protocol::wire::{
+    CollectionError, CollectionRecord, CollectionsReport, StoredCollection,
+};
 use tokio::task::spawn_blocking;
 
 use super::Collections;
@@ -115,7 +118,7 @@ impl<S: ShardStore> CollectionHost for Host<S> {
             let id = record.id;
             let closed = self.close_misplaced(id, &shards).await;
             if let Err(error) = closed.and_then(|()| self.collections.accept(&record, &shards)) {
-                refused.insert(id);
+                refused.extend((!is_on(Mutant::BadConfigInstalled)).then_some(id));
                 errors.insert(id, error);
             } else if let Err(error) = self.save(id).await {
                 // Existing copies must get their assignments even on a full disk, since those may move them away.
@@ -132,13 +135,10 @@ impl<S: ShardStore> CollectionHost for Host<S> {
         let unassigned: Vec<_> = {
             let state = self.collections.read();
             let staying = state.by_id.iter().filter(|(_, entry)| !entry.is_leaving);
-            staying
-                .map(|(id, entry)| (*id, entry.is_foreign))
-                .filter(|(id, _)| !assigned.contains(id))
-                .collect()
+            staying.map(|(id, _)| *id).filter(|id| !assigned.contains(id)).collect()
         };
-        for (id, is_foreign) in unassigned {
-            if (purged.contains(&id) && !is_foreign) || self.is_unused(id).await {
+        for id in unassigned {
+            if purged.contains(&id) || is_on(Mutant::AbsenceDeletes) || self.is_unused(id).await {
                 self.start_deletion(id).await;
             }
         }
@@ -146,7 +146,11 @@ impl<S: ShardStore> CollectionHost for Host<S> {
 
     fn report(&self) -> CollectionsReport {
         let (state, mut report) = (self.collections.read(), CollectionsReport::default());
-        report.stored = state.by_id.keys().copied().filter(|id| !id.is_default()).collect();
+        for (id, entry) in state.by_id.iter().filter(|(id, _)| !id.is_default()) {
+            report
+                .stored
+                .push(StoredCollection::new(*id, entry.record.as_ref().map(|record| record.created)));
+        }
         report.errors = state.errors.iter().map(|(id, why)| CollectionError::new(*id, why.clone())).collect();
         report
     }

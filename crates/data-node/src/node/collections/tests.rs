@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use ruvector_cluster_protocol::control::{Body, ControlClient, ControlOptions, Exchange, ExchangeError};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::{CollectionConfig, CollectionState, CollectionsReport, FullShardMap};
+use ruvector_cluster_protocol::wire::{
+    CollectionConfig, CollectionState, CollectionsReport, FullShardMap, StoredCollection,
+};
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -263,7 +265,9 @@ async fn held_back_assignment_is_installed_once_the_record_can_be_written() {
 #[tokio::test]
 async fn only_a_purge_deletes_copies() {
     let running = Running::start(tempfile::tempdir().unwrap(), record(1, &[])).await;
-    running.until(|it| it.serves(SHARD) && it.report().stored == [ID]).await;
+    running
+        .until(|it| it.serves(SHARD) && it.report().stored == [StoredCollection::new(ID, Some(Revision(1)))])
+        .await;
     assert_eq!(running.script.lock().unwrap().reported_records.first(), Some(&record(1, &[])));
     running.until(|it| it.report().records.is_empty()).await;
     let store = running.node.inner.copies.store(SHARD).unwrap().inner();
@@ -286,19 +290,14 @@ async fn only_a_purge_deletes_copies() {
 }
 
 #[tokio::test]
-async fn purge_of_another_collection_with_the_same_id_deletes_nothing() {
+async fn files_are_reported_with_their_own_creation_beside_another_collection_with_the_same_id() {
     let running = Running::start(tempfile::tempdir().unwrap(), record(1, &[])).await;
     running.until(|it| it.serves(SHARD)).await;
-    running.script.lock().unwrap().record = None;
-    running
-        .until(|it| it.node.held().iter().any(|copy| copy.shard == SHARD && copy.status.role.is_none()))
-        .await;
-
-    let (copies, mut namesake) = (&running.node.inner.copies, record(9, &[]));
+    let mut namesake = record(9, &[]);
     namesake.created = Revision(8);
-    copies.node_store().collections.accept(&Arc::new(namesake), &[SHARD].into()).unwrap_err();
-    Collections::host(copies, &running.node.inner.lease).unwrap().release(&BTreeSet::new(), &[ID]).await;
-    assert!(copies.size(SHARD).is_some());
+    running.script.lock().unwrap().record = Some(namesake);
+    running.until(|it| !it.report().errors.is_empty()).await;
+    assert_eq!(running.report().stored, [StoredCollection::new(ID, Some(Revision(1)))]);
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! Closes a copy for good, before its collection's directory is deleted. An action, a flush or a repair may still be queued for
 //! the copy, and none of them may create that directory again.
 
+use mutants::{Mutant, is_on};
+
 use super::copy::unpoison;
 use super::{Kept, Slot};
 use crate::node::ShardStore;
@@ -10,7 +12,7 @@ impl<S: ShardStore> Kept<S> {
     /// Waits for the work in progress, and closes the copy without saving anything. Leaves its files. Blocks.
     pub(in crate::node) fn discard(&self) {
         let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
-        *unpoison(self.is_discarded.lock()) = true;
+        *unpoison(self.is_discarded.lock()) = !is_on(Mutant::PurgedCopyRecreated);
         let closed = std::mem::replace(&mut *unpoison(self.slot.write()), Slot::Absent);
         if let Slot::Open(copy) = &closed {
             copy.mark_deleted();

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::CollectionRecord;
-use crate::ids::{CollectionId, ShardId};
+use crate::ids::{CollectionId, Revision, ShardId};
 
 /// The collection of some of a node's assigned shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ impl AssignedCollection {
 pub struct CollectionsReport {
     /// The named collections that the node has files of, sorted by id.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub stored: Vec<CollectionId>,
+    pub stored: Vec<StoredCollection>,
     /// The collections whose assignments the node can't install, sorted by id.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<CollectionError>,
@@ -39,6 +39,25 @@ pub struct CollectionsReport {
     /// incarnation is first granted a lease.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<CollectionRecord>,
+}
+
+/// A collection that a data node has files of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct StoredCollection {
+    /// The collection's id.
+    pub id: CollectionId,
+    /// The field `created` of its record, or null if that is damaged. Control nodes that were rolled back may have given the id
+    /// to another collection, whose purge must not delete these files.
+    pub created: Option<Revision>,
+}
+
+impl StoredCollection {
+    /// Creates an entry.
+    pub fn new(id: CollectionId, created: Option<Revision>) -> Self {
+        Self { id, created }
+    }
 }
 
 /// Why a data node can't create the copies of a collection.

@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# Requires each mutant to be caught: by the model checker or the test that is named here, or else by the simulation.
+# scripts/simulate.sh --mutants calls this with the directory of the binaries. Further arguments go to the simulation.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/toolchain.sh
+
+built=$1
+shift
+results=$(mktemp) output=$(mktemp)
+trap 'rm -f "$results" "$output"' EXIT
+
+say "== model checker"
+while read -r mutant scenario states; do
+    "$built/ruvector-cluster-model" --mutant "$mutant" --scenario "$scenario" --states "$states" | tee -a "$results" || true
+done <<'MUTANTS'
+in-sync-without-version replication 100000
+in-sync-without-incarnation in-sync 100000
+wiped-store-keeps-seat wipe 100000
+promote-unchecked verdicts 100000
+failover-of-live-primary leases 100000
+last-copy-dropped wipe 100000
+phase-repeated migration 100000
+epoch-unchecked late-requests 100000
+epoch-not-stored replication 100000
+answer-without-lease leases 100000
+ack-before-replicas replication 100000
+ack-below-min-in-sync min-in-sync 100000
+readable-before-replicas replication 100000
+no-reconciliation reconciliation 100000
+chunk-over-forward copying 200000
+grant-before-installed deaf-primary 100000
+lease-forgotten-by-new-leader leases 100000
+lease-not-waited-for verdicts 100000
+checkpoint-ignored set-back 100000
+one-confirmation-is-enough third-copy 100000
+proposed-need-not-confirm joining 100000
+older-round-confirms promises 100000
+promise-not-kept promises 100000
+proposes-despite-promise second-successor 100000
+restart-forgets-promises promises 100000
+any-disk-responds old-disk 100000
+adopt-before-cut split 100000
+keys-unchecked split-reads 100000
+promise-binds-one-half split-promises 100000
+condition-ignores-pending conditions 100000
+failed-condition-unconfirmed conditions-replaced 100000
+failed-condition-before-ack conditions-failover 100000
+MUTANTS
+
+say "== tests"
+# The cluster tests need the data node's binary.
+cargo test --locked --quiet --no-run || fail "the tests do not build"
+# run_test PACKAGE TARGET NAME: runs the tests whose name contains NAME. The nodes that they start inherit the mutant.
+run_test() { cargo test --locked --package "$1" "$2" "$3" >"$output" 2>&1 </dev/null; }
+while read -r mutant package target name; do
+    run_test "$package" "$target" "$name" || true
+    grep -q '^test result: ok. 1 passed' "$output" || fail "$name is not one test that passes: $(tail -n 30 "$output")"
+    RUVECTOR_CLUSTER_MUTANT=$mutant run_test "$package" "$target" "$name" || true
+    if grep -q '^test result: FAILED' "$output"; then result="killed by"; else result=SURVIVED; fi
+    printf '%-28s %s %s\n' "$mutant" "$result" "$name" | tee -a "$results"
+done <<'MUTANTS'
+unfenced-proposals ruvector-cluster-raft --lib a_proposal_fenced_by_an_earlier_term
+name-unfenced ruvector-cluster --test=integration gateway_that_is_cut_off_cannot_use_a_name
+name-not-rechecked ruvector-cluster-data-node --lib name_is_checked_again_after_the_call
+settled-before-successor ruvector-cluster --lib change_settles_after_a_failover
+settled-before-promises ruvector-cluster --lib change_settles_after_promises_expire
+delete-follows-alias ruvector-cluster --test=integration switch_during_a_delete_by_filter
+purge-unchecked ruvector-cluster --lib purge_is_rejected_before_its_time_and_after_an_undrop
+purge-by-id-only ruvector-cluster --lib purge_spares_the_files_of_another_collection
+absence-deletes ruvector-cluster-data-node --lib only_a_purge_deletes_copies
+purged-copy-recreated ruvector-cluster-data-node --lib only_a_purge_deletes_copies
+bad-config-installed ruvector-cluster-data-node --lib invalid_config_holds_back_only_its_collection
+restore-keeps-deadlines ruvector-cluster --lib backup_of_a_dropped_collection_purges_nothing
+restore-forgets-collections ruvector-cluster --test=integration restore_recovers_a_later_collection
+MUTANTS
+
+# The simulation spends minutes on each mutant that it misses, and it misses most of those above.
+say "== simulation"
+while read -r mutant result _; do
+    if [ "$result" = killed ]; then set -- "$@" --skip "$mutant"; fi
+done <"$results"
+# leader-restore breaks no rule, since openraft restores a leader by an election.
+"$built/ruvector-cluster-simulation" --mutant all --skip leader-restore "$@" | tee -a "$results" || true
+grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
+survivors="$(awk '$2 == "killed" { killed[$1] } $2 == "SURVIVED" { survived[$1] }
+    END { for (mutant in survived) if (!(mutant in killed)) print mutant }' "$results" | sort)"
+[ -z "$survivors" ] || fail "these mutants survived: $survivors"
+say "all $(awk '$2 == "killed" { killed[$1] } END { print length(killed) }' "$results") mutants were caught"
