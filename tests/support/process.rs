@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use ruvector_cluster_local::process;
 
 /// An error that a data node of 1089ecb sometimes logs while it exits, although nothing failed. This build has no such message.
@@ -65,6 +65,10 @@ impl Process {
     /// Pauses the process with SIGSTOP. Its connections stay open, but it does not respond.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        // The other threads keep running until one thread has been scheduled to take the signal.
+        let pid = Pid::from_raw(self.inner.id().cast_signed()).unwrap();
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
+            .unwrap();
     }
 
     /// Resumes the process with SIGCONT.
