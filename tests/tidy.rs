@@ -21,6 +21,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("raft", &["openraft", "storage", "axum"]),
     ("storage", &["sled"]),
     ("crates/data-node", &["protocol"]),
+    ("crates/hnsw", &[]),
+    ("crates/matrix", &[]),
     ("crates/mutants", &[]),
     ("crates/process", &["axum"]),
     ("crates/protocol", &[]),

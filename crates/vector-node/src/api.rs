@@ -36,7 +36,7 @@ use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::store::{Found, Metric, Points, StoreOptions};
+use crate::store::{Found, Metric, Points, Quantization, StoreOptions};
 use batch::{Batch, RawWriteRequest};
 use body::{Changed, parse_change};
 use narrowing::Effect;
@@ -183,6 +183,8 @@ struct Info {
     index: &'static str,
     indexed: u64,
     index_backlog: u64,
+    quantization: Quantization,
+    instructions: &'static str,
 }
 
 /// The path parameter of a point.
@@ -241,11 +243,12 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
 }
 
 async fn info<S: Store>(service: Service<S>) -> Json<Info> {
-    let StoreOptions { dimensions, metric, .. } = service.options;
+    let StoreOptions { dimensions, metric, quantization, .. } = service.options;
     let index = if service.options.indexer().is_some() { "hnsw" } else { "flat" };
     let (indexed, index_backlog) =
         service.options.indexer().map_or((0, 0), |_| service.options.index_counts());
-    Json(Info { version: env!("CARGO_PKG_VERSION"), dimensions, metric, index, indexed, index_backlog })
+    let (version, instructions) = (env!("CARGO_PKG_VERSION"), ruvector_cluster_matrix::instructions());
+    Json(Info { version, dimensions, metric, index, indexed, index_backlog, quantization, instructions })
 }
 
 /// Lets a client that was given this node's address find the control nodes.

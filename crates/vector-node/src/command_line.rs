@@ -4,7 +4,7 @@
 use clap::Parser;
 
 use crate::options::Options;
-use crate::store::Metric;
+use crate::store::{Metric, Quantization};
 
 /// A data node that stores and searches vectors.
 // `Options` is released and exhaustive, so newer options are fields of this type.
@@ -30,6 +30,10 @@ pub struct CommandLine {
     /// than a scan: about 2,400 vectors of 384 dimensions.
     #[arg(long, value_name = "VECTORS")]
     pub index_threshold: Option<usize>,
+    /// The size in memory of each component of the collection `default`. Scores stay exact, since the originals are on disk. May
+    /// differ between nodes, and change at a restart, which rebuilds the indexes.
+    #[arg(long, value_enum, ignore_case = true, default_value_t)]
+    pub quantization: Quantization,
     /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,
@@ -60,6 +64,7 @@ impl From<Options> for CommandLine {
             metric: Metric::default(),
             index: Index::default(),
             index_threshold: None,
+            quantization: Quantization::default(),
             labels: Vec::new(),
         }
     }

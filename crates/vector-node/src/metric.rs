@@ -1,11 +1,9 @@
-//! Defines the distance metrics, and computes scores with SIMD instructions. A *score* is a distance: lower is nearer.
+//! Defines the distance metrics, and computes scores. A *score* is a distance: lower is nearer.
 
 use std::fmt;
 
+use ruvector_cluster_matrix::Measure;
 use serde::Serialize;
-use wide::f32x8;
-
-const LANES: usize = 8;
 
 /// How the distance between two vectors is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -46,19 +44,25 @@ impl Metric {
 
     /// Returns the score of two prepared vectors of equal length. It is finite, so that JSON can represent it.
     pub(crate) fn score(self, query: &[f32], vector: &[f32]) -> f32 {
-        self.scores(query, [vector])[0]
+        let score = self.score_of(self.measure().of(query, vector));
+        if score.is_finite() { score } else { self.score_after_overflow(query, vector) }
     }
 
-    /// Like [`Metric::score`], with the same results, for several vectors at once.
-    pub(crate) fn scores<const N: usize>(self, query: &[f32], vectors: [&[f32]; N]) -> [f32; N] {
-        let scores = match self {
-            Self::Euclidean => sums(query, vectors, |a, b| (a - b) * (a - b)).map(f32::sqrt),
-            Self::Cosine => sums(query, vectors, |a, b| a * b).map(|dot| (1.0 - dot).clamp(0.0, 2.0)),
-            Self::Dot => sums(query, vectors, |a, b| a * b).map(|dot| 0.0 - dot),
-        };
-        std::array::from_fn(|at| {
-            if scores[at].is_finite() { scores[at] } else { self.score_after_overflow(query, vectors[at]) }
-        })
+    /// Returns the sum that a score is computed from.
+    pub(crate) fn measure(self) -> Measure {
+        match self {
+            Self::Euclidean => Measure::SquaredDistance,
+            Self::Cosine | Self::Dot => Measure::Dot,
+        }
+    }
+
+    /// Converts the result of [`Metric::measure`] to a score, which is not finite after an overflow.
+    pub(crate) fn score_of(self, sum: f32) -> f32 {
+        match self {
+            Self::Euclidean => sum.sqrt(),
+            Self::Cosine => (1.0 - sum).clamp(0.0, 2.0),
+            Self::Dot => 0.0 - sum,
+        }
     }
 
     #[cold]
@@ -74,34 +78,7 @@ impl Metric {
 
 /// Returns the squared length of a vector. It may overflow.
 pub(crate) fn squared_length(vector: &[f32]) -> f32 {
-    sums(vector, [vector], |a, b| a * b)[0]
-}
-
-/// For each vector, sums `term` over its components and those of `query`. `term` must be zero for two zeros.
-#[inline]
-fn sums<const N: usize>(
-    query: &[f32],
-    vectors: [&[f32]; N],
-    term: impl Fn(f32x8, f32x8) -> f32x8,
-) -> [f32; N] {
-    let (chunks, rest) = query.as_chunks::<LANES>();
-    let others = vectors.map(|vector| &vector.as_chunks::<LANES>().0[..chunks.len()]);
-    let mut sums = [f32x8::ZERO; N];
-    for (at, chunk) in chunks.iter().enumerate() {
-        for (sum, other) in sums.iter_mut().zip(others) {
-            *sum += term(f32x8::from(*chunk), f32x8::from(other[at]));
-        }
-    }
-    if !rest.is_empty() {
-        for (sum, vector) in sums.iter_mut().zip(vectors) {
-            *sum += term(padded(rest), padded(vector.as_chunks::<LANES>().1));
-        }
-    }
-    sums.map(f32x8::reduce_add)
-}
-
-fn padded(rest: &[f32]) -> f32x8 {
-    f32x8::from(std::array::from_fn::<f32, LANES, _>(|at| rest.get(at).copied().unwrap_or(0.0)))
+    Measure::Dot.of(vector, vector)
 }
 
 #[cfg(test)]

@@ -98,7 +98,8 @@ pub async fn serve(
     line: CommandLine,
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    let CommandLine { options, accept_data_loss, metric, index, index_threshold, labels } = line;
+    let CommandLine { options, accept_data_loss, metric, index, index_threshold, quantization, labels } =
+        line;
     let addr = options.advertised().map_err(NodeError::Options)?;
     let mut config = NodeConfig::new(options.node_id, addr, options.coordinators, options.data_dir);
     for (key, value) in labels {
@@ -109,11 +110,12 @@ pub async fn serve(
         }
     }
     let store = startup::check_directory(&config, StoreOptions::new(options.dimensions as usize, metric))?;
-    if store.is_named_only() && (metric, index, index_threshold) != Default::default() {
+    if store.is_named_only() && (metric, index, index_threshold, quantization) != Default::default() {
         tracing::warn!(
-            "--metric, --index and --index-threshold configure only the collection `default`, which needs --dimensions"
+            "--metric, --index, --index-threshold and --quantization configure only the collection `default`, which needs --dimensions"
         );
     }
+    let store = store.with_quantization(quantization);
     let store = match index {
         Index::Flat => store,
         Index::Hnsw => store.with_hnsw(index_threshold).map_err(node::NodeError::Serving)?,

@@ -2,7 +2,7 @@
 //!
 //! Each point is stored as one row of an append-only file (module `row_file`). When the copy is opened, its rows are loaded
 //! into a table in memory (`table`). The table has the vectors, an inverted index of the metadata (`postings`), and optionally an
-//! HNSW index (`graph`). A write changes the file first, and then the table.
+//! HNSW index (`graph`). Its vectors may be quantized; a search then reads its best candidates from the file. A write changes the file first, and then the table.
 //!
 //! The crate `ruvector-cluster-data-node` journals each write, and flushes it to this store later. So a query also reads the rows
 //! that are not flushed yet (`content`).
@@ -17,11 +17,14 @@ mod graph;
 mod indexer;
 mod memory;
 mod postings;
+mod quantization;
 mod row_file;
 mod slab;
 mod table;
 #[cfg(test)]
 mod tests;
+mod top;
+mod vector;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,6 +34,7 @@ use ruvector_cluster_data_node::node::{
     Damage, NAMED_ONLY_LAYOUT, Row, ShardStore, Space, Stamp, StoreFault, View,
 };
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_matrix::Precision;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -48,8 +52,10 @@ use graph::Saved;
 pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};
 use postings::PointTerms;
+pub use quantization::Quantization;
 use row_file::RowFile;
 use table::Table;
+use vector::Encoded;
 
 /// Scanning vectors with this many components in total takes about as long as searching a graph.
 const SCANNED_COMPONENTS: usize = 1_000_000;
@@ -84,6 +90,7 @@ pub struct StoreOptions {
     /// 0 if the node holds only named collections.
     pub(crate) dimensions: usize,
     pub(crate) metric: Metric,
+    pub(crate) quantization: Quantization,
     /// The options come from a collection's config, and not from flags.
     pub(crate) is_named: bool,
     /// The node's indexer, and the number of vectors at which a shard gets an index.
@@ -97,7 +104,14 @@ impl StoreOptions {
     /// collections.
     #[must_use]
     pub fn new(dimensions: usize, metric: Metric) -> Self {
-        Self { dimensions, metric, is_named: false, index: None, shared: Arc::default() }
+        let (quantization, shared) = Default::default();
+        Self { dimensions, metric, quantization, is_named: false, index: None, shared }
+    }
+
+    /// Sets how precisely the shards hold their vectors in memory.
+    #[must_use]
+    pub fn with_quantization(self, quantization: Quantization) -> Self {
+        Self { quantization, ..self }
     }
 
     /// Gives an HNSW index to each shard that has at least `threshold` vectors, and starts the threads that build them. By
@@ -141,6 +155,7 @@ impl StoreOptions {
 pub struct Points {
     dimensions: usize,
     metric: Metric,
+    precision: Precision,
     rows: RowFile,
     memory: Arc<Memory>,
     /// Rate-limits the log messages about rows that queries skip.
@@ -212,9 +227,15 @@ impl ShardStore for Points {
     const COLLECTIONS: bool = true;
 
     fn options_for(node: &StoreOptions, config: &CollectionConfig) -> Result<StoreOptions, StoreFault> {
-        let Config { dimensions, metric, index, index_threshold } = Config::parse(config)?;
-        let options =
-            StoreOptions { dimensions, metric, is_named: true, index: None, shared: node.shared.clone() };
+        let Config { dimensions, metric, quantization, index, index_threshold } = Config::parse(config)?;
+        let options = StoreOptions {
+            dimensions,
+            metric,
+            quantization,
+            is_named: true,
+            index: None,
+            shared: node.shared.clone(),
+        };
         Ok(match index {
             Index::Flat => options,
             Index::Hnsw => options.with_hnsw(index_threshold)?,
@@ -234,20 +255,22 @@ impl ShardStore for Points {
 
     fn open(path: &Path, options: &StoreOptions) -> Result<Self, StoreFault> {
         let StoreOptions { dimensions, metric, ref index, .. } = *options;
-        let rows = conversion::open(path)?;
+        let (rows, precision) = (conversion::open(path)?, options.quantization.precision());
         let file = path.with_added_extension("hnsw");
-        let loaded = if index.is_some() { Saved::load(&file, dimensions, metric) } else { Ok(None) };
+        let loaded =
+            if index.is_some() { Saved::load(&file, dimensions, metric, precision) } else { Ok(None) };
         let mut saved = loaded.unwrap_or_else(|error| {
             tracing::warn!(file = %file.display(), %error, "cannot load the saved index, so it is rebuilt");
             None
         });
-        let mut table = Table::new(dimensions, metric);
+        let mut table = Table::new(dimensions, metric, precision);
         rows.scan(|id, value| {
             let (vector, metadata) = value::split(value)?;
             if vector.len() != dimensions {
                 return Err(VectorsError::Dimensions { has: vector.len(), wants: dimensions }.into());
             }
-            table.insert(id, &metric.prepare(vector), PointTerms::of(metadata), saved.as_mut());
+            let vector = Encoded::of(&metric.prepare(vector), metric, precision);
+            table.insert(id, &vector, PointTerms::of(metadata), saved.as_mut());
             Ok(())
         })?;
         saved.into_iter().for_each(|saved| table.adopt(saved));
@@ -256,7 +279,7 @@ impl ShardStore for Points {
             .map(|(indexer, threshold)| Indexing::new(file, *threshold, indexer.counts.clone()));
         let memory = Arc::new(Memory::new(table, indexing));
         options.indexer().into_iter().for_each(|indexer| indexer.register(&memory));
-        Ok(Self { dimensions, metric, rows, memory, unreadable: Recurring::default() })
+        Ok(Self { dimensions, metric, precision, rows, memory, unreadable: Recurring::default() })
     }
 
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
@@ -300,7 +323,8 @@ impl ShardStore for Points {
         // Searches wait while the table changes, so everything else is computed first.
         let removed = remove.iter().zip(old_terms.split_off(put.len()));
         let prepare = |(components, metadata)| {
-            (self.metric.prepare(value::floats(components)), PointTerms::of(metadata))
+            let vector = self.metric.prepare(value::floats(components));
+            (Encoded::of(&vector, self.metric, self.precision), PointTerms::of(metadata))
         };
         let prepared: Vec<_> = parts.into_iter().map(prepare).collect();
         self.memory.change(|table| {

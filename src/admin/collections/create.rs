@@ -38,6 +38,9 @@ pub(in crate::admin) struct Create {
     /// Its kind of index, such as hnsw; sets `index` in the config
     #[arg(long)]
     index: Option<String>,
+    /// How its vectors are held in memory, such as i8; sets `quantization` in the config
+    #[arg(long)]
+    quantization: Option<String>,
     /// Its config, as a JSON object
     #[arg(long, value_name = "JSON", value_parser = config)]
     config: Option<CollectionConfig>,
@@ -67,6 +70,7 @@ impl Create {
             ("dimensions", json!(self.dimensions)),
             ("metric", json!(self.metric)),
             ("index", json!(self.index)),
+            ("quantization", json!(self.quantization)),
         ];
         for (key, value) in flags.into_iter().filter(|(_, value)| !value.is_null()) {
             if let Some(other) = config.insert(key.to_owned(), value.clone()).filter(|other| *other != value)

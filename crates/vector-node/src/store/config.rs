@@ -6,17 +6,19 @@ use clap::ValueEnum;
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde_json::Value;
 
+use super::Quantization;
 use crate::command_line::Index;
 use crate::metric::Metric;
 use crate::options::MAX_DIMENSIONS;
 
-const FIELDS: [&str; 4] = ["dimensions", "metric", "index", "index_threshold"];
+const FIELDS: [&str; 5] = ["dimensions", "metric", "index", "index_threshold", "quantization"];
 
 /// A valid config.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Config {
     pub(super) dimensions: usize,
     pub(super) metric: Metric,
+    pub(super) quantization: Quantization,
     pub(super) index: Index,
     pub(super) index_threshold: Option<usize>,
 }
@@ -36,6 +38,7 @@ impl Config {
         Ok(Self {
             dimensions: dimensions.number(1, MAX_DIMENSIONS)?,
             metric: field("metric").map_or(Ok(Metric::default()), Field::choice)?,
+            quantization: field("quantization").map_or(Ok(Quantization::None), Field::choice)?,
             index: field("index").map_or(Ok(Index::Hnsw), Field::choice)?,
             index_threshold: field("index_threshold").map(|field| field.number(0, u32::MAX)).transpose()?,
         })
@@ -88,6 +91,7 @@ mod tests {
             (r#"{"dimensions":"3"}"#, r#"but is "3""#),
             (r#"{"dimension":3}"#, "unknown field `dimension`: its fields are dimensions, metric,"),
             (r#"{"dimensions":3,"metric":"l1"}"#, "`metric` must be one of euclidean, cosine, dot"),
+            (r#"{"dimensions":3,"quantization":"i4"}"#, "`quantization` must be one of none, f16, i8"),
             (r#"{"dimensions":3,"index":true}"#, "`index` must be one of flat, hnsw, but is true"),
             (r#"{"dimensions":3,"index_threshold":-1}"#, "`index_threshold` must be an integer"),
         ] {

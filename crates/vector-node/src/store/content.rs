@@ -16,7 +16,8 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
-use super::table::{Table, Top};
+use super::table::{Candidates, Table};
+use super::top::Top;
 use super::{DamagedRow, Found, Points};
 use crate::filter::Filter;
 use crate::query::{Page, Payload, Reply, Request, Search, With};
@@ -65,21 +66,43 @@ impl<S: ShardStore> Content<'_, S> {
     }
 
     pub(crate) fn search(&self, search: &Search) -> Result<Vec<Found>, StoreFault> {
-        let Points { metric, dimensions, memory, .. } = self.points;
+        let Points { metric, dimensions, .. } = self.points;
         if search.vector.len() != *dimensions {
             return Err(
                 format!("the query has {} dimensions instead of {dimensions}", search.vector.len()).into()
             );
         }
-        let (query, mut top) = (metric.prepare(search.vector.clone()), Top::new(search.k));
-        let table = memory.read();
-        let (slots, unchecked) = self.select(&table, search.filter.as_ref());
-        table.nearest(search, &query, &slots, &mut top);
+        let (query, mut wanted) = (metric.prepare(search.vector.clone()), search.k);
+        loop {
+            let (top, is_settled) = self.search_among(search, &query, wanted)?;
+            if is_settled || !self.view.keep_searching() {
+                return Ok(top.into_hits());
+            }
+            // A quantized candidate was unreadable or has just changed, so a point that it displaced may be a hit.
+            wanted = wanted.saturating_mul(2);
+        }
+    }
+
+    /// Returns the best hits among the candidates for the `wanted` nearest points, and whether no other point can be better.
+    fn search_among(&self, search: &Search, query: &[f32], wanted: usize) -> Result<(Top, bool), StoreFault> {
+        let (metric, filter, mut top) = (self.points.metric, search.filter.as_ref(), Top::new(search.k));
+        let table = self.points.memory.search();
+        let (slots, unchecked) = self.select(&table, filter);
+        let Candidates { points, are_exact, cutoff } = table.nearest(search, wanted, query, &slots);
         drop(table);
-        self.check(&unchecked, search.filter.as_ref(), |id, components| {
-            top.offer(metric.score(&query, &metric.prepare(value::floats(components))), id);
-        })?;
-        Ok(top.into_hits())
+        let score = |components: &[u8]| metric.score(query, &metric.prepare(value::floats(components)));
+        self.check(&unchecked, filter, |id, components| top.offer(score(components), id))?;
+        for (lowest, id) in points {
+            if !top.may_take(lowest) {
+                break;
+            } else if are_exact {
+                top.offer(lowest, &id);
+            } else {
+                self.check(&[id], filter, |id, components| top.offer(score(components), id))?;
+            }
+        }
+        let is_settled = are_exact || search.k == 0 || top.is_settled_at(cutoff);
+        Ok((top, is_settled))
     }
 
     /// Returns the slots of the matching points, as far as the table can tell, and the ids of the points that it can't judge.

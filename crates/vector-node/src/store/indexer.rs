@@ -6,12 +6,14 @@
 //! primary would have it removed from the in-sync set. The copy would then have to be filled again, which would add even more
 //! vectors to the backlog.
 //!
+//! Each thread works on one shard at a time. If fewer shards have work than there are cores, they share the idle cores.
+//!
 //! The same threads rebuild graphs. Searches don't scan the vectors that wait for that, so those don't cause
 //! throttling.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -59,6 +61,9 @@ pub(super) struct Counts {
     /// All vectors that were ever added to a graph, except in the halves of a split.
     pub(super) added: AtomicU64,
     paused_until_ms: AtomicU64,
+    /// The indexer's threads, and those of them that are sleeping.
+    threads: AtomicUsize,
+    idle: AtomicUsize,
 }
 
 /// Allows a shard to hold its vectors in memory twice, while it rebuilds its graph.
@@ -83,6 +88,12 @@ impl Counts {
         (others <= limit).then_some(permit)
     }
 
+    /// Returns how many threads may work on one shard now: its own, and its share of the idle ones.
+    pub(super) fn threads_for_shard(&self) -> usize {
+        let (all, idle) = (self.threads.load(Ordering::Relaxed), self.idle.load(Ordering::Relaxed));
+        all.checked_div(all.saturating_sub(idle)).unwrap_or(1)
+    }
+
     pub(super) fn pause(&self) {
         self.paused_until_ms.store(SystemClock.boot_ms() + PAUSE_MS, Ordering::Relaxed);
     }
@@ -99,8 +110,9 @@ impl Indexer {
     pub(super) fn start() -> std::io::Result<Arc<Self>> {
         let indexer = Arc::new(Self::default());
         for _ in 0..std::thread::available_parallelism().map_or(1, NonZeroUsize::get) {
-            let indexer = Arc::downgrade(&indexer);
-            std::thread::Builder::new().name("indexer".to_owned()).spawn(move || run(&indexer))?;
+            let (indexer, counts) = (Arc::downgrade(&indexer), indexer.counts.clone());
+            counts.threads.fetch_add(1, Ordering::Relaxed);
+            std::thread::Builder::new().name("indexer".to_owned()).spawn(move || run(&indexer, &counts))?;
         }
         Ok(indexer)
     }
@@ -167,7 +179,7 @@ impl Indexer {
     }
 }
 
-fn run(indexer: &Weak<Indexer>) {
+fn run(indexer: &Weak<Indexer>, counts: &Counts) {
     // Only on Linux is the priority a property of the thread.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(NICENESS) {
@@ -175,7 +187,9 @@ fn run(indexer: &Weak<Indexer>) {
     }
     while let Some(had_work) = indexer.upgrade().map(|indexer| indexer.round()) {
         if !had_work {
+            counts.idle.fetch_add(1, Ordering::Relaxed);
             std::thread::sleep(IDLE_POLL);
+            counts.idle.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -191,6 +205,16 @@ mod tests {
         assert!(counts.is_paused(before_ms) && !counts.is_paused(SystemClock.boot_ms() + PAUSE_MS));
         counts.backlog.store(MAX_BACKLOG + 1, Ordering::Relaxed);
         assert!(!counts.is_paused(before_ms));
+    }
+
+    #[test]
+    fn busy_shards_share_the_idle_cores() {
+        let counts = Counts { threads: 8.into(), ..Counts::default() };
+        let threads = [7, 6, 5, 0].map(|idle| {
+            counts.idle.store(idle, Ordering::Relaxed);
+            counts.threads_for_shard()
+        });
+        assert_eq!((threads, Counts::default().threads_for_shard()), ([8, 4, 2, 1], 1));
     }
 
     #[test]

@@ -16,12 +16,16 @@ use ruvector_cluster_protocol::recurring::Recurring;
 use super::indexer::{Counts, RebuildPermit};
 use super::table::Table;
 
-/// The indexer adds at least this many vectors while it holds the lock. A search may have to wait for them: 1 to 4 ms.
-const VECTORS_PER_LOCK: u64 = 4;
+/// Each thread adds at least this many vectors while the indexer holds the lock. A search may have to wait for them: 1 to 4 ms.
+const VECTORS_PER_LOCK: usize = 4;
+/// Replaces that in a shard that nobody searches, so that the threads wait less for each other.
+const VECTORS_PER_QUIET_LOCK: usize = 32;
+/// A shard counts as searched for this long after a search.
+const SEARCHED_MS: u64 = 10_000;
 /// If the indexer had to wait for the lock, it keeps the lock as long, up to this limit. Slow scans would otherwise starve it.
 const MAX_HOLD_MS: u64 = 50;
 /// The indexer turns to the next shard after this many vectors.
-const VECTORS_PER_TURN: u64 = 256;
+const VECTORS_PER_TURN: usize = 256;
 /// A graph is saved once it has not changed for this long, and 1 % of it is unsaved. Repairing less is faster than saving.
 const QUIET_MS: u64 = 5_000;
 /// A graph that keeps changing is saved at this interval, if 10 % of it is unsaved. A failed save is retried at this interval.
@@ -34,6 +38,7 @@ pub(super) struct Memory {
     indexing: Option<Indexing>,
     /// Indexing a half of a split admits no writes, since the undivided shard has to index them too.
     pub(super) is_half: AtomicBool,
+    searched_until_ms: AtomicU64,
 }
 
 /// The state of a shard that gets an index.
@@ -105,13 +110,20 @@ impl Drop for Indexing {
 
 impl Memory {
     pub(super) fn new(table: Table, indexing: Option<Indexing>) -> Self {
-        let memory = Self { table: RwLock::new(table), indexing, is_half: AtomicBool::new(false) };
+        let (is_half, searched_until_ms) = Default::default();
+        let memory = Self { table: RwLock::new(table), indexing, is_half, searched_until_ms };
         memory.change(|_| {});
         memory
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read()
+    }
+
+    /// Like [`Memory::read`], and makes the indexer hold the lock only briefly for a while.
+    pub(super) fn search(&self) -> RwLockReadGuard<'_, Table> {
+        self.searched_until_ms.store(SystemClock.boot_ms() + SEARCHED_MS, Ordering::Relaxed);
+        self.read()
     }
 
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
@@ -160,20 +172,29 @@ impl Memory {
 
     fn index_some(&self, indexing: &Indexing) -> Result<bool, StoreFault> {
         self.start_due_rebuild(indexing)?;
-        let (mut added, credit) = (0, u64::from(!self.is_half.load(Ordering::Relaxed)));
+        let (mut added, is_credited) = (0, !self.is_half.load(Ordering::Relaxed));
         while added < VECTORS_PER_TURN && self.read().can_index(indexing.threshold) {
-            let (asked_ms, at_least) = (SystemClock.boot_ms(), added + VECTORS_PER_LOCK);
+            let asked_ms = SystemClock.boot_ms();
             if indexing.counts.is_paused(asked_ms) {
                 break;
             }
+            let is_searched = asked_ms < self.searched_until_ms.load(Ordering::Relaxed);
+            let threads = indexing.counts.threads_for_shard();
+            let most = threads * if is_searched { VECTORS_PER_LOCK } else { VECTORS_PER_QUIET_LOCK };
             self.change(|table| {
                 let locked_ms = SystemClock.boot_ms();
                 let until_ms = locked_ms + locked_ms.saturating_sub(asked_ms).min(MAX_HOLD_MS);
-                while (added < at_least || SystemClock.boot_ms() < until_ms) && table.index_one()? {
-                    added += 1;
-                    indexing.counts.added.fetch_add(credit, Ordering::Relaxed);
+                loop {
+                    let moved = table.index_some(most, threads)?;
+                    added += moved;
+                    indexing
+                        .counts
+                        .added
+                        .fetch_add(if is_credited { moved as u64 } else { 0 }, Ordering::Relaxed);
+                    if moved == 0 || SystemClock.boot_ms() >= until_ms {
+                        return Ok::<_, StoreFault>(());
+                    }
                 }
-                Ok::<_, StoreFault>(())
             })?;
         }
         Ok(added > 0)

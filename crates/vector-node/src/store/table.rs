@@ -8,34 +8,38 @@
 
 mod indexing;
 mod nearest;
+mod shortlist;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use roaring::RoaringBitmap;
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_matrix::{Precision, Row};
 
 use super::Slot;
-use super::graph::{self, Graph, Label, Saved};
+use super::graph::{Graph, Label, Saved};
 use super::postings::{PointTerms, Postings};
 use super::slab::Slab;
+use super::vector::Encoded;
 use crate::filter::Filter;
 use crate::metric::Metric;
-pub(super) use nearest::Top;
+pub(super) use shortlist::Candidates;
 
 /// Where a point's vector is.
 #[derive(Clone, Copy)]
 enum Place {
-    Unindexed(usize),
-    Outlier(usize),
+    Unindexed(u32),
+    Outlier(u32),
     /// In the retired graph if that lists the slot, and otherwise in the current one.
     Graph(Label),
 }
 
-/// One shard's points. All vectors are [prepared](Metric::prepare).
+/// One shard's points. All vectors are [prepared](Metric::prepare), and may be quantized.
 pub(super) struct Table {
     dimensions: usize,
     metric: Metric,
+    precision: Precision,
     slots: BTreeMap<Key, Slot>,
     /// By slot. `None` for a slot in `free`.
     points: Vec<Option<(Key, Place)>>,
@@ -54,16 +58,17 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn new(dimensions: usize, metric: Metric) -> Self {
+    pub(super) fn new(dimensions: usize, metric: Metric, precision: Precision) -> Self {
         Self {
             dimensions,
             metric,
+            precision,
             slots: BTreeMap::new(),
             points: Vec::new(),
             free: Vec::new(),
             used: RoaringBitmap::new(),
-            unindexed: Slab::new(dimensions),
-            outliers: Slab::new(dimensions),
+            unindexed: Slab::new(dimensions, precision),
+            outliers: Slab::new(dimensions, precision),
             graph: None,
             retired: None,
             postings: Postings::default(),
@@ -72,18 +77,16 @@ impl Table {
     }
 
     /// Adds a point that the table doesn't have. If `saved` has its vector, the vector stays there.
-    pub(super) fn insert(&mut self, id: Key, vector: &[f32], terms: PointTerms, saved: Option<&mut Saved>) {
+    pub(super) fn insert(&mut self, id: Key, vector: &Encoded, terms: PointTerms, saved: Option<&mut Saved>) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.points.push(None);
             // A shard with 2^32 points would need hundreds of gigabytes for their ids alone.
             Slot::try_from(self.points.len() - 1).expect("a shard has fewer than 2^32 points")
         });
-        let place = match saved.and_then(|saved| saved.claim(&id, vector, slot)) {
+        let place = match saved.and_then(|saved| saved.claim(&id, vector.row(), slot)) {
             Some(label) => Place::Graph(label),
-            None if graph::accepts(self.metric, vector) => {
-                Place::Unindexed(self.unindexed.push(slot, vector))
-            }
-            None => Place::Outlier(self.outliers.push(slot, vector)),
+            None if vector.fits_graph => Place::Unindexed(self.unindexed.push(slot, vector.row())),
+            None => Place::Outlier(self.outliers.push(slot, vector.row())),
         };
         self.points[slot as usize] = Some((id.clone(), place));
         self.slots.insert(id, slot);
@@ -98,10 +101,15 @@ impl Table {
     }
 
     /// Adds or replaces a point. `old_terms` are those of the point that is replaced.
-    pub(super) fn put(&mut self, id: &Key, vector: &[f32], terms: PointTerms, old_terms: Option<PointTerms>) {
+    pub(super) fn put(
+        &mut self,
+        id: &Key,
+        vector: &Encoded,
+        terms: PointTerms,
+        old_terms: Option<PointTerms>,
+    ) {
         // Updating only the metadata, or importing a file again, must not cost the indexing of a vector.
-        let mut buffer = Vec::new();
-        match self.slots.get(id).copied().filter(|slot| self.vector(*slot, &mut buffer) == Some(vector)) {
+        match self.slots.get(id).copied().filter(|slot| self.row(*slot) == Some(vector.row())) {
             Some(slot) => {
                 self.postings.remove(slot, old_terms);
                 self.postings.insert(slot, terms);
@@ -155,16 +163,17 @@ impl Table {
         &self.points[slot as usize].as_ref().expect("bitmaps and owners hold only used slots").0
     }
 
-    /// Returns a point's vector, using `buffer` if it is in the graph.
-    fn vector<'a>(&'a self, slot: Slot, buffer: &'a mut Vec<f32>) -> Option<&'a [f32]> {
-        match self.points[slot as usize].as_ref()?.1 {
-            Place::Unindexed(index) => Some(self.unindexed.get(index)),
-            Place::Outlier(index) => Some(self.outliers.get(index)),
+    /// Returns a point's vector.
+    fn row(&self, slot: Slot) -> Option<Row<'_>> {
+        let (vectors, index) = match self.points[slot as usize].as_ref()?.1 {
+            Place::Unindexed(index) => (self.unindexed.vectors(), index),
+            Place::Outlier(index) => (self.outliers.vectors(), index),
             Place::Graph(label) => {
                 let retired = self.retired.as_ref().filter(|retired| retired.slots().contains(slot));
-                retired.or(self.graph.as_ref())?.read(label, buffer)
+                (retired.or(self.graph.as_ref())?.vectors(), label)
             }
-        }
+        };
+        Some(vectors.row(index as usize))
     }
 
     /// Evaluates `filter` for all points but those in `except`. Returns the slots that match, and the undecided ones (see

@@ -305,7 +305,10 @@ async fn inject(fault: Fault, cluster: &mut Cluster, model: &mut Model) {
         Fault::Restart => {
             cluster.nodes.get_mut(node).unwrap().stop();
             let index = pick(&mut model.rng, &["", HNSW, HNSW]);
-            cluster.flags.insert(node, format!("--metric {} {index}", model.metric));
+            let quantization = pick(&mut model.rng, &["none", "f16", "i8", "i8"]);
+            cluster
+                .flags
+                .insert(node, format!("--metric {} {index} --quantization {quantization}", model.metric));
             cluster.restart(node);
         }
         Fault::Crash => {

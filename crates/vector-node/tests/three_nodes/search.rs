@@ -158,14 +158,18 @@ async fn node_with_another_metric_cannot_search_the_cluster_or_open_a_directory(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn info_and_metrics_count_the_indexed_vectors() {
     // The shards of d3 are below the default threshold.
-    let cluster = Cluster::start_with_flags(["", HNSW, "--index hnsw"].map(str::to_owned)).await;
+    let cluster =
+        Cluster::start_with_flags(["", HNSW, "--index hnsw --quantization i8"].map(str::to_owned)).await;
     cluster.write("d1", (0..100).map(point).collect()).await;
     cluster.until_indexed().await;
     let held = cluster.vector_count("d2").await;
     assert!(held > 0);
-    for (node, index, indexed) in [("d1", "flat", 0), ("d2", "hnsw", held), ("d3", "hnsw", 0)] {
+    for (node, index, indexed, quantization) in
+        [("d1", "flat", 0, "none"), ("d2", "hnsw", held, "none"), ("d3", "hnsw", 0, "i8")]
+    {
         let info = json!({"version": env!("CARGO_PKG_VERSION"), "dimensions": DIMENSIONS, "metric": "euclidean",
-            "index": index, "indexed": indexed, "index_backlog": 0});
+            "index": index, "indexed": indexed, "index_backlog": 0, "quantization": quantization,
+            "instructions": ruvector_cluster_matrix::instructions()});
         assert_eq!(cluster.info(node).await, info);
         assert_eq!(cluster.metric(node, "node_indexed_vectors").await, indexed as f64, "{node}");
         assert_eq!(cluster.metric(node, "node_index_backlog").await, 0.0, "{node}");

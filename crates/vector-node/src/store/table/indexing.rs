@@ -1,10 +1,11 @@
-//! Moves a table's vectors into its HNSW graph, one at a time, and rebuilds that graph.
+//! Moves a table's vectors into its HNSW graph, a few at a time, and rebuilds that graph.
 //!
 //! A *rebuild* retires the graph, and starts an empty one. New vectors go to the new graph, and the vectors
 //! of the retired graph follow. They leave tombstones there, so the retired graph keeps its links and its
 //! recall. Searches cover both graphs. The retired graph is dropped with its last vector.
 
 use ruvector_cluster_data_node::node::StoreFault;
+use ruvector_cluster_matrix::Matrix;
 
 use super::{Place, Slot, Table};
 use crate::store::graph::{self, Graph};
@@ -38,7 +39,7 @@ impl Table {
     /// Retires the graph. Panics during a rebuild.
     pub(in crate::store) fn start_rebuild(&mut self) -> Result<(), StoreFault> {
         assert!(!self.is_rebuilding(), "the retired graph still has vectors");
-        let previous = self.graph.replace(Graph::new(self.dimensions, self.metric)?);
+        let previous = self.graph.replace(Graph::new(self.dimensions, self.metric, self.precision)?);
         self.retired = previous.filter(|graph| !graph.slots().is_empty());
         // Even an empty graph has to replace the saved one.
         self.graph_changes += 1;
@@ -50,7 +51,7 @@ impl Table {
         // Searches scan new vectors, so those come first. But a graph that is overdue for a rebuild takes
         // none, or else constant overwrites could grow it without bound.
         let is_overdue = self.graph.as_ref().is_some_and(Graph::is_mostly_tombstones);
-        self.unindexed.last_owner().filter(|_| !is_overdue).or_else(|| {
+        self.unindexed.owners().last().copied().filter(|_| !is_overdue).or_else(|| {
             // Adjacent slots often hold similar vectors. A shuffled order links such groups to each other.
             let slots = self.retired.as_ref()?.slots();
             let rank = u64::from(crc32fast::hash(&slots.len().to_le_bytes())).checked_rem(slots.len())?;
@@ -63,28 +64,53 @@ impl Table {
         self.is_rebuilding() || (self.backlog(threshold) > 0 && self.next_to_index().is_some())
     }
 
-    /// Moves one vector into the graph, or to the outliers. Returns false if there is none to move.
-    pub(in crate::store) fn index_one(&mut self) -> Result<bool, StoreFault> {
-        let Some(slot) = self.next_to_index() else { return Ok(false) };
-        let vector = self.vector(slot, &mut Vec::new()).map(<[f32]>::to_vec);
-        let (Some(vector), &Some((_, source))) = (vector, &self.points[slot as usize]) else {
-            return Err("a point has no vector in memory".into());
-        };
+    /// Moves up to `most` vectors into the graph, or to the outliers, and links them on up to `threads` threads. Returns their
+    /// number.
+    pub(in crate::store) fn index_some(&mut self, most: usize, threads: usize) -> Result<usize, StoreFault> {
+        if self.next_to_index().is_none() {
+            return Ok(0);
+        }
         let graph = match &mut self.graph {
             Some(graph) => graph,
-            none => none.insert(Graph::new(self.dimensions, self.metric)?),
+            none => none.insert(Graph::new(self.dimensions, self.metric, self.precision)?),
         };
+        graph.reserve(most)?;
+        let moved = (0..most).map_while(|_| self.move_next()).count();
+        let mut result = Ok(moved);
+        for (label, error) in self.graph.as_mut().map(|graph| graph.link(threads)).unwrap_or_default() {
+            // No search of the graph would find this vector.
+            if let Some(graph) = &self.graph
+                && let Some(slot) = graph.owner(label)
+            {
+                let index = self.unindexed.push(slot, graph.vectors().row(label as usize));
+                self.vacate(slot, Place::Graph(label));
+                self.set_place(slot, Place::Unindexed(index));
+            }
+            result = Err(error);
+        }
+        result
+    }
+
+    /// Moves one vector, without linking it. Returns `None` if there is none to move.
+    fn move_next(&mut self) -> Option<()> {
+        let slot = self.next_to_index()?;
+        let (source, mut copy) =
+            (self.points[slot as usize].as_ref()?.1, Matrix::new(self.dimensions, self.precision));
+        copy.push_row(self.row(slot)?);
         // A legacy graph may have vectors that a new one doesn't accept.
-        let target = if graph.has_enough_of(&vector) || !graph::accepts(self.metric, &vector) {
-            Place::Outlier(self.outliers.push(slot, &vector))
-        } else {
-            let label = graph.add(slot, &vector)?;
-            self.graph_changes += 1;
-            Place::Graph(label)
+        let fits =
+            matches!(source, Place::Unindexed(_)) || graph::accepts(self.metric, &copy.row(0).decode());
+        let target = match self.graph.as_mut().filter(|_| fits).and_then(|graph| graph.add(slot, copy.row(0)))
+        {
+            Some(label) => {
+                self.graph_changes += 1;
+                Place::Graph(label)
+            }
+            None => Place::Outlier(self.outliers.push(slot, copy.row(0))),
         };
         self.vacate(slot, source);
         self.set_place(slot, target);
-        Ok(true)
+        Some(())
     }
 
     /// Returns the graph, unless it should not replace the saved one. A legacy graph would pass for a current

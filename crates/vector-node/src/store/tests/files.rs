@@ -37,7 +37,12 @@ struct Indexed {
 
 impl Indexed {
     fn new() -> Self {
-        let (dir, options) = (tempfile::tempdir().unwrap(), indexed(WIDE, Metric::Euclidean));
+        Self::quantized(Quantization::None)
+    }
+
+    fn quantized(quantization: Quantization) -> Self {
+        let options = indexed(WIDE, Metric::Euclidean).with_quantization(quantization);
+        let dir = tempfile::tempdir().unwrap();
         let store = Kept::open(dir.path().join("7"), options.clone());
         store.create().unwrap();
         let mut shard = Self { store, options, model: BTreeMap::new(), dir };
@@ -124,6 +129,64 @@ fn indexed_search_keeps_its_recall_with_filters_overwrites_and_deletes() {
     assert_eq!(shard.counts(), (POINTS, 0), "an unchanged vector stays indexed");
     shard.write((1..POINTS).step_by(2).map(|n| (n, None)));
     shard.assert_recall("null", |_| true);
+}
+
+#[test]
+fn quantized_shard_returns_exact_scores_and_rebuilds_its_index_for_another_precision() {
+    let mut shard = Indexed::quantized(Quantization::I8);
+    shard.assert_recall("null", |_| true);
+    shard.assert_recall(r#"{"half":1}"#, |n| n / 2 % 2 == 1);
+    shard.write((0..POINTS).map(|n| (n, Some(n))));
+    assert_eq!(shard.counts(), (POINTS, 0), "an unchanged vector stays indexed");
+    shard.store.close().unwrap();
+    shard.options.quantization = Quantization::F16;
+    shard = shard.reopen();
+    assert_eq!(shard.counts(), (0, POINTS));
+    shard.assert_recall("null", |_| true);
+}
+
+#[test]
+fn quantized_search_fails_if_the_original_of_a_hit_is_damaged() {
+    let (shard, query) = (Indexed::quantized(Quantization::I8), scattered(1_000_000, WIDE));
+    let all = shard.ranked(&query, |_| true);
+    let mut paths = std::fs::read_dir(shard.dir.path().join("7")).unwrap().map(|entry| entry.unwrap().path());
+    let is_database =
+        |path: &PathBuf| path.extension().is_none() && path.to_string_lossy().contains("database-");
+    let database = paths.find(is_database).unwrap();
+    let components: Vec<u8> =
+        shard.model[&all[0].id.parse().unwrap()].iter().flat_map(|x| x.to_le_bytes()).collect();
+    let at = std::fs::read(&database)
+        .unwrap()
+        .windows(components.len())
+        .position(|bytes| bytes == components)
+        .unwrap();
+    let file = std::fs::File::options().write(true).open(database).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &[!components[0]], at as u64).unwrap();
+
+    let search = Search { vector: query, k: 1, filter: None, exact: true, ef: None };
+    let error = shard.store.try_search(&Query(Request::Search(vec![search]))).unwrap_err().to_string();
+    assert!(error.contains(&format!("the row of {:?}", all[0].id)), "{error}");
+}
+
+/// A point may move away between its selection and the read of its original.
+#[test]
+fn quantized_search_misses_no_point_behind_one_that_changes() {
+    let (shard, query) = (Indexed::quantized(Quantization::I8), scattered(1_000_000, WIDE));
+    let (nearest, last) = (shard.ranked(&query, |_| true).remove(0), shard.store.last().unwrap().n);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for n in 1..=200 {
+                let value = value::encode(if n % 2 == 0 { &query } else { &[100.0; WIDE] }, "").ok();
+                shard.store.append(&[Write { value, ..write(1, last + n, "moving", None) }]).unwrap();
+                shard.store.tend(Idle::Yes).unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            let hits =
+                shard.search(Search { vector: query.clone(), k: 1, filter: None, exact: true, ef: None });
+            assert!(hits[0] == nearest || hits[0].score == 0.0, "{hits:?}");
+        }
+    });
 }
 
 /// The removed vectors stay in the graph, and are nearer to the query than all others.

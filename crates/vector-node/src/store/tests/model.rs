@@ -24,6 +24,7 @@ enum Step {
     Crash,
     Restart {
         has_index: bool,
+        quantization: Quantization,
     },
     Check {
         filter: Option<String>,
@@ -74,20 +75,27 @@ fn filter() -> impl Strategy<Value = String> {
     })
 }
 
+fn quantization() -> impl Strategy<Value = Quantization> {
+    proptest::sample::select(vec![Quantization::None, Quantization::F16, Quantization::I8])
+}
+
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         16 => (0..KEYS, 0..12_u64, metadata()).prop_map(|(key, vector, metadata)| Step::Put { key, vector, metadata }),
         4 => (0..KEYS).prop_map(Step::Delete),
         3 => Just(Step::Flush),
         2 => Just(Step::Index),
-        1 => prop_oneof![Just(Step::Crash), any::<bool>().prop_map(|has_index| Step::Restart { has_index })],
+        1 => prop_oneof![Just(Step::Crash), (any::<bool>(), quantization()).prop_map(|(has_index, quantization)| Step::Restart { has_index, quantization })],
         8 => (proptest::option::weighted(0.85, filter()), 0..14_u64, 0..20_usize)
             .prop_map(|(filter, query, k)| Step::Check { filter, query, k }),
     ]
 }
 
-/// The first vector is too long for a graph.
+/// The first vector is too long for a graph. The next three are so similar that quantization mixes up their order.
 fn vector(n: u64) -> Vec<f32> {
+    if (1..=3).contains(&n) {
+        return scattered(n, DIMENSIONS).into_iter().map(|x| 0.5 + x * 1e-4).collect();
+    }
     scattered(n, DIMENSIONS).into_iter().map(|x| if n == 0 { x * 1e30 } else { x }).collect()
 }
 
@@ -131,14 +139,15 @@ fn check(store: &Kept<Points>, model: &Model, metric: Metric, search: Search) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(36))]
 
     #[test]
     fn search_count_and_scroll_equal_the_model(
         metric in proptest::sample::select(vec![Metric::Euclidean, Metric::Cosine, Metric::Dot]),
+        quantization in quantization(),
         steps in proptest::collection::vec(step(), 60..200),
     ) {
-        let (dir, mut options) = (tempfile::tempdir().unwrap(), indexed(DIMENSIONS, metric));
+        let (dir, mut options) = (tempfile::tempdir().unwrap(), indexed(DIMENSIONS, metric).with_quantization(quantization));
         let mut store = Kept::<Points>::open(dir.path().join("7"), options.clone());
         store.create().unwrap();
         let (mut model, mut positions) = (Model::new(), (1..).map(|n| at(1, n)));
@@ -159,9 +168,10 @@ proptest! {
                 Step::Flush => while store.tend(Idle::Yes).unwrap() {},
                 Step::Index => while options.indexer().is_some_and(Indexer::round) {},
                 Step::Crash | Step::Restart { .. } => {
-                    if let Step::Restart { has_index } = step {
+                    if let Step::Restart { has_index, quantization } = step {
                         store.close().unwrap();
                         options = if has_index { indexed(DIMENSIONS, metric) } else { StoreOptions::new(DIMENSIONS, metric) };
+                        options.quantization = quantization;
                     }
                     drop(store);
                     store = Kept::open(dir.path().join("7"), options.clone());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
+use ruvector_cluster_matrix::Precision;
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
 use crate::metric::Metric;
@@ -12,7 +13,8 @@ use crate::store::graph::Saved;
 use crate::store::indexer::Indexer;
 use crate::store::memory::{Indexing, Memory};
 use crate::store::postings::PointTerms;
-use crate::store::table::{Table, Top};
+use crate::store::table::Table;
+use crate::store::vector::Encoded;
 
 const WIDE: usize = 32;
 const POINTS: usize = 2_000;
@@ -36,34 +38,51 @@ struct Shard {
     memory: Memory,
     indexer: Indexer,
     metric: Metric,
+    precision: Precision,
     points: BTreeMap<usize, Vec<f32>>,
     dir: tempfile::TempDir,
 }
 
 impl Shard {
     fn new(metric: Metric, vectors: Vec<Vec<f32>>) -> Self {
-        Self::open(metric, vectors.into_iter().enumerate().collect(), tempfile::tempdir().unwrap())
+        Self::quantized(metric, Precision::F32, vectors)
     }
 
-    fn open(metric: Metric, points: BTreeMap<usize, Vec<f32>>, dir: tempfile::TempDir) -> Self {
+    fn quantized(metric: Metric, precision: Precision, vectors: Vec<Vec<f32>>) -> Self {
+        Self::open(metric, precision, vectors.into_iter().enumerate().collect(), tempfile::tempdir().unwrap())
+    }
+
+    fn open(
+        metric: Metric,
+        precision: Precision,
+        points: BTreeMap<usize, Vec<f32>>,
+        dir: tempfile::TempDir,
+    ) -> Self {
         let (file, indexer) = (dir.path().join("index"), Indexer::default());
-        let (mut table, mut saved) = (Table::new(WIDE, metric), Saved::load(&file, WIDE, metric).unwrap());
+        let (mut table, mut saved) =
+            (Table::new(WIDE, metric, precision), Saved::load(&file, WIDE, metric, precision).unwrap());
         for (n, vector) in &points {
-            table.insert(n.to_string().into(), vector, PointTerms::of(b""), saved.as_mut());
+            table.insert(
+                n.to_string().into(),
+                &Encoded::of(vector, metric, precision),
+                PointTerms::of(b""),
+                saved.as_mut(),
+            );
         }
         saved.into_iter().for_each(|saved| table.adopt(saved));
         let memory = Memory::new(table, Some(Indexing::new(file, 1, indexer.counts.clone())));
-        Self { memory, indexer, metric, points, dir }
+        Self { memory, indexer, metric, precision, points, dir }
     }
 
     fn restart(self) -> Self {
         self.memory.save();
-        Self::open(self.metric, self.points, self.dir)
+        Self::open(self.metric, self.precision, self.points, self.dir)
     }
 
     fn put(&mut self, first: usize, vectors: &[Vec<f32>]) {
         for (n, vector) in (first..).zip(vectors) {
-            self.memory.change(|table| table.put(&n.to_string().into(), vector, PointTerms::of(b""), None));
+            let encoded = Encoded::of(vector, self.metric, self.precision);
+            self.memory.change(|table| table.put(&n.to_string().into(), &encoded, PointTerms::of(b""), None));
             self.points.insert(n, vector.clone());
         }
     }
@@ -87,9 +106,13 @@ impl Shard {
     /// Keeps so few candidates that the graph is searched, and not scanned.
     fn search(&self, query: &[f32], k: usize) -> Vec<usize> {
         let search = Search { vector: query.to_vec(), k, filter: None, exact: false, ef: Some(32) };
-        let (table, mut top) = (self.memory.read(), Top::new(k));
-        table.nearest(&search, query, &table.select(None, std::iter::empty()).0, &mut top);
-        top.into_hits().iter().map(|hit| hit.id.parse().unwrap()).collect()
+        let table = self.memory.read();
+        let candidates = table.nearest(&search, k, query, &table.select(None, std::iter::empty()).0);
+        let mut hits: Vec<usize> = candidates.points.iter().map(|(_, id)| id.parse().unwrap()).collect();
+        let score = |n: &usize| self.metric.score(query, &self.points[n]);
+        hits.sort_by(|a, b| score(a).total_cmp(&score(b)));
+        hits.truncate(k);
+        hits
     }
 
     /// Returns the share of the `k` nearest points that searches return.
@@ -209,6 +232,43 @@ fn near_duplicates_hide_no_other_points() {
     }
 }
 
+#[test]
+fn quantized_index_keeps_its_recall_through_a_restart_and_a_rebuild() {
+    let mut vectors = embeddings(1, POINTS + 30);
+    let queries = vectors.split_off(POINTS);
+    for (metric, precision) in
+        [(Metric::Cosine, Precision::I8), (Metric::Dot, Precision::I8), (Metric::Euclidean, Precision::F16)]
+    {
+        let mut shard = Shard::quantized(metric, precision, vectors.clone());
+        shard.index();
+        shard.delete(0..100);
+        shard = shard.restart();
+        let recall = shard.recall(&queries, 10);
+        assert!(recall >= 0.99 && shard.indexer.backlog() == 0, "{metric}: {recall}");
+        shard.delete(100..600);
+        shard.index();
+        let recall = shard.recall(&queries, 10);
+        assert!(recall >= 0.99 && shard.nodes() == POINTS - 600, "{metric}: {recall}");
+    }
+}
+
+#[test]
+fn several_threads_build_one_shard() {
+    let (mut table, vectors) = (Table::new(WIDE, Metric::Cosine, Precision::F32), embeddings(1, POINTS));
+    for (n, vector) in vectors.iter().enumerate() {
+        table.insert(
+            n.to_string().into(),
+            &Encoded::of(vector, Metric::Cosine, Precision::F32),
+            PointTerms::of(b""),
+            None,
+        );
+    }
+    while table.index_some(100, 4).unwrap() > 0 {}
+    assert_eq!(table.indexed(), POINTS);
+    let shard = Shard { memory: Memory::new(table, None), ..Shard::new(Metric::Cosine, vectors) };
+    assert_eq!(shard.missed(0..POINTS), 0);
+}
+
 /// Returns an index file in the format of version 0.1.9.
 fn legacy_file(metric: MetricKind, reused: usize, vectors: &[Vec<f32>]) -> Vec<u8> {
     let options =
@@ -260,7 +320,7 @@ fn index_file_with_damage_anywhere_is_not_loaded() {
             // Overwriting would make some file systems flush.
             std::fs::remove_file(&path).unwrap();
             std::fs::write(&path, damaged).unwrap();
-            assert!(Saved::load(&path, WIDE, Metric::Dot).is_err(), "byte {at}");
+            assert!(Saved::load(&path, WIDE, Metric::Dot, Precision::F32).is_err(), "byte {at}");
         }
     }
 }

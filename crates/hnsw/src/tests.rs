@@ -1,0 +1,82 @@
+use super::*;
+
+const NODES: Label = 2_000;
+
+/// Spreads the labels over a square.
+fn position(label: Label) -> [f32; 2] {
+    [(label * 7_919 % 1_009) as f32, (label * 104_729 % 1_013) as f32]
+}
+
+fn distance(one: Label, other: Label) -> f32 {
+    let ([a, b], [c, d]) = (position(one), position(other));
+    (a - c).hypot(b - d)
+}
+
+/// Counts the nodes that a search for their own position doesn't find.
+fn missed(links: &Links) -> usize {
+    let nearest = |label| links.search(16, |other| distance(label, other), |_| true).unwrap()[0];
+    (0..NODES).filter(|label| nearest(*label) != (*label, 0.0)).count()
+}
+
+#[test]
+fn nodes_from_several_threads_are_found_after_a_save() {
+    let mut links = Links::new().unwrap();
+    assert_eq!(links.search(1, |_| 0.0, |_| true).unwrap(), []);
+    for start in (0..NODES).step_by(100) {
+        links.reserve(100).unwrap();
+        assert!(links.insert(start..start + 100, 4, &distance).is_empty());
+    }
+    assert_eq!(missed(&links), 0);
+    let even = links.search(10, |other| distance(1, other), |label| label % 2 == 0).unwrap();
+    assert!(even.len() == 10 && even.iter().all(|(label, _)| label % 2 == 0), "{even:?}");
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    links.save(file.path()).unwrap();
+    assert_eq!(missed(&Links::load(file.path()).unwrap()), 0);
+}
+
+/// The nodes arrive in the order of their positions, and a thread often pauses in the middle of an insertion.
+#[test]
+fn neighbours_that_are_inserted_at_once_stay_reachable() {
+    let on_line = |one: Label, other: Label| one.abs_diff(other) as f32;
+    let slow = |one: Label, other: Label| {
+        if one.abs_diff(other) == 40 {
+            std::thread::sleep(std::time::Duration::from_micros(200));
+        }
+        on_line(one, other)
+    };
+    let mut links = Links::new().unwrap();
+    links.reserve(NODES as usize).unwrap();
+    assert!(links.insert(0..300, 1, &on_line).is_empty() && links.insert(300..NODES, 4, &slow).is_empty());
+    let nearest = |label| links.search(64, |other| on_line(label, other), |_| true).unwrap()[0].0;
+    assert_eq!((0..NODES).filter(|label| nearest(*label) != *label).count(), 0);
+}
+
+#[test]
+fn insertion_without_room_reports_each_label() {
+    let failed = Links::new().unwrap().insert(5..8, 1, &distance);
+    assert_eq!(failed.iter().map(|(label, _)| *label).collect::<Vec<_>>(), [5, 6, 7]);
+}
+
+#[test]
+fn index_with_vectors_keeps_its_links() {
+    let save = |key_of: fn(Label) -> u64| {
+        let (metric, quantization) = (MetricKind::L2sq, ScalarKind::F32);
+        let index =
+            Index::new(&IndexOptions { dimensions: 2, metric, quantization, ..Default::default() }).unwrap();
+        index.reserve(NODES as usize).unwrap();
+        (0..NODES).for_each(|label| index.add(key_of(label), &position(label)).unwrap());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        index.save(text_of(file.path()).unwrap()).unwrap();
+        file
+    };
+    let (file, mut vectors) = (save(u64::from), Vec::new());
+    let collect = |vector: &[f32]| {
+        vectors.push(vector.to_vec());
+        Ok(())
+    };
+    assert_eq!(missed(&Links::load_with_vectors(file.path(), collect).unwrap()), 0);
+    assert_eq!(vectors, (0..NODES).map(position).collect::<Vec<_>>());
+    assert!(Links::load(file.path()).is_err());
+    assert!(Links::load_with_vectors(save(|label| u64::from(label ^ 1)).path(), |_| Ok(())).is_err());
+}

@@ -1,0 +1,159 @@
+//! Collects the points that may be among the `k` nearest, given the vectors in memory.
+//!
+//! A quantized vector gives only an interval for its point's score, because its [error](Row::error) is known. Once `k` intervals end
+//! at or below a *cutoff*, no point whose interval starts above it can be a hit. The caller scores the others from their originals,
+//! so quantization changes neither the scores nor the result of a scan. Without quantization, each interval is the score itself.
+
+use std::collections::BinaryHeap;
+
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_matrix::{Matrix, Precision, Row};
+
+use super::Slot;
+use crate::metric::Metric;
+
+/// Covers the products that underflow.
+const MIN_UNCERTAINTY: f32 = 1e-30;
+
+/// The result of a search in memory.
+pub(in crate::store) struct Candidates {
+    /// Each with the lowest score that it may have, in ascending order of that.
+    pub(in crate::store) points: Vec<(f32, Key)>,
+    /// Whether those are the scores.
+    pub(in crate::store) are_exact: bool,
+    /// All other points that were compared have higher scores. Infinite if there are none.
+    pub(in crate::store) cutoff: f32,
+}
+
+pub(super) struct Shortlist<'a> {
+    query: &'a [f32],
+    metric: Metric,
+    is_exact: bool,
+    k: usize,
+    /// By how much a score changes at most, if a vector moves by 1.
+    slope: f32,
+    /// The relative rounding error of a Euclidean distance.
+    rounding: f32,
+    /// The `k` lowest ends of intervals, as [`ordered`] integers.
+    ends: BinaryHeap<i32>,
+    cutoff: f32,
+    /// Each with the start of its interval. The cutoff may have dropped below that since.
+    points: Vec<(f32, Slot)>,
+}
+
+/// Maps floats to integers of the same order, and back.
+fn ordered(bits: i32) -> i32 {
+    if bits < 0 { bits ^ i32::MAX } else { bits }
+}
+
+impl<'a> Shortlist<'a> {
+    pub(super) fn new(query: &'a [f32], metric: Metric, precision: Precision, k: usize) -> Self {
+        let is_exact = precision == Precision::F32;
+        let slope = match metric {
+            Metric::Dot if !is_exact => (query.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>().sqrt()
+                as f32)
+                .max(f32::MIN_POSITIVE),
+            Metric::Dot | Metric::Euclidean | Metric::Cosine => 1.0,
+        };
+        let (rounding, ends, points) =
+            (ruvector_cluster_matrix::rounding(query.len()), BinaryHeap::new(), Vec::new());
+        let cutoff = if k == 0 { f32::NEG_INFINITY } else { f32::INFINITY };
+        Self { query, metric, is_exact, k, slope, rounding, ends, cutoff, points }
+    }
+
+    /// Returns the lowest and the highest score of the point in `row`, whose measure is `sum`.
+    fn interval(&self, sum: f32, row: Row<'_>) -> (f32, f32) {
+        let score = self.metric.score_of(sum);
+        if self.is_exact {
+            let score = if score.is_finite() { score } else { self.metric.score(self.query, &row.decode()) };
+            return (score, score);
+        }
+        let uncertainty = self.slope * row.error() + self.rounding * score.abs() + MIN_UNCERTAINTY;
+        // A score that would overflow is clamped, so an interval must not end beyond the largest float either.
+        let (low, high) = (score - uncertainty, score + uncertainty);
+        if low.is_finite() && high.is_finite() { (low, high) } else { (f32::MIN, f32::MAX) }
+    }
+
+    fn add(&mut self, slot: Slot, (low, high): (f32, f32)) {
+        self.points.push((low, slot));
+        self.ends.push(ordered(high.to_bits().cast_signed()));
+        if self.ends.len() > self.k {
+            self.ends.pop();
+        }
+        if let Some(kth) = self.ends.peek().filter(|_| self.ends.len() == self.k) {
+            self.cutoff = f32::from_bits(ordered(*kth).cast_unsigned());
+        }
+    }
+
+    /// Compares one point.
+    pub(super) fn offer(&mut self, slot: Slot, row: Row<'_>) {
+        let interval = self.interval(self.metric.measure().of_row(self.query, row), row);
+        if interval.0 <= self.cutoff {
+            self.add(slot, interval);
+        }
+    }
+
+    /// Compares each row for whose index `owner` returns a point.
+    pub(super) fn scan(&mut self, vectors: &Matrix, owner: impl Fn(usize) -> Option<Slot>) {
+        vectors.scan(self.metric.measure(), self.query, &mut |first, sums| {
+            for (index, sum) in (first..).zip(sums) {
+                let interval = self.interval(*sum, vectors.row(index));
+                if interval.0 <= self.cutoff
+                    && let Some(slot) = owner(index)
+                {
+                    self.add(slot, interval);
+                }
+            }
+        });
+    }
+
+    pub(super) fn finish(mut self, id_of: impl Fn(Slot) -> Key) -> Candidates {
+        self.points.retain(|(low, _)| *low <= self.cutoff);
+        self.points.sort_unstable_by(|one, other| one.0.total_cmp(&other.0));
+        let points = self.points.into_iter().map(|(low, slot)| (low, id_of(slot))).collect();
+        Candidates { points, are_exact: self.is_exact, cutoff: self.cutoff }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::num::f32::{NORMAL, SUBNORMAL, ZERO};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::store::vector::Encoded;
+
+    const DIMENSIONS: usize = 19;
+
+    fn vector() -> impl Strategy<Value = Vec<f32>> {
+        let scaled = |(vector, power): (Vec<f32>, i32)| {
+            vector.into_iter().map(|x| (f64::from(x) * 10_f64.powi(power)) as f32).collect()
+        };
+        let of_one_size = (proptest::collection::vec(-1.0_f32..1.0, DIMENSIONS), prop_oneof![-44..38, -2..2]);
+        prop_oneof![
+            1 => proptest::collection::vec(NORMAL | SUBNORMAL | ZERO, DIMENSIONS),
+            // These are quantized without any error.
+            1 => proptest::collection::vec(proptest::sample::select(vec![-127.0, 0.0, 127.0]), DIMENSIONS),
+            4 => of_one_size.prop_map(scaled),
+        ]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4_096))]
+
+        #[test]
+        fn interval_contains_the_score(query in vector(), vector in vector(), is_same: bool) {
+            for metric in [Metric::Euclidean, Metric::Cosine, Metric::Dot] {
+                let vector = metric.prepare(vector.clone());
+                let query = if is_same { vector.clone() } else { metric.prepare(query.clone()) };
+                for precision in [Precision::F32, Precision::F16, Precision::I8] {
+                    let encoded = Encoded::of(&vector, metric, precision);
+                    let sum = metric.measure().of_row(&query, encoded.row());
+                    let (low, high) = Shortlist::new(&query, metric, precision, 1).interval(sum, encoded.row());
+                    let score = metric.score(&query, &vector);
+                    prop_assert!((low..=high).contains(&score), "{metric}, {precision:?}: {score} in {low}..={high}");
+                }
+            }
+        }
+    }
+}
