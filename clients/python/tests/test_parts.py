@@ -108,9 +108,9 @@ class ControlNodes(unittest.TestCase):
         known = Known((Origin("seed", 1),), random.Random(1))
         for port in range(1, 1_000):
             known.led_by(f"http://h:{port}")
-        self.assertEqual(len(known.origins_from(0)), 1 + MAX_LEARNED)
+        self.assertEqual(len(list(known.round_from(0))), 1 + MAX_LEARNED)
         known.learn(["http://n1:1", "not a url", "http://seed:1"], "http://n1:1")
-        self.assertEqual(known.origins_from(0), [Origin("seed", 1), Origin("n1", 1)])
+        self.assertEqual(list(known.round_from(0)), [Origin("seed", 1), Origin("n1", 1)])
         self.assertEqual(list(known.round(to_leader=True))[0], Origin("n1", 1))
         known.failed(Origin("n1", 1))
         self.assertEqual(list(known.round(to_leader=True))[0], Origin("seed", 1))

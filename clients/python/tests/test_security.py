@@ -22,6 +22,7 @@ from ruvector_cluster import (
     Untrusted,
 )
 from ruvector_cluster.credentials import TOKEN_VARIABLE, read_credentials
+from ruvector_cluster.exchange import Request
 from support.cluster import Cluster
 from support.forking import Child
 from support.secure import SecureCluster
@@ -259,9 +260,21 @@ class Running(Secure):
         self.assert_untrusted(client, path, "another cluster", *self.cluster.seeds)
         self.assertRaisesRegex(ssl.SSLError, "another cluster", search, node)
 
+    def test_a_data_node_serves_as_the_seed(self) -> None:
+        reader = self.cluster.token("seeded", "reader")
+        wait_for("the data node to know the token", lambda: self.client(reader).vectors.count() >= 0)
+        self.assertEqual(self.client(reader, self.data_addr).map().num_shards, 2)
+        with self.client(reader, self.data_addr).watch() as watch:
+            self.assertIsInstance(next(watch), Snapshot)
+        with mock.patch.dict(os.environ, {TOKEN_VARIABLE: "unknown"}):
+            self.assertRaises(Unauthenticated, self.client(reader, self.data_addr).map)
+
+    def test_an_old_data_node_as_the_seed_is_reported(self) -> None:
+        with mock.patch("ruvector_cluster.probe._COORDINATORS", Request("GET", "/v1/unknown", {})):
+            self.assert_untrusted(self.client(self.cluster.admin, self.data_addr), self.data_addr, "is a data node", "upgrade")
+
     def test_a_node_of_the_other_kind_is_rejected(self) -> None:
         access = Access.read(self.cluster.admin)
-        self.assert_untrusted(self.client(access, self.data_addr), "not a control node:", "that of a data node")
         self.assertRaisesRegex(ssl.SSLError, "not a data node", search, access.data_connection(self.cluster.seeds[0]))
         for _ in range(5):
             self.client(access, [self.data_addr, self.cluster.seeds[0]]).map()

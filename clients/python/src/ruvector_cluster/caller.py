@@ -28,7 +28,7 @@ from .known import Known
 from .model import Cluster
 from .origin import Origin
 from .paths import encoded
-from .probe import is_data_node
+from .probe import probe_after_handshake, probe_after_refusal
 from .revisions import Revisions
 from .scalars import as_printed, plain, to_json
 
@@ -206,6 +206,7 @@ class Caller:
                 wait_s = max(wait_s, met.retry_after_s)
                 spoke = spoke or (origin if met.spoke else None)
                 self.known.failed(origin)
+                targets.include(met.coordinators)
                 leader = self.known.led_by(met.leader_url) if met.leader_url else None
                 if leader is not None:
                     targets.redirect(leader)
@@ -232,11 +233,24 @@ class Caller:
 
     def judge_refusal(self, origin: Origin, answer: Answer, until: float) -> Union[Refused, Elsewhere]:
         """Classifies an error response as final or retryable."""
-        if is_data_node(self.pool, origin, answer, until):
-            return Elsewhere("it is a data node, not a control node", is_data_node=True)
+        data_node = probe_after_refusal(self.pool, origin, answer, until)
+        if data_node is not None:
+            return self._note_coordinators(origin, data_node)
         met = self.identity.judge_refusal(answer) or judge(answer)
         if isinstance(met, Refused):
             self.revisions.note_answer(answer.headers)
+        return met
+
+    def judge_failure(self, origin: Origin, error: ExchangeFailed, until: float) -> Union[Refused, Elsewhere]:
+        """Classifies an attempt that got no response."""
+        data_node = probe_after_handshake(self.credentials, origin, until) if error.is_other_kind else None
+        if data_node is not None:
+            return self._note_coordinators(origin, data_node)
+        return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
+
+    def _note_coordinators(self, origin: Origin, met: Union[Refused, Elsewhere]) -> Union[Refused, Elsewhere]:
+        if isinstance(met, Elsewhere) and met.coordinators:
+            self.known.refer(origin, met.coordinators)
         return met
 
     def _attempt(
@@ -246,7 +260,7 @@ class Caller:
         try:
             answer = self.pool.exchange(origin, self.identity.addressed(request), until)
         except ExchangeFailed as error:
-            return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
+            return self.judge_failure(origin, error, until)
         if not (200 <= answer.status < 300 or answer.status == 304):
             return self.judge_refusal(origin, answer, until)
         try:
@@ -296,7 +310,9 @@ class Strangers:
         self._attempts: dict[str, Elsewhere] = {}
 
     def note(self, origin: Origin, met: Elsewhere) -> None:
-        """Records the result of an attempt."""
+        """Records the result of an attempt. A data node that has named its coordinators doesn't count, since they take its place."""
+        if met.coordinators:
+            return
         self._attempts[origin.url] = met
         if met.other_cluster is None:
             self._all_foreign = False

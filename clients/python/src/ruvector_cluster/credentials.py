@@ -35,6 +35,9 @@ NodeKind = Literal["control", "data"]
 class PeerRejected(ssl.SSLError):
     """A TLS handshake failed, and a retry would fail too."""
 
+    #: Whether the certificate has another name, as that of the other kind of node does.
+    is_other_kind = False
+
 
 @dataclass(frozen=True)
 class Credentials:
@@ -73,7 +76,9 @@ class Credentials:
                 f"cluster (expected trust id {self.trust}), check the address; if the file has missed a rotation, run "
                 "`ruvector-cluster security refresh` on it; if the node has, give it the current security files"
             )
-        return PeerRejected(ssl.SSL_ERROR_SSL, f"{origin.netloc} failed verification against the access file {self.path}: {why}")
+        rejected = PeerRejected(ssl.SSL_ERROR_SSL, f"{origin.netloc} failed verification against the access file {self.path}: {why}")
+        rejected.is_other_kind = isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _HOSTNAME_MISMATCH
+        return rejected
 
 
 def read_credentials(path: Path) -> Credentials:

@@ -35,12 +35,16 @@ _CHUNK_BYTES = 64 << 10
 
 
 class ExchangeFailed(Exception):
-    """A request got no response. `sent`: it may have reached the node. `is_untrusted`: the node failed TLS verification."""
+    """A request got no response. `sent`: it may have reached the node. `is_untrusted`: the node failed TLS verification.
 
-    def __init__(self, why: str, *, sent: bool, is_untrusted: bool = False) -> None:
+    `is_other_kind`: it failed because of the name in its certificate.
+    """
+
+    def __init__(self, why: str, *, sent: bool, is_untrusted: bool = False, is_other_kind: bool = False) -> None:
         super().__init__(why)
         self.sent = sent
         self.is_untrusted = is_untrusted
+        self.is_other_kind = is_other_kind
 
 
 @dataclass(frozen=True)
@@ -293,7 +297,7 @@ def connect(
     try:
         connection.open(until, connected)
     except PeerRejected as error:
-        raise ExchangeFailed(str(error), sent=False, is_untrusted=True) from error
+        raise ExchangeFailed(str(error), sent=False, is_untrusted=True, is_other_kind=error.is_other_kind) from error
     except (OSError, UnicodeError) as error:
         raise ExchangeFailed(described(error), sent=False) from error
     return connection

@@ -11,6 +11,7 @@ from typing import Any, Mapping, Optional, Union
 
 from .errors import REFUSALS, REFUSALS_BY_CODE, Refused
 from .exchange import Answer
+from .origin import Origin
 
 #: The longest wait that a `Retry-After` can cause, in seconds, so that one bad response can't stall the client.
 MAX_RETRY_AFTER_S = 5.0
@@ -41,6 +42,8 @@ class Elsewhere:
     is_untrusted: bool = False
     #: Whether a data node responded instead of a control node.
     is_data_node: bool = False
+    #: The control nodes that this data node has named.
+    coordinators: tuple[Origin, ...] = ()
     #: Whether a data node is too old for the request.
     is_too_old: bool = False
     #: The id of the collection that a data node resolved the request's name to, if that is known.

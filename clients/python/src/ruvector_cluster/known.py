@@ -1,6 +1,7 @@
 """The control nodes that a client knows: their addresses, the one that responded last, and the leader.
 
-Invariant: the seeds come first and are never dropped. Each new member list replaces the previous one.
+Invariant: the seeds come first and are never dropped. Each new member list replaces the previous one, and so does each list of
+coordinators from a seed that is a data node.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ class Known:
         self._scheme = seeds[0].scheme
         self._rng = chance
         self._origins = list(seeds)
+        self._coordinators: tuple[Origin, ...] = ()
         # Start at a random seed, so that clients that start together don't all contact the same control node.
         self._preferred = chance.choice(seeds)
         self._leader: Optional[Origin] = None
@@ -45,11 +47,11 @@ class Known:
         self._preferred = self._rng.choice(self._origins)
         self._leader, self._refreshed_at = None, None
 
-    def origins_from(self, turn: int) -> list[Origin]:
+    def round_from(self, turn: int) -> Round:
         """Returns all control nodes, starting `turn` positions after the preferred one."""
         with self._lock:
             first = self._origins.index(self._preferred) + turn
-            return _rotated(self._origins, first)
+            return Round(_rotated(self._origins, first))
 
     def round(self, to_leader: bool) -> Round:
         """Returns the control nodes to try, in order."""
@@ -78,13 +80,20 @@ class Known:
             self._leader = origin
             return origin
 
+    def refer(self, data_node: Origin, coordinators: tuple[Origin, ...]) -> None:
+        """Records the control nodes that a data node has named. It stays a seed, in case all of them are replaced."""
+        with self._lock:
+            self._coordinators = tuple(origin for origin in coordinators if self._add(origin))
+            if self._preferred == data_node and self._coordinators:
+                self._preferred = self._rng.choice(self._coordinators)
+
     def learn(self, urls: Iterable[str], leader_url: Optional[str]) -> None:
         """Replaces the members and the leader with those that a control node reported."""
         members = [origin for url in urls if (origin := parse_origin(url, self._scheme)) is not None]
         leader = parse_origin(leader_url, self._scheme) if leader_url else None
         with self._lock:
             self._origins = list(self._seeds)
-            for origin in members:
+            for origin in (*members, *self._coordinators):
                 self._add(origin)
             self._leader = leader if leader in self._origins else None
             if self._preferred not in self._origins:
@@ -112,11 +121,18 @@ class Round:
 
     def __init__(self, origins: list[Origin]) -> None:
         self._left = origins
+        self._included = set(origins)
         self._was_redirected = False
 
     def __iter__(self) -> Iterator[Origin]:
         while self._left:
             yield self._left.pop(0)
+
+    def include(self, origins: Iterable[Origin]) -> None:
+        """Tries those of `origins` next that are not part of this round yet."""
+        added = [origin for origin in origins if origin not in self._included]
+        self._included.update(added)
+        self._left[:0] = added
 
     def redirect(self, leader: Origin) -> None:
         if not self._was_redirected:

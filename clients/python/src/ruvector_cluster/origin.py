@@ -62,7 +62,7 @@ def parse_seeds(seeds: Union[str, Iterable[str]], scheme: str = "http") -> tuple
             raise ConfigError(f"seeds[{index}] is {seed!r}: {_remedy(seed, scheme)}")
         origins[origin] = None
     if not origins:
-        raise ConfigError("seeds is empty: give the address of at least one control node, such as '10.0.0.1:7001'")
+        raise ConfigError("seeds is empty: give the address of at least one node, such as '10.0.0.1:7001'")
     return tuple(origins)
 
 
@@ -76,4 +76,4 @@ def _remedy(seed: str, scheme: str) -> str:
         return "TLS requires an access file: give `access`, or HOST:PORT of an unsecured cluster"
     if seed.count(":") > 1 and "[" not in seed and "//" not in seed:
         return "put an IPv6 address in brackets, as in '[::1]:7001'"
-    return "give HOST:PORT, the address that a control node listens on for clients, such as '10.0.0.1:7001'"
+    return "give HOST:PORT, the address that a node listens on for clients, such as '10.0.0.1:7001'"

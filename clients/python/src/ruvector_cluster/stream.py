@@ -68,7 +68,7 @@ def open_stream(
             connection.close()
             return caller.judge_refusal(origin, answer, until)
     except ExchangeFailed as error:
-        return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
+        return caller.judge_failure(origin, error, until)
     stream = Stream(origin, connection, response)
     foreign = caller.identity.judge(stream.headers)
     if foreign is not None:

@@ -98,7 +98,8 @@ class Watch(Iterator[WatchEvent]):
     def _open(self) -> None:
         """Tries each control node once, and backs off if none opens a stream."""
         wait_s, unusable = 0.0, Strangers(self._caller.identity)
-        for origin in self._caller.known.origins_from(self._turn):
+        targets = self._caller.known.round_from(self._turn)
+        for origin in targets:
             if self._closed.is_set():
                 return
             until = time.monotonic() + self._caller.timeout_s
@@ -114,6 +115,7 @@ class Watch(Iterator[WatchEvent]):
                 return
             self._attempts[origin.url] = result.why
             unusable.note(origin, result)
+            targets.include(result.coordinators)
             wait_s = max(wait_s, result.retry_after_s)
         unusable.check()
         unusable.check_trust()
