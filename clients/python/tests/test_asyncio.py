@@ -37,7 +37,8 @@ class Mirrored(Scripted):
             self.assertEqual(public(blocking), public(mirror))
             for name in public(blocking):
                 method, expected = getattr(mirror, name), inspect.signature(getattr(blocking, name))
-                signature = re.sub(r"Union\[(Iterable\[\w+\]), Async\1\]", r"\1", str(inspect.signature(method)))
+                signature = re.sub(r"(Iterable\[\w+\]), Async\1", r"\1", str(inspect.signature(method)))
+                signature = re.sub(r"Union\[(Iterable\[\w+\])\]", r"\1", signature)
                 self.assertEqual(signature.replace("AsyncWatch", "Watch").replace("AsyncVectors", "Vectors"), str(expected), name)
                 self.assertEqual(method.__name__, name)
                 is_plain = name in ("follow", "freshness", "watch", "vectors_in") or expected.return_annotation.startswith("Iterator")

@@ -72,8 +72,8 @@ class Blocking(OneNode):
     def test_input_error_starts_no_load_and_no_further_delete(self) -> None:
         self.error_of(ConfigError, "put_many", iter([*points(5), None]))
         self.assertEqual(self.stored, [])
-        error = self.error_of(ConfigError, "delete_many", iter([*map(str, range(1_001)), 7]))
-        self.assertRegex(str(error), r"^ids\[1001\]: id is 7: .*; deleted: 1000; resume at ids\[1000\]")
+        error = self.error_of(ConfigError, "delete_many", iter([*map(str, range(1_001)), 7.0]))
+        self.assertRegex(str(error), r"^ids\[1001\]: id is 7.0: .*; deleted: 1000; resume at ids\[1000\]")
         self.assertEqual((len(self.stored), error.batch.not_done), (1_000, ("1000",)))
 
     def test_rejection_reports_position_in_the_whole_input(self) -> None:

@@ -113,7 +113,7 @@ class Loading(DataNodes):
             ("ids is a str", "ab", values),
             (r"shape \(3,\)", ids(3), values[0]),
             ("vectors is a generator", ids(2), (row for row in values)),
-            (r"points\[0\].*str\(id\)", range(2), values),
+            (r"points\[0\]: id is 0.5.*an integer", [0.5, 1.5], values),
         ]:
             self.assertRaisesRegex(ConfigError, message, vectors.put_array, *arguments)
         self.assertEqual(self.stored, {})

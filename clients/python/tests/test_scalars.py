@@ -64,7 +64,7 @@ class Scalars(OneNode):
         loop: list[Any] = []
         loop.append(loop)
         put = self.client(self.seed).vectors.put
-        for value in (np.float32("nan"), np.datetime64(1, "ns"), pd.Timestamp(0), np.complex64(1)):
+        for value in (np.float32("inf"), np.timedelta64(1, "ns"), pd.Timedelta(0), np.complex64(1), b"x"):
             self.assertRaisesRegex(ConfigError, r"point 'a': metadata\['x'\] .* no JSON form", put, "a", [1], {"x": value})
         self.assertRaisesRegex(ConfigError, "contains itself", put, "a", [1], {"x": loop})
         self.assertRaisesRegex(ConfigError, "convert it to a list", put, "a", [1], {"x": {1, 2}})

@@ -17,8 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 
 from ruvector_cluster import (
-    AsyncClient, Client, ClientClosed, ConfigError, DataOutcomeUnknown, DataUnavailable, Hit, Invalid, NotControlNode, NotFound,
-    Point, Refused, Search,
+    AsyncClient, Client, ClientClosed, ConfigError, DataOutcomeUnknown, DataUnavailable, Hit, Invalid, NotFound, Point, Refused, Search,
+    Snapshot,
 )
 from support.clock import VirtualClock
 from support.cluster import REPOSITORY, Cluster, VectorCluster
@@ -138,14 +138,15 @@ class Real(Scripted):
             working.result()
         self.assertEqual([self.vectors.get(point.id) for point in written], written)
 
-    def test_data_node_as_seed_is_reported_or_skipped(self) -> None:
+    def test_a_data_node_serves_as_the_seed(self) -> None:
         addr = self.admin.node("d1").addr
-        clock, client = VirtualClock(self), self.client(addr)
-        for call in (client.health, client.pause, lambda: client.route("k"), lambda: client.node("d1"), client.watch().__next__):
-            self.assertRaisesRegex(NotControlNode, f"{addr} is a data node", call)
-        self.assertEqual(clock.elapsed_s, 0)
-        for _ in range(8):
-            self.assertRaisesRegex(NotFound, "d99", self.client(addr, *self.cluster.seeds).node, "d99")
+        self.assertEqual(self.client(addr).health().total_nodes, 3)
+        self.assertEqual(self.client(addr).route("k").shard, self.admin.shard_of("k"))
+        self.assertIsNone(self.client(addr).vectors.get("never written"))
+        self.assertGreater(self.client(addr).resume(), 0)
+        with self.client(addr).watch() as watch:
+            self.assertIsInstance(next(watch), Snapshot)
+        self.assertRaisesRegex(NotFound, "d99", self.client(addr).node, "d99")
 
     def test_the_examples_of_the_readme_work(self) -> None:
         blocks = (REPOSITORY / "clients" / "python" / "README.md").read_text("utf-8").split("```python\n")
@@ -154,7 +155,7 @@ class Real(Scripted):
             self.assertIn("127.0.0.1:7001", code)
             with contextlib.redirect_stdout(printed):
                 exec(code.replace("127.0.0.1:7001", self.cluster.seeds[0]), {})
-            self.assertIn("Hit(id='a'", printed.getvalue())
+            self.assertIn("page_content='Raft" if "langchain" in code else "Hit(id='a'", printed.getvalue())
 
 
 class OneCopy(VectorCluster):
@@ -225,7 +226,7 @@ class Rare(Scripted):
 
     def test_bad_arguments_and_a_closed_client_send_nothing(self) -> None:
         client = self.on(accept, accept)
-        bad = [Point(id_, [1]) for id_ in ("", "é" * 257, "\ud800", 1)]
+        bad = [Point(id_, [1]) for id_ in ("", "é" * 257, "\ud800", 1.0, True, np.True_, None, b"a")]
         bad += [Point("a", vector) for vector in ("12", None, [[1]], [float("nan")])]
         for point in [*bad, Point("a", [1], [1]), Point("a", [1], {"a": object()}), ("a", [1])]:
             self.assertRaises(ConfigError, client.vectors.put_many, [Point("good", [1]), point])

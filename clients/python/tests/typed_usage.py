@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 from typing import AsyncIterator, Optional
+from uuid import uuid4
 
+import numpy as np
 from typing_extensions import assert_type
 
 from ruvector_cluster import (
     AliasChange, AsyncClient, Client, Collection, CollectionRecord, CollectionState, Hit, MapNode, Migration, MigrationPhase, Node, Page,
-    Placement, Point, Route, Search, SearchResult, Settings, Shard, SplitPhase, Strategy, WatchEvent, WithoutQuorum,
+    Placement, Point, Route, Search, SearchResult, Settings, Shard, SplitPhase, Strategy, UpdateResult, WatchEvent, WithoutQuorum,
 )
 
 
@@ -33,6 +35,13 @@ def fields_are_literals(client: Client) -> bool:
     return client.migration(1).phase == "finished"  # type: ignore[comparison-overlap]
 
 
+def ids_of_several_types_are_taken(client: Client) -> None:
+    assert_type(Point(1, [1.0]).id, str)
+    client.vectors.put_many([Point(uuid4(), [1.0]), {"id": 1, "vector": [1.0]}])
+    client.vectors.delete_many([1, "a", uuid4(), np.int64(1)])
+    client.vectors.get(1.0)  # type: ignore[arg-type]
+
+
 async def asyncio_calls_are_precise() -> None:
     async with AsyncClient("a:1") as client, client.watch() as watch:
         assert_type(await client.migrate(1, to="d2", if_epoch=3), Migration)
@@ -52,6 +61,8 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(await client.vectors.get_many(["a"]), dict[str, Point])
         assert_type(client.vectors.scroll({"n": 1}), AsyncIterator[Point])
         assert_type(await client.vectors.scroll_page(), Page)
+        assert_type(await client.vectors.update([1, 2], set={"n": 1}, unset=["m"]), UpdateResult)
+        assert_type(await client.vectors.update_where({"n": 1}, replace=None), int)
         await client.vectors.delete_where(None)  # type: ignore[arg-type]
         await client.vectors.search([1], 1, consistency="eventual")  # type: ignore[arg-type]
         assert_type(await client.create_collection("docs", {"dimensions": 3}, placement=Placement({"disk": ["ssd"]})), Collection)

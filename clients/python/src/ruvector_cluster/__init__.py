@@ -120,6 +120,7 @@ from .model import (
     SplitOffShard,
     SplitPhase,
     Strategy,
+    UpdateResult,
     Verification,
     WithoutQuorum,
 )
@@ -239,6 +240,7 @@ __all__ = [
     "UnknownHash",
     "Unsupported",
     "Untrusted",
+    "UpdateResult",
     "Vectors",
     "Verification",
     "WaitExpired",

@@ -6,6 +6,7 @@ from itertools import repeat
 from typing import Any, Iterable, Iterator, Mapping, Optional, Protocol, Sized, Union
 
 from .errors import ConfigError
+from .ids import PointId
 from .model import Point
 from .packing import blocks_of
 from .rows import PackedPoint
@@ -22,7 +23,7 @@ class Matrix(Protocol):
 
 
 def points_of(
-    ids: Iterable[str], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]]
+    ids: Iterable[PointId], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]]
 ) -> Iterator[Union[Point, PackedPoint]]:
     """Pairs each row with its id and metadata. Raises ConfigError: at once, or from the iterator if an input has no length."""
     shape = getattr(vectors, "shape", None)
@@ -35,7 +36,7 @@ def points_of(
 
 
 def _column(name: str, items: Iterable[Any], rows: int) -> Iterator[Any]:
-    if isinstance(items, (str, bytes, Mapping, set, frozenset)) or not isinstance(items, Iterable):
+    if isinstance(items, (str, bytes, bytearray, Mapping, set, frozenset)) or not isinstance(items, Iterable):
         raise ConfigError(f"{name} is a {type(items).__name__}: give a list with one item for each row of vectors")
     if isinstance(items, Sized) and len(items) != rows:
         raise _mismatch(name, str(len(items)), rows)

@@ -21,9 +21,12 @@ from typing import Any, Callable, Iterable, Iterator, MappingView, NoReturn, Opt
 
 from . import cancellation
 from .binding import Binding
+from .caller import Success
 from .data_caller import DataCall
 from .errors import BatchProgress, ClusterError, CollectionChanged, ConfigError, DataOutcomeUnknown, Refused, Unavailable
+from .ids import id_text
 from .model import NodeAddr
+from .records import Columns
 from .router import Router
 from .rows import Row, check_point, checked_id, id_row, point_row, with_listed_vector
 from .sending import Sending
@@ -55,6 +58,21 @@ class Operation:
     encode: Callable[[Any], Row]
     #: Validates an item without encoding it. Raises the same errors as `encode`.
     check: Callable[[Any], object]
+    #: Finds the id of an item that may be invalid, for an error message.
+    id_of: Callable[[Any], object]
+
+    @property
+    def is_load(self) -> bool:
+        return self.field == "points"
+
+    @property
+    def is_write(self) -> bool:
+        return True
+
+    def count(self, response: Success) -> int:
+        """Returns how many items a request has changed. Called from several threads. Raises BadAnswer."""
+        done: int = response.read_part(self.verb, int)
+        return done
 
     def call(self, rows: list[Row]) -> DataCall:
         body = self._body(row.json for row in rows)
@@ -70,8 +88,17 @@ class Operation:
         return b'{"%b":[%b]}' % (self.field.encode(), b",".join(items))
 
 
-PUT = Operation("/v1/vectors", "points", "written", point_row, check_point)
-DELETE = Operation("/v1/delete", "ids", "deleted", id_row, checked_id)
+def put_of(columns: Columns) -> Operation:
+    """Returns the operation that writes points, and records with these columns."""
+
+    def encode(item: Any) -> Row:
+        return point_row(columns.point_of(item))
+
+    return Operation("/v1/vectors", "points", "written", encode, lambda item: check_point(columns.point_of(item)), columns.id_of)
+
+
+PUT = Operation("/v1/vectors", "points", "written", point_row, check_point, lambda point: point.id)
+DELETE = Operation("/v1/delete", "ids", "deleted", id_row, checked_id, id_text)
 
 
 def is_container(items: object) -> bool:
@@ -80,7 +107,7 @@ def is_container(items: object) -> bool:
 
 
 class Batch:
-    """One call of `put_many`, `put_array` or `delete_many`. Only `abandon` is thread-safe."""
+    """One call of `put_many`, `put_array`, `delete_many` or `update`. Only `abandon` is thread-safe."""
 
     def __init__(self, operation: Operation, caller: Binding, router: Router) -> None:
         self._operation = operation
@@ -137,7 +164,7 @@ class Batch:
 
     def send(self) -> None:
         """Sends a full buffer. Requests may still be in flight afterwards. Raises as `flush` does."""
-        self._send(reads_ahead=self._operation is PUT and self._unsent_bytes >= _LARGE_BYTES)
+        self._send(reads_ahead=self._operation.is_load and self._unsent_bytes >= _LARGE_BYTES)
 
     def flush(self) -> int:
         """Sends the buffer, waits for all requests, and returns how many items are done. Raises ClusterError, with its `batch`."""
@@ -152,7 +179,7 @@ class Batch:
     def interrupt(self, error: Exception) -> None:
         """Handles an invalid item or an exception from the input: attaches the progress to `error`. Raises as `flush` does."""
         # A load that has started writes every item that it has read. Otherwise a failed input must have no effect, especially no delete.
-        if self._operation is PUT and self._unsent_from:
+        if self._operation.is_load and self._unsent_from:
             self.flush()
         if self._bad_item is not None:
             self._attach(self._bad_item[0], self._read, self._bad_item[1])
@@ -202,8 +229,7 @@ class Batch:
         response = self._caller.call(self._operation.call(rows), note_unknown)
         # The response may be invalid.
         note_unknown()
-        done: int = response.read_part(self._operation.verb, int)
-        return done
+        return self._operation.count(response)
 
     def _has_failed(self) -> bool:
         return bool(self._failed) or any(sending.error is not None for sending in self._in_flight)
@@ -234,7 +260,7 @@ class Batch:
             summary = f"some items were {self._operation.verb} in each collection; resume at {self._name(0, None)}"
             error.batch = replace(error.batch, resume_at=0, summary=summary)
             raise error
-        if isinstance(error, Unavailable) and (self._done or self._unknown):
+        if isinstance(error, Unavailable) and self._operation.is_write and (self._done or self._unknown):
             # Unavailable would claim that nothing was written.
             unknown = DataOutcomeUnknown(error.waited_s, error.attempts)
             self._attach(unknown, None, None)
@@ -292,7 +318,7 @@ class Batch:
 
     def _name_item(self, error: ConfigError, index: int, item: Any) -> Optional[str]:
         """Prefixes the error message with the item's position and id, and returns the id."""
-        id = getattr(item, "id", item)
+        id = id_text(self._operation.id_of(item))
         id = id if isinstance(id, str) else None
         error.args = (f"{self._name(index, id)}: {error}",)
         return id

@@ -17,6 +17,7 @@ from .data_caller import DataCaller
 from .errors import ClientClosed, ClusterError, ConfigError
 from .forks import notice_fork, register
 from .held import Freshness
+from .ids import PointId, id_text
 from .model import Route
 from .model.collections import DEFAULT_COLLECTION
 from .origin import parse_seeds
@@ -31,8 +32,8 @@ class Client(CollectionCalls):
 
     It is also fork-safe: a child gets its own connections and its own `follow` thread.
 
-    `seeds` has the `host:port` of control nodes (IPv6 in brackets), as a list or a comma-separated string. The client discovers the
-    other members from them. `consistency` is the default for reads from the control nodes.
+    `seeds` has the `host:port` of control nodes or data nodes (IPv6 in brackets), as a list or a comma-separated string. The client
+    discovers all control nodes from them. `consistency` is the default for reads from the control nodes.
 
     Durations are positive and in seconds. `timeout` limits one attempt at one control node, `deadline` a call with all its attempts,
     and `max_map_age` the age of the cached map that routes keys.
@@ -60,7 +61,7 @@ class Client(CollectionCalls):
         elif seeds is not None:
             self._caller = Caller(parse_seeds(seeds), timeout, deadline, lambda: None)
         else:
-            raise ConfigError("seeds is missing: give the address of a control node, or an access file as `access`")
+            raise ConfigError("seeds is missing: give the address of a node, or an access file as `access`")
         self._consistency = consistency_of(consistency)
         self._router = Router(self._caller, bound("max_map_age", max_map_age))
         self._data_caller = DataCaller(self._caller, self._router)
@@ -78,7 +79,7 @@ class Client(CollectionCalls):
         """Returns the vector operations on the collection with this name, alias or `@ID`. Does no I/O, and needs no closing."""
         return Vectors(self._caller, self._data_caller, self._router, collection_name(collection))
 
-    def route(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> Route:
+    def route(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> Route:
         """Returns the shard and the nodes for `key` from the cached map. Does no I/O while the map is fresh.
 
         A map older than `max_map_age` is reloaded with a conditional request, unless `follow` keeps it fresh. If no control node
@@ -95,11 +96,11 @@ class Client(CollectionCalls):
         """
         return self.routes([key], collection=collection)[0]
 
-    def routes(self, keys: Iterable[str], *, collection: str = DEFAULT_COLLECTION) -> list[Route]:
+    def routes(self, keys: Iterable[PointId], *, collection: str = DEFAULT_COLLECTION) -> list[Route]:
         """Like `route`, for several keys. The routes are in key order, and all come from one revision of the map."""
-        return self._router.routes(list(keys), collection_name(collection))
+        return self._router.routes(list(map(id_text, keys)), collection_name(collection))
 
-    def shard_of(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> int:
+    def shard_of(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> int:
         """Returns the shard of `key`, which changes only in a split. Keeps the map fresh as `route` does.
 
         Raises as `route` does, but no ClusterError once a map with the collection has been loaded.
@@ -107,7 +108,7 @@ class Client(CollectionCalls):
         try:
             return self.route(key, collection=collection).shard
         except ClusterError:
-            cached = self._router.held.routes([key], collection)
+            cached = self._router.held.routes([id_text(key)], collection)
             if cached is None:
                 raise
             return cached[0].shard

@@ -65,6 +65,8 @@ class DataCall:
     fallback_body: Optional[Callable[[], bytes]] = None
     #: Whether a node without the search API can't serve the request.
     needs_search_api: bool = False
+    #: Names a feature that the request needs, and that even nodes with the search API and with collections may lack.
+    feature: Optional[str] = None
     #: Whether a healthy node may need longer than the client's timeout. Each attempt then starts with a probe, and its request may
     #: take half of the client's deadline.
     is_slow: bool = False
@@ -162,7 +164,7 @@ class DataCaller:
     def _check_support(self, call: DataCall, failures: list[Elsewhere]) -> None:
         """Raises Unsupported if a round of attempts has met a data node that is too old, and no other node can take its place."""
         too_old = [failure for failure in failures if failure.is_too_old]
-        if too_old and call.is_named:
+        if too_old and call.is_named and call.feature is None:
             # Old nodes may remain beside those that hold a collection. Only a current map tells whether there are such.
             if len(too_old) < len(failures) or self._has_collection(call.collection):
                 return
@@ -306,5 +308,6 @@ def _collection_of(response: Answer) -> Optional[int]:
 
 def _too_old(node: NodeAddr, call: DataCall) -> Elsewhere:
     supported = "the collection `default`" if call.is_named else "plain searches and access by id"
-    why = f"data node {node.id} at {node.addr} is too old for this call, and supports only {supported}"
+    limit = f"supports only {supported}" if call.feature is None else f"lacks {call.feature}"
+    why = f"data node {node.id} at {node.addr} is too old for this call, and {limit}"
     return Elsewhere(f"{why}: upgrade vector-node on all data nodes", is_too_old=True)

@@ -10,9 +10,9 @@ from .model import Collection
 
 @dataclass(frozen=True)
 class BatchProgress:
-    """The progress of `put_many`, `put_array` or `delete_many` when it failed. Positions are zero-based indices into the input."""
+    """The progress of `put_many`, `put_array`, `delete_many` or `update` when it failed. Positions are zero-based, in the input."""
 
-    #: How many items were written or deleted.
+    #: How many items were written, deleted or updated.
     done: int
     #: All items before this position are done, and some later ones may be. Repeating the call from here is safe.
     resume_at: int
@@ -30,7 +30,7 @@ class BatchProgress:
 class ClusterError(Exception):
     """The base class of all errors of this package."""
 
-    #: Set if `put_many`, `put_array` or `delete_many` raised it.
+    #: Set if `put_many`, `put_array`, `delete_many` or `update` raised it.
     batch: Optional[BatchProgress] = None
 
     def __str__(self) -> str:
@@ -52,14 +52,14 @@ class ConfigError(ClusterError, ValueError):
 
 
 class NotControlNode(ConfigError):
-    """Every seed is the address of a data node, not a control node. The request had no effect."""
+    """Every seed is a data node that can't name its control nodes, such as `vector-node` up to 0.1.12. The request had no effect."""
 
     def __init__(self, urls: Iterable[str]) -> None:
         self.urls = tuple(urls)
         are = "is a data node, not a control node" if len(self.urls) == 1 else "are data nodes, not control nodes"
         super().__init__(
-            f"{', '.join(self.urls)} {are}: give the address of a control node (port 7000 by default), "
-            "as in the data node's --coordinators"
+            f"{', '.join(self.urls)} {are}, and too old to name the control nodes: upgrade vector-node, or give the address of a "
+            "control node (port 7000 by default), as in the data node's --coordinators"
         )
 
 
@@ -132,7 +132,8 @@ class Conflict(Refused):
 class CollectionChanged(Conflict):
     """409 `collection_changed`: the name moved to another collection during a call that can't start again by itself.
 
-    Those are scrolls, deletes by filter, and batches from an iterator. Repeat the call from its start to use the new collection.
+    Those are scrolls, deletes and updates by filter, and batches from an iterator. Repeat the call from its start to use the new
+    collection.
     """
 
 

@@ -63,7 +63,7 @@ class Lookups:
         if query.is_packed:
             call = replace(call, fallback_body=partial(with_listed_vector, query.json))
         hits: tuple[Hit, ...] = self._caller.call(call).read_part("results", tuple[Hit, ...])
-        return hits
+        return query.within_max_score(hits)
 
     def search_one(self, query: Query, *, is_partial: bool) -> SearchResult:
         try:
@@ -89,7 +89,10 @@ class Lookups:
         searched: tuple[_Searched, ...] = response.read_part("searches", tuple[_Searched, ...])
         if len(searched) != len(queries):
             raise BadAnswer(response.url, f"field `searches`: its length is {len(searched)}, not {len(queries)}")
-        return [SearchResult(one.results, one.shards_searched, one.shards_missing, one.extra) for one in searched]
+        return [
+            SearchResult(query.within_max_score(one.results), one.shards_searched, one.shards_missing, one.extra)
+            for query, one in zip(queries, searched)
+        ]
 
     def get_many(self, ids: list[str], fields: list[str]) -> Iterator[Point]:
         start, size = 0, _IDS_PER_REQUEST

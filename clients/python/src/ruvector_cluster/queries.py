@@ -1,14 +1,17 @@
-"""Validates and encodes searches and filters for `vector-node`. It does no I/O."""
+"""Validates and encodes searches for `vector-node`. It does no I/O."""
 
 from __future__ import annotations
 
+import math
 from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Optional
 
 from .batch import MAX_BATCH_BYTES
 from .errors import ConfigError
-from .model import Filter, Search
+from .filters import filter_members
+from .model import Hit, Search
 from .paths import number
 from .rows import checked_json, vector_json
+from .scalars import as_printed, plain
 
 #: A node's limits for one request: the number of searches, and the sum of their `k`.
 _MAX_SEARCHES, _MAX_HITS = 100, 10_000
@@ -23,6 +26,11 @@ class Query(NamedTuple):
     is_packed: bool
     #: Whether a node without the search API gives the right result. It ignores `exact` and `ef`, but its searches are always exact.
     is_plain: bool
+    max_score: Optional[float]
+
+    def within_max_score(self, hits: tuple[Hit, ...]) -> tuple[Hit, ...]:
+        """Applies `max_score`, which older nodes ignore."""
+        return hits if self.max_score is None else tuple(hit for hit in hits if hit.score <= self.max_score)
 
 
 def query_of(search: Search) -> Query:
@@ -39,8 +47,17 @@ def query_of(search: Search) -> Query:
         options["exact"] = True
     if search.ef is not None:
         options["ef"] = number("ef", search.ef)
+    if search.max_score is not None:
+        options["max_score"] = _checked_score(search.max_score)
     json = object_json([b'"vector":' + vector, *members_of(options), *filter_members(search.filter)])
-    return Query(json, k, is_packed, is_plain=search.filter is None and not fields)
+    return Query(json, k, is_packed, is_plain=search.filter is None and not fields, max_score=options.get("max_score"))
+
+
+def _checked_score(given: float) -> float:
+    score = plain(as_printed(given))
+    if not isinstance(score, (int, float)) or isinstance(score, bool) or not math.isfinite(score):
+        raise ConfigError(f"max_score is {given!r:.60}: give a finite number")
+    return score
 
 
 def queries_of(searches: Iterable[Search]) -> list[Query]:
@@ -73,15 +90,6 @@ def requests_of(queries: list[Query]) -> Iterator[list[Query]]:
 def fields_of(*, with_metadata: bool, with_vector: bool) -> list[str]:
     """The value of a request's `with`."""
     return [name for name, is_wanted in (("metadata", with_metadata), ("vector", with_vector)) if is_wanted]
-
-
-def filter_members(filter: Optional[Filter]) -> list[bytes]:
-    """Encodes a request's `filter` member, if there is a filter. The node validates the operators. Raises ConfigError."""
-    if filter is None:
-        return []
-    if not isinstance(filter, Mapping):
-        raise ConfigError(f"filter is a {type(filter).__name__}: give a dict, such as {{'year': {{'$gte': 2020}}}}")
-    return [b'"filter":' + checked_json("filter", filter)]
 
 
 def members_of(values: Mapping[str, Any]) -> list[bytes]:

@@ -8,10 +8,11 @@ from json.encoder import encode_basestring_ascii
 from typing import Any, Callable, Iterable, Iterator, Mapping, NamedTuple, Optional, SupportsFloat, Union
 
 from .errors import ConfigError
+from .ids import PointId, id_text
 from .model import Point
 from .packing import packed, unpacked
 from .paths import encoded
-from .scalars import plain, plain_cell, to_json
+from .scalars import is_missing, plain, plain_cell, to_json
 
 _MAX_ID_BYTES = 512
 
@@ -30,7 +31,7 @@ class Row(NamedTuple):
 class PackedPoint(NamedTuple):
     """A point whose vector is known to consist of finite, little-endian 32-bit floats."""
 
-    id: str
+    id: PointId
     vector: memoryview
     metadata: Optional[Mapping[str, Any]]
 
@@ -77,20 +78,19 @@ def check_point(point: Point) -> None:
         floats(vector)
 
 
-def id_row(id: str) -> Row:
+def id_row(id: PointId) -> Row:
     """Validates and encodes an id. Raises ConfigError."""
     id = checked_id(id)
     return Row(id, checked_json("id", id))
 
 
-def checked_id(given: str) -> str:
-    """Validates a vector id. Raises ConfigError."""
+def checked_id(given: PointId) -> str:
+    """Validates a point's id, and returns its string form. Raises ConfigError."""
     if type(given) is str and given.isascii() and 0 < len(given) <= _MAX_ID_BYTES:
         return given
-    id = given if type(given) is str else plain(given)
+    id = id_text(given)
     if not isinstance(id, str) or not encoded("id", id) or len(id.encode()) > _MAX_ID_BYTES:
-        hint = ", such as str(id)" if isinstance(id, int) else ""
-        raise ConfigError(f"id is {given!r:.60}: give a string of 1 to {_MAX_ID_BYTES} bytes{hint}")
+        raise ConfigError(f"id is {given!r:.60}: give a string of 1 to {_MAX_ID_BYTES} bytes, an integer or a UUID")
     return id
 
 
@@ -99,6 +99,8 @@ def floats(vector: Iterable[SupportsFloat]) -> list[float]:
     try:
         if isinstance(vector, (str, bytes, bytearray, dict, set)):
             raise TypeError(f"it is a {type(vector).__name__}")
+        if not isinstance(vector, Iterable) and is_missing(vector):
+            raise TypeError("it is missing")
         if getattr(getattr(vector, "dtype", None), "kind", None) == "c":
             raise TypeError("its components are complex")
         components = list(map(float, vector))
@@ -115,13 +117,13 @@ def floats(vector: Iterable[SupportsFloat]) -> list[float]:
 def _id_and_metadata(point: Union[Point, PackedPoint]) -> tuple[str, bytes]:
     """The id, and the JSON member for the metadata with its leading comma."""
     if not isinstance(point, (Point, PackedPoint)):
-        raise ConfigError(f"it is a {type(point).__name__}: give Point(id, vector, metadata)")
+        raise ConfigError(f"it is a {type(point).__name__}: give Point(id, vector, metadata), or a dict with these keys")
     id = checked_id(point.id)
     if point.metadata is None:
         return id, b""
     if type(point.metadata) is not dict and not isinstance(point.metadata, Mapping):
         # A missing cell in a column of dicts.
-        if plain_cell(point.metadata) is None:
+        if is_missing(point.metadata):
             return id, b""
         raise ConfigError(f"the metadata is a {type(point.metadata).__name__}: give a dict")
     return id, b',"metadata":' + checked_json("metadata", dict(point.metadata), plain_cell)

@@ -1,11 +1,16 @@
-"""Converts the values of numpy and pandas to plain Python, without importing either."""
+"""Converts values to those that JSON has. It handles the types of numpy and pandas without importing either."""
 
 from __future__ import annotations
 
 import json
 import math
 import numbers
+from datetime import date, time
+from decimal import Decimal
 from typing import Any, Callable, Mapping
+from uuid import UUID
+
+from .dates import from_datetime64, iso_text
 
 #: `dtype.kind` of booleans, integers, floats, text and objects. Not of dates and durations, which `tolist` may turn into integers.
 _PLAIN_KINDS = frozenset("biufUTO")
@@ -36,9 +41,29 @@ def as_printed(value: Any) -> Any:
     return float(str(value)) if is_scalar_float else value
 
 
-def plain_cell(value: Any) -> Any:
-    """Like `plain`, but also converts a `float` NaN to None, since pandas marks missing cells with it."""
-    return None if isinstance(value, float) and math.isnan(value) else plain(value)
+def plain_value(given: Any) -> Any:
+    """Like `plain`, for filters: also converts dates, times and UUIDs to strings, and decimals to numbers. Raises ValueError."""
+    is_datetime64 = getattr(getattr(given, "dtype", None), "kind", None) == "M"
+    value = from_datetime64(given) if is_datetime64 else plain(given)
+    if isinstance(value, (date, time)):
+        return iso_text(value)
+    if isinstance(value, Decimal):
+        # Data nodes compare integers of up to 64 bits exactly.
+        is_exact = value.is_finite() and value == value.to_integral_value() and -(2**63) <= value < 2**64
+        return int(value) if is_exact else float(value)
+    return str(value) if isinstance(value, UUID) else value
+
+
+def plain_cell(given: Any) -> Any:
+    """Like `plain_value`, for metadata: also converts NaN to None, since pandas marks missing cells with it."""
+    value = plain_value(given)
+    return None if isinstance(value, float) and math.isnan(value) else value
+
+
+def is_missing(cell: Any) -> bool:
+    """Returns whether it is None, NaN, or a missing value of pandas."""
+    value = plain(cell)
+    return value is None or (isinstance(value, float) and math.isnan(value))
 
 
 def to_json(name: str, value: object, convert: Callable[[Any], Any] = plain) -> bytes:
@@ -60,7 +85,10 @@ def _dumps(value: object) -> bytes:
 
 
 def _plain_tree(path: str, given: object, convert: Callable[[Any], Any]) -> object:
-    value = convert(given)
+    try:
+        value = convert(given)
+    except ValueError as error:
+        raise ValueError(f"{path} {error}") from None
     if isinstance(value, Mapping):
         return {
             _plain_key(path, key): _plain_tree(f"{path}[{key!r:.60}]", item, convert)

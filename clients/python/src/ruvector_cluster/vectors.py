@@ -1,29 +1,35 @@
 """The methods for `vector-node`'s HTTP API.
 
-`rows` and `queries` encode the arguments, `batch` streams writes, `lookups` reads across shards, `binding` keeps a call in one
-collection, and `data_caller` sends requests.
+`rows`, `records`, `filters`, `queries` and `updates` encode the arguments, `batch` streams writes, `lookups` reads across shards,
+`binding` keeps a call in one collection, and `data_caller` sends requests.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, cast
+from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, Union, cast
+from uuid import UUID
 
 from .arrays import Matrix, points_of
-from .batch import DELETE, PUT, Batch, Operation, is_container
+from .batch import DELETE, PUT, Batch, Operation, is_container, put_of
 from .batch import MAX_BATCH_BYTES as MAX_BATCH_BYTES
 from .batch import MAX_BATCH_ROWS as MAX_BATCH_ROWS
 from .binding import Binding, in_one_collection
 from .caller import Call, Caller, bound
 from .data_caller import DataCall, DataCaller
 from .errors import ConfigError
+from .filters import filter_members, selector_members
+from .ids import PointId
 from .lookups import Lookups, read_call
-from .model import Collection, CollectionRecord, Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
+from .model import Collection, CollectionRecord, Filter, Hit, NodeInfo, Page, Point, Search, SearchResult, UpdateResult
 from .model.collections import DEFAULT_COLLECTION
 from .paths import Consistency, collection_path, encoded, number
-from .queries import fields_of, filter_members, members_of, object_json, queries_of, query_of
+from .queries import fields_of, members_of, object_json, queries_of, query_of
+from .records import Columns, Frame, Record, is_frame
 from .router import Router
 from .rows import checked_id, point_row
+from .updates import UPDATE_FEATURE, UPDATE_PATH, Fields, Replacement, Update, change_members
+from .writes import Marker
 
 _MAX_PAGE_SIZE = 10_000
 
@@ -34,6 +40,8 @@ class Vectors:
     Calls are retried across migrations, splits and failovers. All methods may raise Refused, Unavailable, BadAnswer, UnknownHash,
     ConfigError and ClientClosed. Writes may also raise DataOutcomeUnknown. Data nodes without the search API cause Unsupported for all
     but plain searches and `put`, `put_many`, `put_array`, `get`, `delete` and `delete_many`.
+
+    An id may be a string, an integer or a UUID. It is stored and returned as a string.
 
     The data nodes resolve the name for each call, and cause NoCollection if there is no such name. If an alias is switched during a
     call of several requests, the call starts again in the new collection, or raises CollectionChanged if it can't.
@@ -58,7 +66,7 @@ class Vectors:
         # The map has no record of `default` until that gets an alias or placement rules.
         return self._control.call(Call("GET", collection_path(self._collection))).read(Collection)
 
-    def put(self, id: str, vector: Iterable[SupportsFloat], metadata: Optional[Mapping[str, Any]] = None) -> None:
+    def put(self, id: PointId, vector: Iterable[SupportsFloat], metadata: Optional[Mapping[str, Any]] = None) -> None:
         """Writes or replaces a vector. Returns once every in-sync copy has it on disk."""
         id = checked_id(id)
         try:
@@ -67,19 +75,25 @@ class Vectors:
             raise ConfigError(f"point {id!r}: {error}") from error
         self._binding().call(PUT.call([row])).read_part(PUT.verb, int)
 
-    def put_many(self, points: Iterable[Point]) -> int:
+    def put_many(self, points: Union[Iterable[Record], Frame], *, id_column: str = "id", vector_column: str = "vector") -> int:
         """Writes any number of points, and returns how many were given. If several have the same id, the last one wins.
+
+        `points` has `Point`s or dicts, or is a pandas DataFrame. `id_column` and `vector_column` name the keys or columns with the id
+        and the vector. All others become metadata, together with the fields of a dict in `metadata`.
 
         Points are sent while `points` is consumed, so memory use is bounded. The call is not atomic. An error names the point, its
         `batch` says what was written, and retrying the call is safe. `deadline` applies to each request.
 
-        If an alias is switched meanwhile, a list or another built-in container is written again, completely, to the new collection.
+        If an alias is switched meanwhile, a DataFrame or a built-in container is written again, completely, to the new collection.
         Any other iterable can't be read again, and causes CollectionChanged. Either way, some points may be in the old collection.
         """
-        return self._run_batch(PUT, lambda: points, is_repeatable=is_container(points))
+        columns = Columns(id_column, vector_column)
+        if is_frame(points):
+            return self._run_batch(put_of(columns), lambda: columns.records_of(points), is_repeatable=True)
+        return self._run_batch(put_of(columns), lambda: cast("Iterable[Record]", points), is_repeatable=is_container(points))
 
     def put_array(
-        self, ids: Iterable[str], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]] = None
+        self, ids: Iterable[PointId], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]] = None
     ) -> int:
         """Writes the rows of a 2-D array, and returns their number. `ids` and `metadata` have one item for each row.
 
@@ -90,7 +104,7 @@ class Vectors:
         is_repeatable = all(column is None or is_container(column) or hasattr(column, "__array__") for column in (ids, metadata))
         return self._run_batch(PUT, lambda: points_of(ids, vectors, metadata), is_repeatable=is_repeatable)
 
-    def get(self, id: str, *, consistency: Consistency = "linearizable") -> Optional[Point]:
+    def get(self, id: PointId, *, consistency: Consistency = "linearizable") -> Optional[Point]:
         """Reads a vector from its shard's primary. Returns None if it does not exist.
 
         With `consistency="stale"`, any in-sync copy serves the read. The result may then lack the latest writes, or show one that is
@@ -101,24 +115,24 @@ class Vectors:
         return None if response.status == 404 else response.read(Point)
 
     def get_many(
-        self, ids: Iterable[str], *, with_metadata: bool = True, with_vector: bool = True, consistency: Consistency = "linearizable"
+        self, ids: Iterable[PointId], *, with_metadata: bool = True, with_vector: bool = True, consistency: Consistency = "linearizable"
     ) -> dict[str, Point]:
         """Reads any number of points, and returns them by id, in the order of `ids`. Ids that don't exist are left out."""
-        if isinstance(ids, str):
+        if _is_one_id(ids):
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `get`")
         distinct = list(dict.fromkeys(map(checked_id, ids)))
         fields = fields_of(with_metadata=with_metadata, with_vector=with_vector)
         points = in_one_collection(self._control, lambda: list(self._lookups(consistency).get_many(distinct, fields)))
         return {point.id: point for point in points}
 
-    def delete(self, id: str) -> None:
+    def delete(self, id: PointId) -> None:
         """Deletes a vector. A missing vector is not an error."""
         id = checked_id(id)
         self._binding().call(DataCall("DELETE", _path(id), id, is_write=True))
 
-    def delete_many(self, ids: Iterable[str]) -> int:
+    def delete_many(self, ids: Iterable[PointId]) -> int:
         """Deletes any number of vectors, and returns how many ids were given. Streams and fails as `put_many`."""
-        if isinstance(ids, str):
+        if _is_one_id(ids):
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
         return self._run_batch(DELETE, lambda: ids, is_repeatable=is_container(ids))
 
@@ -131,14 +145,63 @@ class Vectors:
 
         With `dry_run`, it returns the number and deletes nothing. A data node up to 0.1.10 then causes Invalid.
         """
-        members = filter_members(filter)
-        if not filter:
-            raise ConfigError(f"filter is {filter!r}, which matches every point: give a condition, or call `delete_all`")
-        return self._delete_matching(members, deadline, dry_run=dry_run)
+        return self._delete_matching(selector_members(filter, "delete_all"), deadline, dry_run=dry_run)
 
     def delete_all(self, *, deadline: float = 3_600.0, dry_run: bool = False) -> int:
         """Deletes every point in the collection, and returns their number. Runs and fails as `delete_where`."""
         return self._delete_matching(members_of({"all": True}), deadline, dry_run=dry_run)
+
+    def update(
+        self,
+        ids: Union[PointId, Iterable[PointId]],
+        *,
+        set: Optional[Fields] = None,
+        unset: Optional[Iterable[str]] = None,
+        replace: Replacement = Marker.OMITTED,
+        dry_run: bool = False,
+    ) -> UpdateResult:
+        """Changes the metadata of one point, or of any number. Each point changes atomically, and keeps its vector.
+
+        `set` replaces top-level fields, and `unset` names those to remove. Or give the whole metadata as `replace`, where None removes
+        it. Ids that don't exist are not created. With `dry_run`, it returns the result and changes nothing.
+
+        Streams and fails as `put_many`, and is safe to repeat. Data nodes up to 0.1.12 cause Unsupported.
+        """
+        members = change_members(set, unset, replace, dry_run=dry_run)
+        items = [ids] if _is_one_id(ids) else cast("Iterable[PointId]", ids)
+
+        def run() -> UpdateResult:
+            update = Update.of(members, dry_run=dry_run)
+            return update.result(self._batch(update).run(items))
+
+        return in_one_collection(self._control, run) if is_container(items) else run()
+
+    def update_where(
+        self,
+        filter: Filter,
+        *,
+        set: Optional[Fields] = None,
+        unset: Optional[Iterable[str]] = None,
+        replace: Replacement = Marker.OMITTED,
+        deadline: float = 3_600.0,
+        dry_run: bool = False,
+    ) -> int:
+        """Like `update`, for the points that match `filter`. Returns their number. Runs and fails as `delete_where`."""
+        members = [*selector_members(filter, "update_all"), *change_members(set, unset, replace, dry_run=dry_run)]
+        return self._update_matching(members, deadline, dry_run=dry_run)
+
+    def update_all(
+        self,
+        *,
+        set: Optional[Fields] = None,
+        unset: Optional[Iterable[str]] = None,
+        replace: Replacement = Marker.OMITTED,
+        deadline: float = 3_600.0,
+        dry_run: bool = False,
+    ) -> int:
+        """Like `update_where`, for every point in the collection."""
+        members = [*members_of({"all": True}), *change_members(set, unset, replace, dry_run=dry_run)]
+        return self._update_matching(members, deadline, dry_run=dry_run)
 
     def search(
         self,
@@ -150,14 +213,16 @@ class Vectors:
         with_vector: bool = False,
         exact: bool = False,
         ef: Optional[int] = None,
+        max_score: Optional[float] = None,
         consistency: Consistency = "linearizable",
     ) -> tuple[Hit, ...]:
         """Returns the `k` nearest vectors across all shards, nearest first. `k` is at most 10,000. `consistency` is as for `get`.
 
         `filter` applies before the nearest `k` are chosen. `with_metadata` and `with_vector` fill those fields of the hits. `exact`
         scans instead of using the index. `ef` is the number of candidates of an indexed search: more give better recall, and cost time.
+        `max_score` leaves out the hits with a larger score, which is a distance.
         """
-        query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef))
+        query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef, max_score))
         return self._lookups(consistency).search(query)
 
     def search_partial(
@@ -170,10 +235,11 @@ class Vectors:
         with_vector: bool = False,
         exact: bool = False,
         ef: Optional[int] = None,
+        max_score: Optional[float] = None,
         consistency: Consistency = "linearizable",
     ) -> SearchResult:
         """Like `search`, but does not wait for unavailable shards. The result lists them in `shards_missing`."""
-        query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef))
+        query = query_of(Search(vector, k, filter, with_metadata, with_vector, exact, ef, max_score))
         return self._lookups(consistency).search_one(query, is_partial=True)
 
     def search_many(
@@ -235,10 +301,18 @@ class Vectors:
         if dry_run:
             # Older nodes reject this field beside `filter` or `all`. In the query, they would ignore it and delete.
             members = [*members, *members_of({"dry_run": True})]
-        call = DataCall("POST", "/v1/delete", None, object_json(members), is_write=not dry_run, needs_search_api=True, is_slow=True)
-        call = replace(call, deadline_s=bound("deadline", deadline), is_bound=self._collection != DEFAULT_COLLECTION)
-        deleted: int = self._binding().call(call).read_part("deleted", int)
-        return deleted
+        call = DataCall("POST", DELETE.path, None, object_json(members), is_write=not dry_run)
+        return self._change_matching(call, "deleted", deadline)
+
+    def _update_matching(self, members: list[bytes], deadline: float, *, dry_run: bool) -> int:
+        call = DataCall("POST", UPDATE_PATH, None, object_json(members), is_write=not dry_run, feature=UPDATE_FEATURE)
+        return self._change_matching(call, "updated", deadline)
+
+    def _change_matching(self, call: DataCall, verb: str, deadline: float) -> int:
+        is_named = self._collection != DEFAULT_COLLECTION
+        call = replace(call, needs_search_api=True, is_slow=True, deadline_s=bound("deadline", deadline), is_bound=is_named)
+        changed: int = self._binding().call(call).read_part(verb, int)
+        return changed
 
     def _run_batch(self, operation: Operation, items: Callable[[], Iterable[Any]], *, is_repeatable: bool) -> int:
         def run() -> int:
@@ -254,6 +328,11 @@ class Vectors:
 
     def _binding(self) -> Binding:
         return Binding(self._caller, self._collection)
+
+
+def _is_one_id(ids: object) -> bool:
+    """Returns whether to treat it as one id, valid or not. Iterating over bytes or a DataFrame would yield ids that nobody meant."""
+    return isinstance(ids, (str, bytes, bytearray, int, float, UUID, type(None))) or getattr(ids, "ndim", 1) != 1
 
 
 def _scroll_members(filter: Optional[Filter], fields: list[str], page_size: int) -> list[bytes]:

@@ -9,12 +9,14 @@ from types import TracebackType
 from typing import Any, AsyncIterable, Iterable, Optional, Union
 
 from ..access import Access
-from ..batch import DELETE, PUT, Operation
+from ..batch import DELETE, Operation, put_of
 from ..client import Client
 from ..held import Freshness
-from ..model import Point, Route
+from ..ids import PointId, id_text
+from ..model import Route
 from ..model.collections import DEFAULT_COLLECTION
 from ..paths import Consistency
+from ..records import Columns, Frame, Record
 from ..vectors import Vectors
 from .mirror import Mirror, awaited, paged
 from .watch import AsyncWatch
@@ -46,16 +48,21 @@ class AsyncVectors(Mirror):
     scroll_page = awaited(Vectors.scroll_page)
     delete_where = awaited(Vectors.delete_where)
     delete_all = awaited(Vectors.delete_all)
+    update = awaited(Vectors.update)
+    update_where = awaited(Vectors.update_where)
+    update_all = awaited(Vectors.update_all)
     info = awaited(Vectors.info)
     scroll = paged(Vectors.scroll)
 
-    async def put_many(self, points: Union[Iterable[Point], AsyncIterable[Point]]) -> int:
+    async def put_many(
+        self, points: Union[Iterable[Record], AsyncIterable[Record], Frame], *, id_column: str = "id", vector_column: str = "vector"
+    ) -> int:
         """Like `Vectors.put_many`. A plain iterable is consumed on a worker thread, and an async iterable by the calling task."""
         if not isinstance(points, AsyncIterable) or isinstance(points, Iterable):
-            return await self._calls.run(lambda: self._blocking.put_many(points))
-        return await self._stream(PUT, points)
+            return await self._calls.run(lambda: self._blocking.put_many(points, id_column=id_column, vector_column=vector_column))
+        return await self._stream(put_of(Columns(id_column, vector_column)), points)
 
-    async def delete_many(self, ids: Union[Iterable[str], AsyncIterable[str]]) -> int:
+    async def delete_many(self, ids: Union[Iterable[PointId], AsyncIterable[PointId]]) -> int:
         """Like `Vectors.delete_many`, but also accepts an async iterable."""
         if not isinstance(ids, AsyncIterable) or isinstance(ids, Iterable):
             return await self._calls.run(lambda: self._blocking.delete_many(ids))
@@ -160,14 +167,14 @@ class AsyncClient(Mirror):
         """As `Client.vectors_in`."""
         return AsyncVectors(self._client.vectors_in(collection), self._calls, self._waits)
 
-    async def route(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> Route:
+    async def route(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> Route:
         """Like `Client.route`. If the cached map is fresh, returns without using a thread or suspending."""
-        route = self._client._router.route_at_once(key, collection)
+        route = self._client._router.route_at_once(id_text(key), collection)
         return route or await self._calls.run(lambda: self._client.route(key, collection=collection))
 
-    async def shard_of(self, key: str, *, collection: str = DEFAULT_COLLECTION) -> int:
+    async def shard_of(self, key: PointId, *, collection: str = DEFAULT_COLLECTION) -> int:
         """As `Client.shard_of`."""
-        route = self._client._router.route_at_once(key, collection)
+        route = self._client._router.route_at_once(id_text(key), collection)
         return route.shard if route else await self._calls.run(lambda: self._client.shard_of(key, collection=collection))
 
     def follow(self) -> None:

@@ -26,7 +26,7 @@ from .enums import (
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
 from .nodes import BlockedCopy, Drain, Node
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
-from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult
+from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult, UpdateResult
 from .shards import (
     AwaitedReport,
     Candidate,
@@ -107,6 +107,7 @@ __all__ = [
     "SplitOffShard",
     "SplitPhase",
     "Strategy",
+    "UpdateResult",
     "Verification",
     "WithoutQuorum",
 ]

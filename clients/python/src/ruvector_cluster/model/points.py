@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, Iterable, Mapping, Optional, Sequence, SupportsFloat
+from typing import TYPE_CHECKING, Any, Iterable, Mapping, Optional, Sequence, SupportsFloat
 
 from ..decode import Extra, extra_field, local
+from ..ids import PointId, id_text
 
 #: A condition on metadata, in MongoDB's form: `{"tenant": "a", "year": {"$gte": 2020}}`.
 Filter = Mapping[str, Any]
@@ -15,13 +16,23 @@ Filter = Mapping[str, Any]
 class Point:
     """A vector with its id."""
 
-    #: 1 to 512 bytes of UTF-8.
+    #: 1 to 512 bytes of UTF-8. The constructor converts an integer or a UUID to its string form.
     id: str
     #: Stored as 32-bit floats. Responses have a tuple, which is empty with `with_vector=False`.
     vector: Sequence[float] = field(hash=False)
     #: Any JSON object.
     metadata: Optional[Mapping[str, Any]] = field(default=None, hash=False)
     extra: Extra = extra_field()
+
+    if TYPE_CHECKING:
+
+        def __init__(
+            self, id: PointId, vector: Sequence[float], metadata: Optional[Mapping[str, Any]] = None, extra: Extra = ...
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        if type(self.id) is not str:
+            object.__setattr__(self, "id", id_text(self.id))
 
 
 @dataclass(frozen=True)
@@ -49,6 +60,7 @@ class Search:
     with_vector: bool = False
     exact: bool = False
     ef: Optional[int] = None
+    max_score: Optional[float] = None
 
 
 @dataclass(frozen=True)
@@ -73,6 +85,16 @@ class Page:
     next_cursor: Optional[str]
     #: The ids in this page whose points no copy has intact. With a filter, these points may match.
     lost: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class UpdateResult:
+    """The result of an update by ids."""
+
+    #: How many points were updated, or would be in a dry run.
+    updated: int
+    #: The ids that don't exist, in ascending order. They were not created.
+    missing: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
