@@ -24,7 +24,8 @@ cp -r clients/python "$work/source"
 say "== install: clients/python, in a virtual environment"
 python3 -m venv "$work/venv"
 python="$work/venv/bin/python"
-"$python" -m pip install --quiet --disable-pip-version-check "$work/source[test]"
+# The tests import only a small part of the dependencies, so compiling them all would waste time.
+"$python" -m pip install --quiet --disable-pip-version-check --no-compile "$work/source[test]"
 "$python" - "$work/venv" <<'END' || fail "the installed package is incomplete"
 import pathlib, sys
 import ruvector_cluster
