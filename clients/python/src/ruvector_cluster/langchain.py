@@ -1,0 +1,214 @@
+"""A LangChain vector store. It needs the extra `langchain`, and the rest of the package never imports it.
+
+A document is one point. Its text is a field of the point's metadata, beside the document's own fields, so filters need no prefix.
+The asynchronous methods are those of LangChain's base class, which run the blocking ones on threads.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, Union
+from uuid import uuid4
+
+try:
+    import numpy
+    from langchain_core.documents import Document
+    from langchain_core.embeddings import Embeddings
+    from langchain_core.runnables.config import run_in_executor
+    from langchain_core.vectorstores import VectorStore
+    from langchain_core.vectorstores.utils import maximal_marginal_relevance
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(f"{error}: install the extra `langchain`, or run `pip install langchain-core numpy`") from error
+
+from .aio import AsyncClient
+from .client import Client
+from .errors import ConfigError, Conflict, NoCollection
+from .ids import PointId
+from .model import Filter, Hit, Point
+from .model.collections import DEFAULT_COLLECTION
+from .paths import number
+from .rows import checked_id
+
+__all__ = ["RuvectorStore"]
+
+#: Converts a score to a similarity, by metric. These are LangChain's scales, so thresholds from other stores keep their meaning.
+_SIMILARITY: Mapping[str, Callable[[float], float]] = {
+    "cosine": lambda score: 1 - score,
+    "dot": lambda score: -score,
+    "euclidean": lambda score: 1 - score / math.sqrt(2),
+}
+
+#: How long `from_texts` waits for a collection that another process is creating.
+_CREATION_WAIT_MS = 60_000
+
+
+class RuvectorStore(VectorStore):
+    """The documents of one collection, which must exist. `from_texts` and `from_documents` create it if necessary.
+
+    The caller closes `client`. `text_key` is the metadata field that holds a document's text. `relevance_score_fn` replaces the
+    conversion of a score to a relevance between 0 and 1.
+
+    Searches take `filter`, `max_score`, `exact`, `ef` and `consistency`, as `Vectors.search` does. Methods raise as those of `Vectors`.
+    """
+
+    def __init__(
+        self,
+        client: Union[Client, AsyncClient],
+        embedding: Embeddings,
+        *,
+        collection: str = DEFAULT_COLLECTION,
+        text_key: str = "page_content",
+        relevance_score_fn: Optional[Callable[[float], float]] = None,
+    ) -> None:
+        self._vectors = _blocking(client).vectors_in(collection)
+        self._embedding = embedding
+        self._text_key = text_key
+        self._relevance_score_fn = relevance_score_fn
+
+    @classmethod
+    def from_texts(
+        cls,
+        texts: list[str],
+        embedding: Embeddings,
+        metadatas: Optional[list[dict[Any, Any]]] = None,
+        *,
+        ids: Optional[Sequence[Optional[PointId]]] = None,
+        client: Union[Client, AsyncClient, None] = None,
+        collection: str = DEFAULT_COLLECTION,
+        metric: str = "cosine",
+        batch_size: int = 1_000,
+        **kwargs: Any,
+    ) -> RuvectorStore:
+        """Returns a store with these texts added. `client` is required, and further arguments go to the constructor.
+
+        If the named `collection` does not exist, it is created with the embedding's dimensions and with `metric`.
+        """
+        if client is None:
+            raise ConfigError("client is missing: give client=Client(address)")
+        store = cls(client, embedding, collection=collection, **kwargs)
+        try:
+            store._vectors.resolve()
+        except NoCollection:
+            config = {"dimensions": len(embedding.embed_query("dimensions")), "metric": metric}
+            # Another process may have been faster.
+            with suppress(Conflict):
+                _blocking(client).create_collection(collection, config)
+            _blocking(client).collection(collection, wait_ms=_CREATION_WAIT_MS)
+        store.add_texts(texts, metadatas, ids=ids, batch_size=batch_size)
+        return store
+
+    @property
+    def embeddings(self) -> Embeddings:
+        return self._embedding
+
+    def add_texts(
+        self,
+        texts: Iterable[str],
+        metadatas: Optional[list[dict[Any, Any]]] = None,
+        *,
+        ids: Optional[Sequence[Optional[PointId]]] = None,
+        batch_size: int = 1_000,
+        **kwargs: Any,
+    ) -> list[str]:
+        """Writes or replaces documents, and returns their ids. A missing id becomes a random UUID.
+
+        It embeds `batch_size` texts at a time, and streams and fails as `Vectors.put_many` does with a generator.
+        """
+        _refuse_unknown(kwargs)
+        texts = list(texts)
+        for name, column in (("metadatas", metadatas or None), ("ids", ids)):
+            if column is not None and len(column) != len(texts):
+                raise ConfigError(f"the length of {name} is {len(column)}, but that of texts is {len(texts)}: give one for each text")
+        if number("batch_size", batch_size) == 0:
+            raise ConfigError("batch_size is 0: give a positive integer")
+        point_ids = [checked_id(uuid4() if id is None else id) for id in ([None] * len(texts) if ids is None else ids)]
+        fields = [self._fields(text, metadata) for text, metadata in zip(texts, metadatas or [{}] * len(texts))]
+        self._vectors.put_many(map(Point, point_ids, self._embed(texts, batch_size), fields))
+        return point_ids
+
+    def get_by_ids(self, ids: Sequence[PointId], /) -> list[Document]:
+        """Returns the documents that exist, in the order of `ids`."""
+        return [self._document(point) for point in self._vectors.get_many(ids, with_vector=False).values()]
+
+    def delete(self, ids: Optional[Sequence[PointId]] = None, *, filter: Optional[Filter] = None, **kwargs: Any) -> bool:
+        """Deletes the documents with these `ids`, or those that match `filter`. Unlike some stores, it requires one of the two."""
+        _refuse_unknown(kwargs)
+        if ids is not None and filter is None:
+            self._vectors.delete_many(ids)
+        elif ids is None and filter is not None:
+            self._vectors.delete_where(filter)
+        else:
+            raise ConfigError("give either `ids` or `filter`; to delete all documents, call `Vectors.delete_all`")
+        return True
+
+    def similarity_search(self, query: str, k: int = 4, **kwargs: Any) -> list[Document]:
+        """Returns the `k` nearest documents, nearest first."""
+        return self.similarity_search_by_vector(self._embedding.embed_query(query), k, **kwargs)
+
+    def similarity_search_by_vector(self, embedding: list[float], k: int = 4, **kwargs: Any) -> list[Document]:
+        """Like `similarity_search`, for an embedded query."""
+        return [self._document(hit) for hit in self._vectors.search(embedding, k, with_metadata=True, **kwargs)]
+
+    def similarity_search_with_score(self, query: str, k: int = 4, **kwargs: Any) -> list[tuple[Document, float]]:
+        """Like `similarity_search`, with each document's score. That is a distance: lower is nearer."""
+        hits = self._vectors.search(self._embedding.embed_query(query), k, with_metadata=True, **kwargs)
+        return [(self._document(hit), hit.score) for hit in hits]
+
+    def max_marginal_relevance_search(
+        self, query: str, k: int = 4, fetch_k: int = 20, lambda_mult: float = 0.5, **kwargs: Any
+    ) -> list[Document]:
+        """Chooses `k` of the `fetch_k` nearest documents. `lambda_mult` ranges from 0, the most diverse, to 1, the most similar."""
+        return self.max_marginal_relevance_search_by_vector(self._embedding.embed_query(query), k, fetch_k, lambda_mult, **kwargs)
+
+    def max_marginal_relevance_search_by_vector(
+        self, embedding: list[float], k: int = 4, fetch_k: int = 20, lambda_mult: float = 0.5, **kwargs: Any
+    ) -> list[Document]:
+        """Like `max_marginal_relevance_search`, for an embedded query."""
+        hits = self._vectors.search(embedding, max(k, fetch_k), with_metadata=True, with_vector=True, **kwargs)
+        chosen = maximal_marginal_relevance(numpy.array(embedding), [list(hit.vector or ()) for hit in hits], lambda_mult, k)
+        return [self._document(hits[index]) for index in chosen]
+
+    def _select_relevance_score_fn(self) -> Callable[[float], float]:
+        if self._relevance_score_fn is not None:
+            return self._relevance_score_fn
+        # It is not cached, since an alias may move to a collection with another metric.
+        metric = self._vectors.info().metric
+        if metric not in _SIMILARITY:
+            raise ConfigError(f"this client knows no relevance for the metric {metric!r}: give `relevance_score_fn`")
+        return lambda score: min(1.0, max(0.0, _SIMILARITY[metric](score)))
+
+    async def _asimilarity_search_with_relevance_scores(self, query: str, k: int = 4, **kwargs: Any) -> list[tuple[Document, float]]:
+        # The base class would request the metric on the event loop.
+        return await run_in_executor(None, self._similarity_search_with_relevance_scores, query, k, **kwargs)
+
+    def _embed(self, texts: list[str], batch_size: int) -> Iterator[list[float]]:
+        for start in range(0, len(texts), batch_size):
+            batch = texts[start : start + batch_size]
+            vectors = self._embedding.embed_documents(batch)
+            if len(vectors) != len(batch):
+                raise ConfigError(f"the embedding returned {len(vectors)} vectors for {len(batch)} texts")
+            yield from vectors
+
+    def _fields(self, text: str, metadata: Optional[Mapping[str, Any]]) -> dict[str, Any]:
+        if metadata and self._text_key in metadata:
+            raise ConfigError(f"a document's metadata has the field {self._text_key!r}, which holds its text: give another `text_key`")
+        return {**(metadata or {}), self._text_key: text}
+
+    def _document(self, point: Union[Point, Hit]) -> Document:
+        """Another program may have written the point, so its text may be missing or not a string."""
+        fields = dict(point.metadata or {})
+        text = fields.pop(self._text_key, None)
+        return Document(id=point.id, page_content="" if text is None else str(text), metadata=fields)
+
+
+def _blocking(client: Union[Client, AsyncClient]) -> Client:
+    if not isinstance(client, (Client, AsyncClient)):
+        raise ConfigError(f"client is a {type(client).__name__}: give a Client or an AsyncClient")
+    return client._client if isinstance(client, AsyncClient) else client
+
+
+def _refuse_unknown(kwargs: Mapping[str, Any]) -> None:
+    """Ignoring an argument of another store, such as a namespace, would change the wrong documents."""
+    if kwargs:
+        raise TypeError(f"unexpected keyword argument {next(iter(kwargs))!r}")
