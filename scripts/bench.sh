@@ -12,12 +12,13 @@
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
-#   scripts/bench.sh search       vector-node's searches beside faiss and usearch, its memory and its loading; exits with 1 on a miss
+#   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory, disk and backups; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
-#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch has
-#                                 only rounds); the order of the systems alternates, so an even number of rounds favours none
+#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch and
+#                                 search have only rounds); the order of the systems alternates, so an even number of rounds favours
+#                                 neither of two
 #   --per-connection N,...        how many clients share a connection, with both systems: by default 1,4,256 (writes, reads) or
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
@@ -28,12 +29,18 @@
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
 #                                 or of splits, traffic, growth and replication (split)
-#                                 or of exact, indexed, filters, memory, restart, kill, move, churn, load, copy, builds and empty; flat
-#                                 is exact and memory without an index; builds needs --compare; data only prepares the vectors (search)
+#                                 or of one-node, three-nodes and their rows; data only prepares the vectors (search)
+#                                   one-node: indexing, cpu, exact (exact-flat, exact-hnsw), backup, i8-disk, i8-memory, i8-recall
+#                                   three-nodes: indexed, filters, memory, restart, kill, move, churn, load, copy, empty, and
+#                                   builds, which needs --compare
+#   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
-#   --vectors N,...               the numbers of vectors, by default 100000,1000000 (search)
+#   --vectors N,...               the numbers of vectors, by default 100000 (search)
+#   --memory-vectors N            the number of synthetic vectors of i8-memory and i8-recall, by default 1000000 (search)
+#   --disk-dimensions N,...       the dimensions of i8-disk, by default 384,1024; only 384 can be real (search)
+#   --queries N                   the number of queries of cpu and i8-recall, by default and at most 1000; exact takes up to 100 (search)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
-#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale); one count, by default 6 (search)
+#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale); one count, by default 6 (search, three-nodes)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
 #   --splits N, --vectors N       the number of splits, by default 100, and of vectors per shard, by default 10000 (split)
 #   --growth-vectors N            the number of vectors that the growing cluster loads, by default 1000000 (split)
@@ -155,7 +162,7 @@ if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}
 if [ "$part" = search ]; then
     export PYTHONPATH="$PWD/bench:$PWD/clients/python/src" PYTHONDONTWRITEBYTECODE=1
     run_program "$cache/venv/bin/python" -m search ${search[@]+"${search[@]}"} \
-        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache/data" || status=$?
+        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
 fi
 if wants routing; then "$bin/bench-route" || status=$?; fi
 if wants planner; then

@@ -1,4 +1,4 @@
-"""The benchmark behind `scripts/bench.sh search`: it compares `vector-node` with faiss, usearch and an earlier release.
+"""The benchmark behind `scripts/bench.sh search`: it compares `vector-node` with pgvector, Chroma, faiss and an earlier release.
 
 It needs Linux, since it reads the CPU time and the memory of other processes.
 """

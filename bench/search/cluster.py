@@ -6,10 +6,8 @@ import dataclasses
 import http.client
 import json
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -20,23 +18,14 @@ from typing import Any
 
 from ruvector_cluster import Changes, Client, Conflict, Invalid, MigrationChanged
 
-from . import usage
+from . import processes, usage
 from .dataset import DIMENSIONS
+from .processes import STEP_TIMEOUT_S
 from .report import Failure, progress
 
 NODES = ("d1", "d2", "d3")
 #: The target of moves. It is started only for them.
 SPARE_NODE = "d4"
-
-_STEP_TIMEOUT_S = 600.0
-_POLL_INTERVAL_S = 0.05
-#: A node saves its index 5 s after the last change, so a shorter pause does not show that its work is done.
-_IDLE_WINDOW_S = 6.0
-#: The nodes are idle if together they use less than this share of a core.
-_IDLE_CPU_SHARE = 0.15
-_IDLE_TIMEOUT_S = 120.0
-#: Below the ports of the tests and of outgoing connections, so that neither takes the port of a node that is restarting.
-_PORTS = range(4_000, 7_000)
 
 
 @dataclass(frozen=True)
@@ -48,7 +37,7 @@ class Move:
 
 
 class Cluster:
-    """Use `running` to create one. Balancing is off, so only the benchmark moves shards."""
+    """Use `running` or `running_one_node` to create one."""
 
     def __init__(self, bin_dir: Path, directory: Path, copies: int) -> None:
         self.copies = copies
@@ -56,7 +45,7 @@ class Cluster:
         self._directory = directory
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         names = ("control", "raft", *NODES, SPARE_NODE)
-        self._addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, _free_ports())}
+        self._addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, processes.free_ports())}
         self.address = self._addresses["control"]
         self.client = Client(self.address, timeout=30, deadline=120)
 
@@ -64,6 +53,12 @@ class Cluster:
     def nodes(self) -> list[str]:
         """The running data nodes."""
         return [name for name in self._processes if name != "control"]
+
+    def address_of(self, node: str) -> str:
+        return self._addresses[node]
+
+    def data_dir(self, node: str) -> Path:
+        return self._directory / node
 
     def pid(self, node: str) -> int:
         return self._processes[node].pid
@@ -73,10 +68,9 @@ class Cluster:
         return sum(usage.cpu_s(self.pid(node)) for node in self.nodes)
 
     def start(self, nodes: Sequence[str], flags: Sequence[str]) -> None:
-        """Starts data nodes on their directories, and does not wait for them."""
+        """Starts data nodes with the collection `default` on their directories, and does not wait for them."""
         for node in nodes:
-            common = ["--listen", self._addresses[node], "--coordinators", self.address, "--dimensions", str(DIMENSIONS)]
-            self._spawn(node, ["vector-node", *common, *flags])
+            self._start_node(node, ["--dimensions", str(DIMENSIONS), *flags])
 
     def stop(self, how: signal.Signals) -> list[str]:
         """Sends a signal to all data nodes, and waits until they have exited. Returns their names."""
@@ -84,7 +78,7 @@ class Cluster:
         for node in nodes:
             self._processes[node].send_signal(how)
         for node in nodes:
-            code = self._processes[node].wait(_STEP_TIMEOUT_S)
+            code = self._processes[node].wait(STEP_TIMEOUT_S)
             del self._processes[node]
             if code != 0 and how != signal.SIGKILL:
                 raise Failure(f"{node} exited with {code} after {how.name}: see {self._directory / node}.log")
@@ -103,17 +97,14 @@ class Cluster:
             return None
         return json.loads(body) if "json" in response.getheader("Content-Type", "") else body
 
-    def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = _STEP_TIMEOUT_S) -> None:
-        started = time.monotonic()
-        while not condition():
+    def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = STEP_TIMEOUT_S) -> None:
+        def holds() -> bool:
             for name, process in self._processes.items():
                 if process.poll() is not None:
                     raise Failure(f"{name} exited with {process.returncode}: see {self._directory / name}.log")
-            elapsed_s = time.monotonic() - started
-            if elapsed_s > timeout_s:
-                raise Failure(f"timed out after {timeout_s:.0f} s waiting until {what}")
-            # Polls take CPU time from the nodes, and a measurement needs only 1 % precision.
-            time.sleep(max(_POLL_INTERVAL_S, elapsed_s / 100))
+            return condition()
+
+        processes.wait_until(what, holds, timeout_s)
 
     def is_ready(self) -> bool:
         """Whether all data nodes serve, with all their copies open and in sync."""
@@ -127,14 +118,7 @@ class Cluster:
         self.wait_until("the cluster is healthy", is_healthy)
 
     def wait_until_idle(self) -> None:
-        """Waits for background work to end. If it does not end, it counts toward the next measurement."""
-        deadline = time.monotonic() + _IDLE_TIMEOUT_S
-        while time.monotonic() < deadline:
-            before = self.cpu_s()
-            time.sleep(_IDLE_WINDOW_S)
-            if self.cpu_s() - before < _IDLE_CPU_SHARE * _IDLE_WINDOW_S:
-                return
-        progress(f"the data nodes are still busy after {_IDLE_TIMEOUT_S:.0f} s without requests")
+        processes.wait_until_idle("the data nodes", self.cpu_s)
 
     def spread_primaries(self) -> None:
         """Gives each node a third of the primaries. A restart may leave them all on one node, whose searches need no fan-out."""
@@ -160,12 +144,12 @@ class Cluster:
         self.wait_until(f"{target} accepts shard {shard}", request)
         migration = accepted[0]
         entered = {migration.phase: migration.updated_at.timestamp()}
-        deadline = time.monotonic() + _STEP_TIMEOUT_S
+        deadline = time.monotonic() + STEP_TIMEOUT_S
         with self.client.watch(migration.revision) as watch:
             while not migration.is_ended:
                 event = next(watch)
                 if time.monotonic() > deadline:
-                    raise Failure(f"the move of shard {shard} to {target} is still {migration.phase} after {_STEP_TIMEOUT_S:.0f} s")
+                    raise Failure(f"the move of shard {shard} to {target} is still {migration.phase} after {STEP_TIMEOUT_S:.0f} s")
                 for change in event.changes if isinstance(event, Changes) else ():
                     if isinstance(change, MigrationChanged) and change.migration.id == migration.id:
                         migration = change.migration
@@ -175,11 +159,16 @@ class Cluster:
         copying_s = entered["admitting"] - entered["copying"] if "copying" in entered else 0.0
         return Move(entered["done"] - migration.created_at.timestamp(), copying_s)
 
-    def _bootstrap(self, num_shards: int, flags: Sequence[str]) -> None:
+    def _start_control(self, flags: Sequence[str]) -> None:
         addresses = ["--listen", self.address, "--peer-listen", self._addresses["raft"]]
-        layout = ["--num-shards", str(num_shards), "--replication-factor", str(self.copies)]
-        self._spawn("control", ["ruvector-cluster", "server", *addresses, *layout])
+        self._spawn("control", ["ruvector-cluster", "server", *addresses, "--replication-factor", str(self.copies), *flags])
         self.wait_until("the control node serves", lambda: self.get("control", "/v1/map") is not None)
+
+    def _start_node(self, node: str, flags: Sequence[str]) -> None:
+        self._spawn(node, ["vector-node", "--listen", self._addresses[node], "--coordinators", self.address, *flags])
+
+    def _bootstrap(self, num_shards: int, flags: Sequence[str]) -> None:
+        self._start_control(["--num-shards", str(num_shards)])
         self.start(NODES, flags)
         self.wait_until_healthy()
         # No limit delays a transfer, and a slow restart does not make the cluster rebuild the node's copies.
@@ -188,11 +177,9 @@ class Cluster:
 
     def _spawn(self, name: str, command: Sequence[str]) -> None:
         program, *arguments = command
-        arguments += ["--node-id", name, "--data-dir", str(self._directory / name)]
-        # The user's settings for another cluster must not apply to this one.
-        environment = {key: value for key, value in os.environ.items() if not key.startswith("RUVECTOR_CLUSTER_")}
+        arguments += ["--node-id", name, "--data-dir", str(self.data_dir(name))]
         with (self._directory / f"{name}.log").open("ab") as log:
-            self._processes[name] = subprocess.Popen([self._bin_dir / program, *arguments], stdout=log, stderr=log, env=environment)
+            self._processes[name] = subprocess.Popen([self._bin_dir / program, *arguments], stdout=log, stderr=log, env=environment())
 
     def _close(self) -> None:
         self.client.close()
@@ -203,26 +190,36 @@ class Cluster:
             shutil.rmtree(self._directory / name, ignore_errors=True)
 
 
+def environment() -> dict[str, str]:
+    """Returns the environment for the project's programs. The user's settings for another cluster must not apply to this one."""
+    return {key: value for key, value in os.environ.items() if not key.startswith("RUVECTOR_CLUSTER_")}
+
+
 @contextmanager
 def running(bin_dir: Path, directory: Path, num_shards: int, copies: int, flags: Sequence[str]) -> Iterator[Cluster]:
-    """Starts a cluster with three data nodes. Afterwards it kills the nodes and deletes their data, but keeps their logs."""
+    """Starts a cluster with three data nodes. Balancing is off, so only the benchmark moves shards."""
+    with _created(bin_dir, directory, copies) as cluster:
+        cluster._bootstrap(num_shards, flags)
+        yield cluster
+
+
+@contextmanager
+def running_one_node(bin_dir: Path, directory: Path) -> Iterator[Cluster]:
+    """Starts a cluster with default settings and one data node, which holds only named collections."""
+    with _created(bin_dir, directory, 1) as cluster:
+        cluster._start_control([])
+        cluster._start_node(NODES[0], [])
+        cluster.wait_until("the data node serves", lambda: cluster.client.health().healthy_nodes == 1 and cluster.is_ready())
+        yield cluster
+
+
+@contextmanager
+def _created(bin_dir: Path, directory: Path, copies: int) -> Iterator[Cluster]:
+    """Afterwards it kills the nodes and deletes their data, but keeps their logs."""
     progress(f"starting the cluster {directory.name}")
     directory.mkdir(parents=True)
     cluster = Cluster(bin_dir, directory, copies)
     try:
-        cluster._bootstrap(num_shards, flags)
         yield cluster
     finally:
         cluster._close()
-
-
-def _free_ports() -> Iterator[int]:
-    """Yields ports that are free for TCP, and for the UDP of gossip."""
-    for port in random.sample(_PORTS, len(_PORTS)):
-        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            try:
-                tcp.bind(("127.0.0.1", port))
-                udp.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        yield port

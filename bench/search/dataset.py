@@ -44,16 +44,22 @@ class Dataset:
     queries: Floats
     vectors: Floats
 
+    @property
+    def dimensions(self) -> int:
+        return int(self.vectors.shape[1])
 
-def prepare(kind: str, size: int, cache: Path) -> Dataset:
-    """Returns `size` vectors, and first creates them if no cached file has enough."""
+
+def prepare(kind: str, size: int, cache: Path, dimensions: int = DIMENSIONS) -> Dataset:
+    """Returns `size` vectors, and first creates them if no cached file has enough. Only synthetic ones may have other dimensions."""
+    assert kind == "synthetic" or dimensions == DIMENSIONS
     cache.mkdir(parents=True, exist_ok=True)
-    cached = sorted((int(path.stem.partition("-")[2]), path) for path in cache.glob(f"{kind}-*.npy"))
-    path = next((path for count, path in cached if count >= size), cache / f"{kind}-{size}.npy")
+    name = kind if dimensions == DIMENSIONS else f"{kind}{dimensions}"
+    cached = sorted((int(path.stem.partition("-")[2]), path) for path in cache.glob(f"{name}-*.npy"))
+    path = next((path for count, path in cached if count >= size), cache / f"{name}-{size}.npy")
     if not path.exists():
         progress(f"creating {path}")
         unfinished = path.with_suffix(".part")
-        out = np.lib.format.open_memmap(unfinished, "w+", np.float32, (QUERIES + size, DIMENSIONS))
+        out = np.lib.format.open_memmap(unfinished, "w+", np.float32, (QUERIES + size, dimensions))
         if kind == "real":
             _embed_glosses(out, cache)
         else:
@@ -78,10 +84,10 @@ def _synthesize(out: Floats) -> None:
     """Uses a low intrinsic dimension, as embeddings have. No index works on vectors that fill all their dimensions evenly."""
     rng = np.random.default_rng(0)
     centers = rng.standard_normal((_CLUSTERS, _INTRINSIC_DIMENSIONS), np.float32)
-    projection = rng.standard_normal((_INTRINSIC_DIMENSIONS, DIMENSIONS), np.float32)
+    projection = rng.standard_normal((_INTRINSIC_DIMENSIONS, out.shape[1]), np.float32)
     for start in range(0, len(out), _CHUNK):
         latent = centers[rng.integers(_CLUSTERS, size=_CHUNK)] + rng.standard_normal((_CHUNK, _INTRINSIC_DIMENSIONS), np.float32)
-        noise = rng.standard_normal((_CHUNK, DIMENSIONS), np.float32)
+        noise = rng.standard_normal((_CHUNK, out.shape[1]), np.float32)
         chunk = _normalized(_normalized(latent @ projection) + _NOISE * _normalized(noise))
         out[start : start + _CHUNK] = chunk[: len(out) - start]
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from . import usage
 from .cluster import Cluster, running
-from .dataset import VECTOR_BYTES, Floats
+from .dataset import DIMENSIONS, VECTOR_BYTES
 from .model import K, Model
 from .options import Options
 from .report import MIB, Finding
@@ -33,10 +33,10 @@ def of_loaded_nodes(what: str, cluster: Cluster, model: Model) -> Finding:
     )
 
 
-def of_empty_shards(options: Options, query: Floats) -> Iterator[Finding]:
+def of_empty_shards(options: Options) -> Iterator[Finding]:
     """Each node has a copy of every shard, and has served a search."""
     with running(options.bin_dir, options.work_dir / "empty", _EMPTY_SHARDS, 3, ["--metric", "cosine", "--index", "hnsw"]) as cluster:
-        cluster.client.vectors.search(query, K)
+        cluster.client.vectors.search([1.0] * DIMENSIONS, K)
         cluster.wait_until_idle()
         resident = max(usage.resident_bytes(cluster.pid(node)) for node in cluster.nodes)
     what = f"memory of a node, {_EMPTY_SHARDS} empty shards"

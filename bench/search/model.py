@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 import numpy as np
 from ruvector_cluster.hashing import shard_of_key
@@ -59,14 +60,17 @@ class Change:
 
 
 class Model:
-    def __init__(self, vectors: Floats, num_shards: int) -> None:
+    def __init__(self, vectors: Floats, num_shards: int = 1) -> None:
         self.vectors = vectors
         self.num_shards = num_shards
-        #: The shard of each point.
-        self.shards = np.array([shard_of_key(str(point), num_shards) for point in range(len(vectors))])
         #: The row of each point's vector.
         self.rows = np.arange(len(vectors))
         self._rng = np.random.default_rng(1)
+
+    @cached_property
+    def shards(self) -> Integers:
+        """The shard of each point."""
+        return np.array([shard_of_key(str(point), self.num_shards) for point in range(len(self.vectors))])
 
     def live(self) -> Integers:
         return np.flatnonzero(self.rows != _DELETED)

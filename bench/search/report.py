@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import platform
 import time
+import traceback
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,7 +35,7 @@ class Finding:
     holds: bool | None = None
 
     def row(self, size: str) -> str:
-        verdict = "-" if self.required is None else {True: "yes", False: "**no**", None: "not checked"}[self.holds]
+        verdict = "-" if self.required is None else {True: "met", False: "**missed**", None: "not checked"}[self.holds]
         cells = (self.what, size, self.measured, self.peer, self.required or "-", verdict)
         # An error message may contain characters that end a cell or a row.
         return "| " + " | ".join(cell.replace("|", " ").replace("\n", " ") for cell in cells) + " |"
@@ -48,13 +50,26 @@ def against_build(what: str, measured: str, other: tuple[str, float] | None) -> 
     return Finding(what, f"{measured}: {speed:.2f} x", f"compared build: {description}", required, speed >= _MIN_RELATIVE_SPEED)
 
 
+def guarded(name: str, findings: Iterator[Finding]) -> Iterator[Finding]:
+    """Turns an error into a missed requirement, so that the other measurements still run."""
+    try:
+        yield from findings
+    except Exception as error:
+        traceback.print_exc()
+        yield Finding(f"remaining rows of {name}", f"error: {error}", required="no error", holds=False)
+
+
 class Report:
     """Collects the findings of a run."""
 
     def __init__(self) -> None:
         self._rows: list[tuple[str, Finding]] = []
-        #: The lines above the table, which say what was measured.
-        self.notes: list[str] = []
+        self._notes: list[str] = []
+
+    def note(self, text: str) -> None:
+        """Adds a line above the table, which says what was measured. A repeated line is printed once."""
+        if text not in self._notes:
+            self._notes.append(text)
 
     def add(self, size: str, finding: Finding) -> None:
         progress(finding.row(size))
@@ -63,9 +78,9 @@ class Report:
     def finish(self) -> bool:
         """Prints the Markdown table. Returns whether no requirement was missed."""
         print(f"\nSearch on {_machine()}\n")
-        for note in self.notes:
+        for note in self._notes:
             print(f"- {note}")
-        print("\n| Measurement | Vectors | Measured | Peer | Required | Holds |\n|---|---|---|---|---|---|")
+        print("\n| Measurement | Vectors | Measured | Peer | Required | Result |\n|---|---|---|---|---|---|")
         for size, finding in self._rows:
             print(finding.row(size))
         verdicts = [finding.holds for _, finding in self._rows if finding.required is not None]

@@ -1,4 +1,4 @@
-"""Takes one cluster through all measurements of searches: first without an index, then with one, and then through changes."""
+"""Takes three data nodes through all measurements of searches: first without an index, then with one, and then through changes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from . import costs, memory
 from .cluster import running
 from .dataset import Dataset
 from .model import Model
-from .options import SEARCH_ROWS, Options, copies
+from .options import Options, copies
 from .recovery import Recovery
 from .report import Finding, progress
 from .testbed import Testbed, flags
@@ -25,12 +25,9 @@ def measure(options: Options, data: Dataset, model: Model) -> Iterator[Finding]:
         testbed = Testbed(cluster, model)
         progress(f"loading {size:,} vectors")
         testbed.write(model.live())
-        if options.wants("flat", "exact"):
-            yield from costs.exact(testbed, data, "flat")
-        if options.wants("flat", "memory"):
+        if options.wants("memory"):
             yield memory.of_loaded_nodes("`--index flat`", cluster, model)
-        if options.wants(*SEARCH_ROWS[1:]):
-            yield from _with_index(options, data, testbed)
+        yield from _with_index(options, data, testbed)
 
 
 def _with_index(options: Options, data: Dataset, testbed: Testbed) -> Iterator[Finding]:
@@ -39,8 +36,8 @@ def _with_index(options: Options, data: Dataset, testbed: Testbed) -> Iterator[F
     build_s = _restart(testbed, data)
     yield Finding("restart without a saved index, until indexed searches", f"{build_s:,.1f} s (CPU time {testbed.cluster.cpu_s():,.1f} s)")
     testbed.cluster.spread_primaries()
-    if options.wants("exact"):
-        yield from costs.exact(testbed, data, "hnsw")
+    if options.wants("indexed", "filters"):
+        testbed.cluster.wait_until_idle()
     if options.wants("indexed"):
         yield from costs.indexed(testbed, data)
     if options.wants("filters"):

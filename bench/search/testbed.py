@@ -11,11 +11,14 @@ from .dataset import DIMENSIONS, Floats, Integers
 from .model import BUCKETS, Change, Hits, K, Model
 from .report import Failure, progress
 
-#: The default of `--index-threshold`. A node scans a smaller shard, and builds no index for it.
-_INDEX_THRESHOLD = 1_000_000 // (DIMENSIONS + 32)
 #: The timeout for building the indexes is this long for each vector, which is about ten times what usearch needs.
-_BUILD_TIMEOUT_S_PER_VECTOR = 0.01
+BUILD_TIMEOUT_S_PER_VECTOR = 0.01
 _WRITE_CHUNK = 50_000
+
+
+def index_threshold(dimensions: int) -> int:
+    """The default of `--index-threshold`. A node scans a smaller shard, and builds no index for it."""
+    return 1_000_000 // (dimensions + 32)
 
 
 def flags(index: str) -> list[str]:
@@ -62,7 +65,7 @@ class Testbed:
     def wait_until_indexed(self) -> None:
         """Waits until all nodes serve, and have no backlog."""
         # A backlog is also empty before a node has begun to fill it, so the number of indexed vectors is checked too.
-        expected = self.cluster.copies * sum(size for size in self.model.shard_sizes() if size > _INDEX_THRESHOLD)
+        expected = self.cluster.copies * sum(size for size in self.model.shard_sizes() if size > index_threshold(DIMENSIONS))
         infos: list[Any] = []
 
         def is_indexed() -> bool:
@@ -72,6 +75,6 @@ class Testbed:
             return sum(info["indexed"] for info in infos) >= expected and self.cluster.is_ready()
 
         try:
-            self.cluster.wait_until(f"{expected:,} vectors are indexed", is_indexed, 60 + _BUILD_TIMEOUT_S_PER_VECTOR * expected)
+            self.cluster.wait_until(f"{expected:,} vectors are indexed", is_indexed, 60 + BUILD_TIMEOUT_S_PER_VECTOR * expected)
         except Failure as failure:
             raise Failure(f"{failure}; the nodes report {infos}") from None
