@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::CollectionId;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,36 @@ pub(super) enum Part {
     Vector,
 }
 
+/// How a scroll returns vectors.
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Encoding {
+    #[default]
+    Array,
+    /// Base64 of little-endian `f32`, which is smaller, and much faster to write and parse.
+    Base64,
+}
+
+/// A vector in a response.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum VectorJson {
+    Array(Vec<f32>),
+    Base64(String),
+}
+
+impl Encoding {
+    fn encode(self, vector: Vec<f32>) -> VectorJson {
+        match self {
+            Self::Array => VectorJson::Array(vector),
+            Self::Base64 => {
+                let bytes: Vec<[u8; 4]> = vector.into_iter().map(f32::to_le_bytes).collect();
+                VectorJson::Base64(STANDARD.encode(bytes.as_flattened()))
+            }
+        }
+    }
+}
+
 /// A point or a hit in a response.
 #[derive(Serialize)]
 pub(super) struct PointJson {
@@ -46,7 +76,7 @@ pub(super) struct PointJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) score: Option<f32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) vector: Option<Vec<f32>>,
+    pub(super) vector: Option<VectorJson>,
     /// `Some(None)` if the metadata were requested, and the point has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) metadata: Option<Option<Box<RawValue>>>,
@@ -55,6 +85,10 @@ pub(super) struct PointJson {
 impl PointJson {
     /// Decodes the requested parts of a point. `value` is `None` if its shard could not read it.
     pub(super) fn new(id: String, value: Option<&Value>, with: With) -> Result<Self, ApiError> {
+        Self::encoded(id, value, with, Encoding::Array)
+    }
+
+    fn encoded(id: String, value: Option<&Value>, with: With, encoding: Encoding) -> Result<Self, ApiError> {
         let mut point = Self { id, score: None, vector: None, metadata: None };
         if with != With::default() {
             let decoded = value.ok_or("its row is damaged".to_owned());
@@ -62,7 +96,7 @@ impl PointJson {
             let damaged = |cause| ApiError::damaged(DamagedRow { id: point.id.clone(), cause }.to_string());
             let (vector, metadata) = decoded.map_err(damaged)?;
             (point.vector, point.metadata) =
-                (with.vector.then_some(vector), with.metadata.then_some(metadata));
+                (with.vector.then(|| encoding.encode(vector)), with.metadata.then_some(metadata));
         }
         Ok(point)
     }
@@ -145,6 +179,7 @@ struct ScrollBody {
     limit: Option<usize>,
     filter: Option<Box<RawValue>>,
     with: Option<Vec<Part>>,
+    encoding: Option<Encoding>,
 }
 
 #[derive(Serialize)]
@@ -163,15 +198,21 @@ pub(super) async fn scroll<S: Store>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let collection = service.node.collection_id();
-    let take = move |ScrollBody { cursor, limit, filter, with }| {
+    let take = move |ScrollBody { cursor, limit, filter, with, encoding }| {
         let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_POINTS).contains(limit));
         let limit =
             limit.ok_or_else(|| ApiError::invalid(format!("field `limit` must be 1 to {MAX_POINTS}")))?;
         let after = cursor.as_deref().map(|cursor| id_of_cursor(cursor, collection)).transpose()?;
-        Ok((after, limit, parse_filter(filter)?, with.as_deref().map_or(WHOLE, with_of)))
+        Ok((
+            after,
+            limit,
+            parse_filter(filter)?,
+            with.as_deref().map_or(WHOLE, with_of),
+            encoding.unwrap_or_default(),
+        ))
     };
-    let ((after, limit, filter, with), ignored) = parse_request(&headers, body, take).await?;
-    reject_unknown(&ignored, "`cursor`, `limit`, `filter` and `with`")?;
+    let ((after, limit, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
+    reject_unknown(&ignored, "`cursor`, `limit`, `filter`, `with` and `encoding`")?;
     let mut shards = service.shards(&uri)?;
     let (values, last) = shards.scroll(after, limit, filter.as_ref(), with).await?;
     shards
@@ -179,8 +220,9 @@ pub(super) async fn scroll<S: Store>(
         .respond(move || {
             let (intact, lost): (Vec<_>, Vec<_>) =
                 values.into_values().partition(|point| point.value.is_some());
-            let points =
-                intact.iter().map(|point| PointJson::new(point.key.to_string(), point.value.as_ref(), with));
+            let points = intact
+                .iter()
+                .map(|point| PointJson::encoded(point.key.to_string(), point.value.as_ref(), with, encoding));
             let lost = lost.into_iter().map(|point| point.key).collect();
             let next_cursor = last.map(|id| cursor_of(&id, collection));
             Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor, lost })
