@@ -1,8 +1,10 @@
-//! The commands `vector-node import` and `vector-node export`, which copy points between a file and a cluster.
+//! The commands that copy points between files and a cluster: `import` and `export` for one collection's points, and `backup`
+//! and `restore` for whole collections.
 //!
-//! Both are HTTP clients of one data node, and use only its public API. Both stream, so their memory is bounded for files of any
-//! size. Progress and errors go to stderr, because stdout may carry the points.
+//! All are HTTP clients that use only the public API. All stream, so their memory is bounded for files of any size. Progress and
+//! errors go to stderr, because stdout may carry the points.
 
+mod backup;
 mod batch;
 mod client;
 mod columns;
@@ -50,6 +52,19 @@ pub(crate) enum Command {
     /// throughout, and may or may not reflect concurrent writes.
     #[command(after_help = EXIT_CODES)]
     Export(export::Options),
+    /// Saves collections to a directory, with their configs, settings, aliases and checksums.
+    ///
+    /// The cluster keeps serving. The backup has every write that was acknowledged before it began, and may have later ones. To
+    /// resume an interrupted backup, repeat the command. A secure cluster needs the role `reader`.
+    #[command(after_help = EXIT_CODES)]
+    Backup(backup::save::Options),
+    /// Restores the collections of a backup, and then their aliases.
+    ///
+    /// Nothing is written if the backup is damaged, or if an existing collection has another metric, other dimensions or other
+    /// points. To resume an interrupted restore, repeat the command. A secure cluster needs the role `admin`, or `writer` if no
+    /// collection or alias has to be created. For `default`, data nodes must run with the backup's --dimensions and --metric.
+    #[command(after_help = EXIT_CODES)]
+    Restore(backup::restore::Options),
 }
 
 /// A bad flag or environment value that the argument parser can't detect.
@@ -77,6 +92,8 @@ impl Command {
         match self {
             Self::Import(options) => import::run(options).await,
             Self::Export(options) => export::run(options).await,
+            Self::Backup(options) => backup::save::run(options).await,
+            Self::Restore(options) => backup::restore::run(options).await,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The `vector-node` binary. It parses the options, and sets up logging and signal handling. The node itself is in this crate's
-//! library. The module `files` has the commands `import` and `export`.
+//! library. The module `files` has the commands `import`, `export`, `backup` and `restore`.
 
 mod files;
 mod json;

@@ -1,14 +1,17 @@
-//! Sends requests to one data node, and retries those that may succeed later. All requests must be safe to repeat.
+//! Sends requests to a data node, and retries those that may succeed later. All requests must be safe to repeat.
 //!
 //! Only the TLS client, [`Https`], holds the access token, so the token is never sent without TLS.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode, header};
 use ruvector_cluster_process::arguments::{duration_ms, host_port, is_https};
 use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::control::{CLUSTER_ID, ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, check_host_port};
 use ruvector_cluster_protocol::wire::{Node, NodeStatus, Problem};
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SendError, TOKEN_VARIABLE, send};
@@ -23,16 +26,23 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
+/// The options that say how to reach one collection.
+#[derive(clap::Args)]
+pub(super) struct Connection {
+    #[command(flatten)]
+    endpoint: Endpoint,
+    /// The collection: its name, an alias or @ID. Defaults to the collection `default`.
+    #[arg(long, value_name = "NAME", value_parser = collection_name, help_heading = "Connection options")]
+    collection: Option<String>,
+}
+
 /// The options that say how to reach the cluster.
 #[derive(clap::Args)]
 #[command(next_help_heading = "Connection options")]
-pub(super) struct Connection {
+pub(super) struct Endpoint {
     /// The address of any node, as HOST:PORT or a URL.
     #[arg(long, default_value = "127.0.0.1:7100", value_parser = node_url)]
     pub(super) url: String,
-    /// The collection: its name, an alias or @ID. Defaults to the collection `default`.
-    #[arg(long, value_name = "NAME", value_parser = collection_name)]
-    pub(super) collection: Option<String>,
     /// An access file with the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
     #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
     pub(super) access: Option<PathBuf>,
@@ -45,7 +55,7 @@ fn node_url(text: &str) -> Result<String, String> {
     check_host_port(host_port(text)).map(|()| text.to_owned())
 }
 
-fn collection_name(text: &str) -> Result<String, String> {
+pub(super) fn collection_name(text: &str) -> Result<String, String> {
     let is_name = NodeId::new(text).is_ok() && text.bytes().any(|byte| byte != b'.');
     let is_valid = is_name || CollectionId::from_reference(text).is_some();
     is_valid
@@ -70,13 +80,22 @@ pub(super) enum RequestError {
 /// The body of a response, and the id of the collection that its header names.
 type Served = (Bytes, Option<u32>);
 
-/// A client of one data node. Clones share the connections.
+/// The data nodes of a cluster that a client may use. It stays with one node until that fails.
+struct Gateways {
+    cluster_id: String,
+    addresses: Vec<String>,
+    /// The index of the node in use.
+    current: AtomicUsize,
+}
+
+/// A client of one data node, or of any of its `gateways`. Clones share the connections.
 #[derive(Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
     tls: Option<Https>,
     credentials: Option<Credentials>,
     address: String,
+    gateways: Option<Arc<Gateways>>,
     collection: Option<String>,
     /// The id of the collection that must serve every request.
     pinned: Option<u32>,
@@ -86,13 +105,18 @@ pub(super) struct Client {
 impl Client {
     /// Reads the access file. Does not connect yet.
     pub(super) fn new(connection: &Connection) -> anyhow::Result<Self> {
+        Ok(Self { collection: connection.collection.clone(), ..Self::at(&connection.endpoint)? })
+    }
+
+    /// Like [`Client::new`], for the collection `default`.
+    pub(super) fn at(endpoint: &Endpoint) -> anyhow::Result<Self> {
         let has_token = std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
-        let credentials = match &connection.access {
+        let credentials = match &endpoint.access {
             Some(path) => {
                 let credentials = Access::read(path).and_then(|access| Credentials::of_client(&access));
                 Some(credentials.map_err(|error| UsageError(format!("--access: {error}")))?)
             }
-            None if has_token || is_https(&connection.url) => {
+            None if has_token || is_https(&endpoint.url) => {
                 anyhow::bail!(UsageError(format!(
                     "https and {TOKEN_VARIABLE} need the cluster's CA: pass --access"
                 )))
@@ -104,11 +128,55 @@ impl Client {
             http: http.connect_timeout(CONNECT_TIMEOUT).build()?,
             tls: credentials.as_ref().map(|credentials| Https::new(credentials, NodeKind::Data)),
             credentials,
-            address: host_port(&connection.url).to_owned(),
-            collection: connection.collection.clone(),
+            address: host_port(&endpoint.url).to_owned(),
+            gateways: None,
+            collection: None,
             pinned: None,
-            retry_for: Duration::from_millis(connection.retry_for_ms),
+            retry_for: Duration::from_millis(endpoint.retry_for_ms),
         })
+    }
+
+    /// Returns a client of the cluster's control nodes. If the address is that of a data node, also returns that address.
+    pub(super) async fn find_control_nodes(&self) -> anyhow::Result<(ControlClient, Option<String>)> {
+        #[derive(serde::Deserialize)]
+        struct Listed {
+            coordinators: Vec<String>,
+        }
+        let (coordinators, data_node) = match self.get("/v1/coordinators").await {
+            Ok(body) => {
+                let foreign = |_| anyhow::anyhow!("{} is not a node of a cluster: check --url", self.address);
+                let Listed { coordinators } = serde_json::from_slice(&body).map_err(foreign)?;
+                (coordinators, Some(self.address.clone()))
+            }
+            // A control node has no such route, and its certificate is not that of a data node.
+            Err(
+                RequestError::Rejected { status: StatusCode::NOT_FOUND, .. } | RequestError::Untrusted(_),
+            ) => (vec![self.address.clone()], None),
+            Err(error) => return Err(error.into()),
+        };
+        let mut options = ControlOptions::new(coordinators);
+        options.deadline_ms = u64::try_from(self.retry_for.as_millis())?.max(options.attempt_timeout_ms);
+        let control = match &self.credentials {
+            Some(credentials) => ControlClient::secure(options, credentials)?,
+            None => ControlClient::new(options)?,
+        };
+        Ok((control, data_node))
+    }
+
+    /// Makes the client use the data nodes at `addresses`, in that order. A node of another cluster rejects its requests.
+    pub(super) fn through(self, cluster_id: String, addresses: Vec<String>) -> Self {
+        let gateways = Gateways { cluster_id, addresses, current: AtomicUsize::new(0) };
+        Self { gateways: (!gateways.addresses.is_empty()).then(|| Arc::new(gateways)), ..self }
+    }
+
+    /// Returns the number of data nodes that the client may use.
+    pub(super) fn count_of_nodes(&self) -> usize {
+        self.gateways.as_ref().map_or(1, |gateways| gateways.addresses.len())
+    }
+
+    /// Returns a client of the collection with this id. Unlike a name, an id never moves to another collection.
+    pub(super) fn of_collection(&self, id: CollectionId) -> Self {
+        Self { collection: (!id.is_default()).then(|| format!("@{id}")), ..self.clone() }
     }
 
     /// Returns the path of an operation on the collection, such as `scroll`.
@@ -191,10 +259,9 @@ impl Client {
     async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
         let (started, mut first_failure, mut delay) = (Instant::now(), None, FIRST_DELAY);
         loop {
-            let why = match timeout(ATTEMPT_TIMEOUT, self.attempt(method.clone(), path, body.clone())).await {
-                Ok(Err(RequestError::Transient(why))) => why,
-                Ok(result) => return result,
-                Err(_) => format!("{} did not respond within {ATTEMPT_TIMEOUT:?}", self.address),
+            let why = match self.attempt_at_gateway(&method, path, &body).await {
+                Err(RequestError::Transient(why)) => why,
+                result => return result,
             };
             let (is_first, limit) = (first_failure.is_none(), self.retry_for);
             let left = limit.saturating_sub(first_failure.get_or_insert_with(Instant::now).elapsed());
@@ -213,6 +280,46 @@ impl Client {
         }
     }
 
+    /// Makes one attempt at the current gateway. Skips the nodes that can't serve the request, such as those that don't hold
+    /// `default`. After a transient error, the next attempt goes to the next node.
+    async fn attempt_at_gateway(
+        &self,
+        method: &Method,
+        path: &str,
+        body: &Bytes,
+    ) -> Result<Served, RequestError> {
+        let Some(gateways) = &self.gateways else { return self.timed_attempt(method, path, body).await };
+        let (count, mut skipped) = (gateways.addresses.len(), 0);
+        let first = gateways.current.load(Ordering::Relaxed);
+        loop {
+            let index = (first + skipped) % count;
+            let node = Self { address: gateways.addresses[index].clone(), ..self.clone() };
+            let result = node.timed_attempt(method, path, body).await;
+            let is_wrong_node = match &result {
+                Err(RequestError::Rejected { status, .. }) => matches!(status.as_u16(), 404 | 421),
+                Err(RequestError::Untrusted(_)) => true,
+                Ok(_) | Err(RequestError::Transient(_)) => false,
+            };
+            skipped += 1;
+            if !is_wrong_node || skipped == count {
+                let has_failed = matches!(result, Err(RequestError::Transient(_)));
+                gateways.current.store(index + usize::from(has_failed), Ordering::Relaxed);
+                return result;
+            }
+        }
+    }
+
+    async fn timed_attempt(&self, method: &Method, path: &str, body: &Bytes) -> Result<Served, RequestError> {
+        timeout(ATTEMPT_TIMEOUT, self.attempt(method.clone(), path, body.clone())).await.unwrap_or_else(
+            |_| {
+                Err(RequestError::Transient(format!(
+                    "{} did not respond within {ATTEMPT_TIMEOUT:?}",
+                    self.address
+                )))
+            },
+        )
+    }
+
     async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
         let no_response = |error: &dyn std::error::Error| {
             let causes = with_causes(error);
@@ -221,7 +328,10 @@ impl Client {
         };
         // `Https` uses TLS regardless of the scheme.
         let request = self.http.request(method, format!("http://{}{path}", self.address));
-        let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        let mut request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        if let Some(gateways) = &self.gateways {
+            request = request.header(CLUSTER_ID, &gateways.cluster_id);
+        }
         let response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
             SendError::Untrusted(error) => RequestError::Untrusted(error.to_string()),
             error => no_response(&error),
@@ -270,9 +380,6 @@ impl Client {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use axum::Router;
     use axum::routing::get;
 
@@ -283,7 +390,7 @@ pub(super) mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = listener.local_addr().unwrap().to_string();
         tokio::spawn(axum::serve(listener, router).into_future());
-        Client::new(&Connection { url, collection: None, access: None, retry_for_ms }).unwrap()
+        Client::at(&Endpoint { url, access: None, retry_for_ms }).unwrap()
     }
 
     /// Returns a router that responds to `GET /` with each status in turn.
@@ -309,14 +416,23 @@ pub(super) mod tests {
         assert!(rest.split_once(" s").unwrap().0.parse::<f64>().unwrap() >= 0.2, "{error}");
     }
 
+    #[tokio::test]
+    async fn client_moves_on_to_a_gateway_that_serves_and_stays_there() {
+        let mut addresses = Vec::new();
+        for statuses in [&[404, 500][..], &[503, 500], &[421, 500], &[200]] {
+            addresses.push(client_of(responding(statuses), 0).await.address);
+        }
+        let client = client_of(Router::new(), 60_000).await.through("c".to_owned(), addresses);
+        for _ in 0..2 {
+            client.get("/").await.unwrap();
+        }
+        let unknown = client.get("/unknown").await;
+        assert!(matches!(unknown, Err(RequestError::Rejected { status, .. }) if status == 404));
+    }
+
     #[test]
     fn https_requires_an_access_file() {
-        let connection = Connection {
-            url: "https://127.0.0.1:1".to_owned(),
-            collection: None,
-            access: None,
-            retry_for_ms: 0,
-        };
-        assert!(Client::new(&connection).is_err_and(|error| error.is::<UsageError>()));
+        let endpoint = Endpoint { url: "https://127.0.0.1:1".to_owned(), access: None, retry_for_ms: 0 };
+        assert!(Client::at(&endpoint).is_err_and(|error| error.is::<UsageError>()));
     }
 }

@@ -115,7 +115,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn describe_lost(ids: &[String]) -> Option<String> {
+pub(super) fn describe_lost(ids: &[String]) -> Option<String> {
     let (count, first) = (ids.len(), &ids[..ids.len().min(NAMED_IDS)]);
     (count > 0).then(|| format!("no copy has some points intact ({count} in all, first {first:?})"))
 }

@@ -19,7 +19,7 @@ use super::batch::{Batch, Encoding};
 use super::client::{Client, Connection, RequestError};
 use super::columns::Columns;
 use super::input::{self, Format, Offset};
-use super::point::{Location, Points};
+use super::point::{Location, Point, Points};
 use super::progress::{Progress, print_line};
 use super::repeats::Repeats;
 use super::{UsageError, until_signal};
@@ -46,7 +46,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let failed = format!("cannot import {name}");
     let (points, offset) =
         input::open(&options.file, options.format, options.columns).context(failed.clone())?;
-    let mut import = Import::new(client, Some(offset));
+    let mut import = Import::new(client, Some(offset), Progress::start("imported"));
     let result = until_signal(import.write_all(points)).await;
     let repeats = result.map_err(|error| match error.downcast::<UsageError>() {
         Ok(usage) => anyhow!(usage).context(failed),
@@ -65,20 +65,33 @@ struct Request {
     response: AbortOnDropHandle<Result<Bytes, RequestError>>,
 }
 
-struct Import {
+/// Writes the points of `import`, and those of `restore`.
+pub(super) struct Import {
     client: Client,
     offset: Option<Offset>,
     /// In the order of the file.
     in_flight: VecDeque<Request>,
-    progress: Progress,
+    max_in_flight: usize,
+    pub(super) progress: Progress,
     /// All points up to and including this one are written.
     written_through: Option<Location>,
 }
 
 impl Import {
-    fn new(client: Client, offset: Option<Offset>) -> Self {
-        let progress = Progress::start("imported");
-        Self { client, offset, in_flight: VecDeque::new(), progress, written_through: None }
+    pub(super) fn new(client: Client, offset: Option<Offset>, progress: Progress) -> Self {
+        Self {
+            client,
+            offset,
+            in_flight: VecDeque::new(),
+            max_in_flight: MAX_IN_FLIGHT,
+            progress,
+            written_through: None,
+        }
+    }
+
+    /// Limits the requests in flight to one per data node, and one to be parsed meanwhile. More only cost a node CPU time.
+    pub(super) fn for_nodes(self, nodes: usize) -> Self {
+        Self { max_in_flight: MAX_IN_FLIGHT.min(nodes + 1), ..self }
     }
 
     async fn write_all(&mut self, points: Points) -> anyhow::Result<Repeats> {
@@ -91,9 +104,23 @@ impl Import {
             Err(RequestError::Rejected { .. }) => Encoding::Array,
             Err(error) => return Err(error.into()),
         };
+        self.write(points, encoding, Repeats::default(), Repeats::observe).await
+    }
+
+    /// Writes `points` to the client's collection. Passes each point to `observe`, and returns the final `tally`.
+    pub(super) async fn write<T: Send + 'static>(
+        &mut self,
+        points: Points,
+        encoding: Encoding,
+        mut tally: T,
+        observe: fn(&mut T, &Point),
+    ) -> anyhow::Result<T> {
         let (sender, mut batches) = mpsc::channel(1);
         // Not a blocking task, because the runtime would wait at exit for its read from stdin.
-        let reader = std::thread::Builder::new().spawn(move || read_batches(points, encoding, &sender))?;
+        let reader = std::thread::Builder::new().spawn(move || {
+            let points = points.inspect(|point| point.iter().for_each(|point| observe(&mut tally, point)));
+            read_batches(points, encoding, &sender).map(|()| tally)
+        })?;
         loop {
             // Responses are handled as they arrive, because a pipe may stall for a long time.
             let batch = tokio::select! {
@@ -117,7 +144,7 @@ impl Import {
     }
 
     fn must_complete_oldest_before(&self, next: &Batch) -> bool {
-        self.in_flight.len() >= MAX_IN_FLIGHT
+        self.in_flight.len() >= self.max_in_flight
             || self.in_flight.iter().any(|request| request.batch.shares_id_with(next))
     }
 
@@ -166,16 +193,17 @@ impl Import {
 }
 
 /// Sends batches until the points end, a point is unreadable, or the receiver is gone.
-fn read_batches(points: Points, encoding: Encoding, sender: &mpsc::Sender<Batch>) -> anyhow::Result<Repeats> {
-    let mut repeats = Repeats::default();
-    let mut points = points.inspect(|point| point.iter().for_each(|point| repeats.observe(point)));
+fn read_batches(
+    mut points: impl Iterator<Item = anyhow::Result<Point>>,
+    encoding: Encoding,
+    sender: &mpsc::Sender<Batch>,
+) -> anyhow::Result<()> {
     loop {
         let mut batch = Batch::default();
         let result = batch.fill(&mut points, encoding);
         let is_last = !batch.is_full();
         if batch.locations.is_empty() || sender.blocking_send(batch).is_err() || is_last {
-            drop(points);
-            return result.map(|()| repeats);
+            return result;
         }
     }
 }
@@ -215,7 +243,7 @@ mod tests {
     }
 
     async fn import(node: Router, lines: String) -> (anyhow::Result<()>, String) {
-        let mut import = Import::new(client_of(node, 60_000).await, None);
+        let mut import = Import::new(client_of(node, 60_000).await, None, Progress::start("imported"));
         let result = import.write_all(Box::new(JsonLines::new(Cursor::new(lines), Columns::default()))).await;
         (result.map(drop), import.partial_outcome())
     }

@@ -1,4 +1,4 @@
-//! Writes the file of an export. A regular file is replaced atomically, so a failed export never damages an earlier one.
+//! Writes the file of an export, or the manifest of a backup. A regular file is replaced atomically, so a failed export never damages an earlier one.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -12,6 +12,8 @@ use tempfile::TempPath;
 
 /// The mode of a new file before the umask applies, as with shell redirection.
 const NEW_FILE_MODE: u32 = 0o666;
+/// Starts the name of each temporary file. A process that is killed leaves its file behind.
+pub(super) const TEMPORARY_PREFIX: &str = ".vector-node-export-";
 
 /// The destination of an export. Dropping it without [`Output::commit`] removes the temporary file.
 pub(super) struct Output {
@@ -40,7 +42,7 @@ impl Output {
         // Otherwise the error for a missing directory would name the temporary file.
         fs::metadata(directory_of(&target))?;
         let temporary = tempfile::Builder::new()
-            .prefix(".vector-node-export-")
+            .prefix(TEMPORARY_PREFIX)
             .permissions(permissions.clone().unwrap_or_else(|| Permissions::from_mode(NEW_FILE_MODE)))
             .tempfile_in(directory_of(&target))?;
         let (file, temporary) = temporary.into_parts();

@@ -1,4 +1,4 @@
-//! Reports the progress of an import or export on stderr. A terminal gets one line that is redrawn. A log file gets a new line
+//! Reports the progress of a command on stderr. A terminal gets one line that is redrawn. A log file gets a new line
 //! at longer intervals.
 //!
 //! Errors in writing to stderr are ignored, because a closed stderr is no reason to stop the command.
@@ -15,17 +15,24 @@ const ERASE_LINE: &str = "\r\x1b[K";
 
 /// The number of points that a command has transferred.
 pub(super) struct Progress {
-    /// "imported" or "exported".
-    verb: &'static str,
+    /// Precedes the number, such as "imported".
+    verb: String,
     points: usize,
+    /// How many points there are to transfer, if that is known approximately.
+    expected: Option<u64>,
     started: Instant,
     reported: Instant,
 }
 
 impl Progress {
-    pub(super) fn start(verb: &'static str) -> Self {
+    pub(super) fn start(verb: &str) -> Self {
         let now = Instant::now();
-        Self { verb, points: 0, started: now, reported: now }
+        Self { verb: verb.to_owned(), points: 0, expected: None, started: now, reported: now }
+    }
+
+    /// Makes the reports show which part of `expected` points is done.
+    pub(super) fn of(self, expected: Option<u64>) -> Self {
+        Self { expected, ..self }
     }
 
     /// Counts more points, and reports the total if a report is due. `percent` is the part of the input that was read.
@@ -36,8 +43,12 @@ impl Progress {
             return;
         }
         self.reported = Instant::now();
-        let line =
-            self.with_rate() + &percent.map(|percent| format!(", {percent}% read")).unwrap_or_default();
+        let done = self.expected.and_then(|expected| (self.points as u64 * 100).checked_div(expected));
+        let line = match (percent, done) {
+            (Some(percent), _) => format!("{}, {percent}% read", self.with_rate()),
+            (None, Some(done)) => format!("{}, {}% done", self.with_rate(), done.min(100)),
+            (None, None) => self.with_rate(),
+        };
         if is_terminal { write(&format!("{ERASE_LINE}{line}")) } else { print_line(&line) }
     }
 
@@ -48,13 +59,18 @@ impl Progress {
 
     /// Returns a text such as "imported 2 points".
     pub(super) fn total(&self) -> String {
-        format!("{} {} {}", self.verb, self.points, if self.points == 1 { "point" } else { "points" })
+        format!("{} {}", self.verb, counted(self.points as u64, "point"))
     }
 
     fn with_rate(&self) -> String {
         let seconds = self.started.elapsed().as_secs_f64().max(0.001);
         format!("{} in {seconds:.1} s ({:.0}/s)", self.total(), self.points as f64 / seconds)
     }
+}
+
+/// Returns a text such as "1 point" or "2 points".
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Prints a line on stderr. On a terminal, it replaces the progress line.

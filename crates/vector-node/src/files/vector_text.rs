@@ -19,15 +19,22 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Vec<f32>> {
             "the vector lacks its `]`, so it was cut off: a spreadsheet's cell holds only 32,767 characters"
         ),
         None if is_bare_list() => parse_components(text)?,
-        None => match STANDARD.decode(text).ok().as_deref().map(<[u8]>::as_chunks) {
-            Some((components, [])) => components.iter().copied().map(f32::from_le_bytes).collect(),
-            _ => bail!(
+        None => match parse_base64(text) {
+            Some(vector) => vector,
+            None => bail!(
                 "`vector` must be an array of numbers or base64 of 32-bit floats, but is {}",
                 excerpt(text)
             ),
         },
     };
     check_finite(&vector).map(|()| vector)
+}
+
+/// Parses base64 of little-endian `f32`.
+pub(super) fn parse_base64(text: &str) -> Option<Vec<f32>> {
+    let bytes = STANDARD.decode(text).ok()?;
+    let (components, []) = bytes.as_chunks() else { return None };
+    Some(components.iter().copied().map(f32::from_le_bytes).collect())
 }
 
 fn parse_components(list: &str) -> anyhow::Result<Vec<f32>> {
