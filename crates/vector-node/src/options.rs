@@ -11,7 +11,8 @@ use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
 pub(crate) const MAX_DIMENSIONS: u32 = 65_536;
 
 const AFTER_HELP: &str = "\
-`vector-node import FILE` and `vector-node export FILE` copy points to and from a running cluster; each has its own --help.
+`vector-node import FILE` and `vector-node export FILE` copy points to and from a running cluster. `vector-node backup DIR`
+and `vector-node restore DIR` save and restore whole collections. Each has its own --help.
 
 The RUST_LOG environment variable sets the filter for the log on stderr, such as `info` or `vector_node=debug,warn`.
 

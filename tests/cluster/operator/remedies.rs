@@ -125,7 +125,7 @@ impl Known {
                 std::process::Command::new(program("vector-node")).args(command).arg("--help").output();
             String::from_utf8(output.unwrap().stdout).unwrap()
         };
-        let file_commands_help = help(Some("import")) + &help(Some("export"));
+        let file_commands_help = ["import", "export", "backup", "restore"].map(Some).map(help).concat();
         Self { grammar, data_node_help: help(None), file_commands_help, names }
     }
 
