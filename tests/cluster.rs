@@ -27,4 +27,5 @@ mod set_back;
 mod splits;
 mod state_hash;
 mod unfit;
+mod vector_backups;
 mod wiped_node;

@@ -19,12 +19,12 @@ async fn start(control_nodes: usize) -> (ControlCluster, [DataNode; 3]) {
     (cluster, nodes)
 }
 
-async fn change(cluster: &ControlCluster, method: &str, path: &str, body: Value) -> Value {
+pub(super) async fn change(cluster: &ControlCluster, method: &str, path: &str, body: Value) -> Value {
     cluster.any().send(method, path, &[], Some(&body)).await.unwrap().ok().unwrap()
 }
 
 /// Waits until the collection is created, and its last change has settled.
-async fn settled(cluster: &ControlCluster, name: &str) -> Value {
+pub(super) async fn settled(cluster: &ControlCluster, name: &str) -> Value {
     wait_for(&format!("{name} to settle"), DEADLINE, async || {
         let collection: Value = cluster.any().get_as(&format!("/v1/collections/{name}?wait_ms=1000")).await?;
         let is_settled = collection["state"] != "creating" && collection["waiting_for"] == json!([]);
@@ -34,13 +34,13 @@ async fn settled(cluster: &ControlCluster, name: &str) -> Value {
 }
 
 /// Creates a collection of 4 dimensions with the `fields` of a request, and returns its id.
-async fn create(cluster: &ControlCluster, name: &str, mut fields: Value) -> u64 {
+pub(super) async fn create(cluster: &ControlCluster, name: &str, mut fields: Value) -> u64 {
     (fields["name"], fields["config"]) = (json!(name), json!({"dimensions": 4}));
     change(cluster, "POST", "/v1/collections", fields).await;
     settled(cluster, name).await["id"].as_u64().unwrap()
 }
 
-async fn point_alias(cluster: &ControlCluster, from: Option<&str>, to: &str) {
+pub(super) async fn point_alias(cluster: &ControlCluster, from: Option<&str>, to: &str) {
     change(cluster, "POST", "/v1/aliases", json!({"changes": [{"alias": "docs", "from": from, "to": to}]}))
         .await;
     for name in from.into_iter().chain([to]) {
@@ -48,7 +48,7 @@ async fn point_alias(cluster: &ControlCluster, from: Option<&str>, to: &str) {
     }
 }
 
-async fn post(node: &DataNode, collection: &str, route: &str, body: Value) -> Answer {
+pub(super) async fn post(node: &DataNode, collection: &str, route: &str, body: Value) -> Answer {
     node.api().send("POST", &format!("/v1/collections/{collection}/{route}"), &[], Some(&body)).await.unwrap()
 }
 
@@ -62,7 +62,7 @@ async fn fill(node: &DataNode, collection: &str, count: usize) {
     post(node, collection, "vectors", points(0..count, collection)).await.ok::<Value>().unwrap();
 }
 
-async fn count(node: &DataNode, collection: &str) -> Result<u64, String> {
+pub(super) async fn count(node: &DataNode, collection: &str) -> Result<u64, String> {
     Ok(post(node, collection, "count", json!({})).await.ok::<Value>()?["count"].as_u64().unwrap())
 }
 
@@ -70,7 +70,7 @@ fn has_files(node: &DataNode, id: u64) -> bool {
     node.folder().join(format!("collections/{id}")).exists()
 }
 
-async fn split(cluster: &ControlCluster, name: &str, shard: u64) {
+pub(super) async fn split(cluster: &ControlCluster, name: &str, shard: u64) {
     let before = settled(cluster, name).await["shards"].as_u64().unwrap();
     change(cluster, "POST", &format!("/v1/shards/{shard}/split"), json!({})).await;
     wait_for("the split", DEADLINE, async || {
