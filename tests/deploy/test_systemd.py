@@ -22,7 +22,7 @@ class Service:
     """Prepares a unit's directories, credentials, environment and command lines, after systemd.exec(5). No sandbox."""
 
     def __init__(self, name, root):
-        self.text = relocated((UNITS / f"{name}.service").read_text(), root)
+        self.text = relocated((UNITS / f"{name}.service").read_text(), root).replace("\\\n", " ")
         self.state = root / "var/lib" / self.values("StateDirectory")[0]
         self.state.mkdir(parents=True, exist_ok=True)
         self.env = {"PATH": os.defpath, "HOME": str(self.state), "STATE_DIRECTORY": str(self.state)}
@@ -152,11 +152,29 @@ class Units(Case):
         data = self.start_unit("vector-node")
         api.wait_until_healthy()
 
-        backup = Service("ruvector-cluster-backup", self.dir)
-        os.utime(self.write(backup.state / "expired.snapshot", ""), (0, 0))
-        for command in backup.commands:
-            run(*command, env=backup.env)
-        (saved,) = backup.state.iterdir()
-        run(CLI, "snapshot", "inspect", "--from", saved)
+        self.check_backup(endpoint(self.data_addr, "data", access))
         self.stop_unit(data)
         self.stop_unit(control)
+
+    def check_backup(self, node):
+        node.text("/v1/vectors", "POST", {"points": [{"id": "a", "vector": [1] * 384}]})
+        backup = Service("ruvector-cluster-backup", self.dir)
+        os.utime(self.write(backup.state / "expired.snapshot", ""), (0, 0))
+        for name in ["expired.vectors", "19700101.partial"]:
+            os.utime(self.write(backup.state / name / "0.points", "").parent, (0, 0))
+        *metadata, vectors = backup.commands
+        for command in metadata:
+            run(*command, env=backup.env)
+
+        # Only a complete backup of the vectors lets the old ones expire.
+        run(*vectors, env={**backup.env, "VECTORS": "no"})
+        run(*vectors, env={**backup.env, "VECTOR_OPTIONS": "--collection missing"}, code=1)
+        self.assertEqual([path.name for path in backup.state.glob("*.vectors")], ["expired.vectors"])
+        first_is_down = {"RUVECTOR_CLUSTER_URL": f"{self.free_addr()},{self.addr}", "VECTOR_OPTIONS": "--retry-for 2s"}
+        run(*vectors, env={**backup.env, **first_is_down})
+
+        snapshot, saved = sorted(backup.state.iterdir(), key=lambda path: path.suffix)
+        run(CLI, "snapshot", "inspect", "--from", snapshot)
+        node.text("/v1/delete", "POST", {"ids": ["a"]})
+        run(BIN / "vector-node", "restore", saved, "--url", self.data_addr, env=backup.env)
+        self.assertEqual(node.json("/v1/vectors/a")["vector"], [1] * 384)
