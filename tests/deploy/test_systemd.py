@@ -168,6 +168,8 @@ class Units(Case):
 
         # Only a complete backup of the vectors lets the old ones expire.
         run(*vectors, env={**backup.env, "VECTORS": "no"})
+        # The settings of older versions lack the variable.
+        run(*vectors, env={name: value for name, value in backup.env.items() if name != "VECTORS"})
         run(*vectors, env={**backup.env, "VECTOR_OPTIONS": "--collection missing"}, code=1)
         self.assertEqual([path.name for path in backup.state.glob("*.vectors")], ["expired.vectors"])
         first_is_down = {"RUVECTOR_CLUSTER_URL": f"{self.free_addr()},{self.addr}", "VECTOR_OPTIONS": "--retry-for 2s"}

@@ -21,7 +21,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 const SIGNATURE_BYTES: u64 = 8;
 const CONVERT: &str = "convert it to JSON Lines, CSV or .npy";
 const USE_PYTHON: &str = "install the Python client with its extra `parquet`, and run \
-    `python -m ruvector_cluster import FILE.parquet --url ADDRESS`, which takes the same options";
+    `python -m ruvector_cluster import FILE.parquet --url ADDRESS`, which also takes --collection and --id-column";
 const DECOMPRESS: &str = "decompress it, and pipe it to `vector-node import -`";
 /// The signature, the name and the remedy for each common format that is not supported.
 const UNSUPPORTED: &[(&[u8], &str, &str)] = &[
