@@ -45,6 +45,19 @@ pub(super) fn to_json(cell: &str, kind: Kind, columns: &Columns, delimiter: u8) 
         None if ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)) => {
             text.to_ascii_lowercase()
         }
-        None => as_text(),
+        None if ["NaN", "nan"].contains(&text) => Value::Null.to_string(),
+        None => python_strings(text).map_or_else(as_text, |strings| Value::from(strings).to_string()),
     })
+}
+
+/// Parses a list of strings without escapes, as pandas saves a list (`['a', "b's"]`) or an array (`['a' 'b']`).
+fn python_strings(text: &str) -> Option<Vec<&str>> {
+    let (mut rest, mut strings) = (text.strip_prefix('[')?.strip_suffix(']')?, Vec::new());
+    while !rest.is_empty() {
+        let quote = rest.chars().next().filter(|first| ['\'', '"'].contains(first))?;
+        let (string, after) = rest[1..].split_once(quote).filter(|(string, _)| !string.contains('\\'))?;
+        strings.push(string);
+        rest = after.strip_prefix(',').unwrap_or(after).trim_ascii_start();
+    }
+    Some(strings)
 }

@@ -57,6 +57,13 @@ fn cells_get_their_types() {
 }
 
 #[test]
+fn lists_and_missing_numbers_are_read_as_python_prints_them() {
+    let text = "id,vector,list,array,n,note\na,[1],\"['x', \"\"y's\"\"]\",['x' 'y'],nan,['x' or y]\n";
+    let metadata = r#"{"list":["x","y's"],"array":["x","y"],"n":null,"note":"['x' or y]"}"#;
+    assert_eq!(read(text).unwrap(), [format!("line 2 a [1.0] {metadata}")]);
+}
+
+#[test]
 fn error_names_the_line_and_the_cause() {
     let cases: &[(&[u8], &str)] = &[
         (b"Report\nid,vector\n", "line 1: there is no `vector` among `Report`"),
