@@ -384,6 +384,18 @@ fn purge_is_rejected_before_its_time_and_after_an_undrop() {
 }
 
 #[test]
+fn repeated_drop_does_not_delay_a_purge_that_is_due() {
+    let mut cluster = Cluster::new();
+    let docs = cluster.create_active("docs");
+    cluster.ok(drop_of("docs", 0));
+    let purge = cluster.purge_of(docs);
+    cluster.now_ms += 500;
+    cluster.ok(drop_of(&format!("@{docs}"), 0));
+    cluster.ok(purge);
+    assert!(cluster.state.collection(docs).is_none());
+}
+
+#[test]
 fn purge_removes_shards_with_their_splits_and_migrations() {
     let mut cluster = Cluster::new();
     let docs = cluster.create_active("docs");

@@ -44,6 +44,10 @@ impl Tx<'_> {
         if !row.aliases.is_empty() {
             return Err(CollectionReason::HasAliases { name, aliases: row.aliases.clone() }.into());
         }
+        // A new revision would have to settle again, so a client that repeats its request could delay the purge forever.
+        if grace_ms == 0 && row.purge_at_ms.is_some_and(|at_ms| at_ms <= self.now_ms()) {
+            return Ok(id);
+        }
         let purge_at_ms = Some(self.now_ms().saturating_add(grace_ms));
         self.emit(About::default(), CollectionMessage::Dropped { name, id, grace_ms });
         self.put_collection(CollectionRow { is_dropped: true, purge_at_ms, ..(*row).clone() });
