@@ -91,6 +91,12 @@ impl Links {
         Ok(())
     }
 
+    /// Returns how many of `threads` an insertion would use.
+    #[must_use]
+    pub fn usable_threads(&self, threads: usize) -> usize {
+        if self.index.size() < MIN_NODES_FOR_THREADS { 1 } else { threads.clamp(1, cores()) }
+    }
+
     /// Inserts new nodes on up to `threads` threads, which inherit the caller's priority. Room must be [reserved](Links::reserve).
     /// Returns the labels that could not be inserted, each with its error.
     pub fn insert(
@@ -122,8 +128,7 @@ impl Links {
                 }
             }
         };
-        let threads =
-            if index.size() < MIN_NODES_FOR_THREADS { 1 } else { threads.min(cores()).min(labels.len()) };
+        let threads = self.usable_threads(threads).min(labels.len());
         std::thread::scope(|scope| {
             for _ in 1..threads {
                 // If a thread can't start, the others do its work.

@@ -118,8 +118,11 @@ impl ApiError {
             return self;
         }
         let why = self.detail.trim_end_matches("; nothing was done");
-        let detail =
-            format!("{why}; matching points {verb} so far: about {points}; repeat the request for the rest");
+        let advice = match self.status {
+            StatusCode::PAYLOAD_TOO_LARGE => "exclude that point, and repeat the request for the rest",
+            _ => "repeat the request for the rest",
+        };
+        let detail = format!("{why}; matching points {verb} so far: about {points}; {advice}");
         match self.status {
             StatusCode::TOO_MANY_REQUESTS => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)

@@ -45,13 +45,13 @@ impl<S: ShardStore> Content<'_, S> {
                 wanted.map(|search| self.search(search)).collect::<Result<_, _>>().map(Reply::Hits)
             }
             Request::Count(filter) => {
-                let (slots, unchecked) = self.select(&self.points.memory.read(), filter.as_ref());
+                let (slots, unchecked) = self.select(&self.points.memory.query(), filter.as_ref());
                 let mut count = slots.len();
                 self.check(&unchecked, filter.as_ref(), |_, _| count += 1)?;
                 Ok(Reply::Count(count))
             }
             Request::Get { ids, payload } => {
-                let table = self.points.memory.read();
+                let table = self.points.memory.query();
                 let may_have = |id: &&Key| !self.view.is_current(id) || table.shared_id(id).is_some();
                 let ids: Vec<Key> = ids.iter().filter(may_have).cloned().collect();
                 drop(table);
@@ -86,7 +86,7 @@ impl<S: ShardStore> Content<'_, S> {
     /// Returns the best hits among the candidates for the `wanted` nearest points, and whether no other point can be better.
     fn search_among(&self, search: &Search, query: &[f32], wanted: usize) -> Result<(Top, bool), StoreFault> {
         let (metric, filter, mut top) = (self.points.metric, search.filter.as_ref(), Top::new(search.k));
-        let table = self.points.memory.search();
+        let table = self.points.memory.query();
         let (slots, unchecked) = self.select(&table, filter);
         let Candidates { points, are_exact, cutoff } = table.nearest(search, wanted, query, &slots);
         drop(table);
@@ -150,14 +150,13 @@ impl<S: ShardStore> Content<'_, S> {
 
     /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
     fn candidates(&self, after: Option<&Key>, limit: usize, filter: Option<&Filter>) -> Vec<Key> {
-        let table = self.points.memory.read();
+        let table = self.points.memory.query();
         let (slots, undecided) = table.select(filter, self.view.outdated_keys());
         let slots = slots | undecided;
-        let flushed = table.ids_after(after).filter(|(_, slot)| slots.contains(*slot)).map(|(id, _)| id);
+        let flushed = table.first_ids(&slots, after, limit).into_iter();
         let fresh = self.view.fresh().iter().map(|row| &row.key).filter(|id| Some(*id) > after);
         let lost = self.view.lost_keys().iter().filter(|id| Some(*id) > after && may_match(filter, id));
-        let ids: BTreeSet<&Key> =
-            flushed.take(limit).chain(fresh.take(limit)).chain(lost.take(limit)).collect();
+        let ids: BTreeSet<&Key> = flushed.chain(fresh.take(limit)).chain(lost.take(limit)).collect();
         ids.into_iter().take(limit).cloned().collect()
     }
 

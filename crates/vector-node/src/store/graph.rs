@@ -131,6 +131,11 @@ impl Graph {
         self.nodes() - self.len() > self.len()
     }
 
+    /// Returns how many of `threads` [`Graph::link`] would use.
+    pub(super) fn usable_threads(&self, threads: usize) -> usize {
+        self.links.usable_threads(threads)
+    }
+
     /// Makes room for `more` vectors.
     pub(super) fn reserve(&mut self, more: usize) -> Result<(), StoreFault> {
         Label::try_from(self.nodes() + more)?;

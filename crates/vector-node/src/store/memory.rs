@@ -18,10 +18,10 @@ use super::table::Table;
 
 /// Each thread adds at least this many vectors while the indexer holds the lock. A search may have to wait for them: 1 to 4 ms.
 const VECTORS_PER_LOCK: usize = 4;
-/// Replaces that in a shard that nobody searches, so that the threads wait less for each other.
+/// Replaces that in a shard that nobody queries, so that the threads wait less for each other.
 const VECTORS_PER_QUIET_LOCK: usize = 32;
-/// A shard counts as searched for this long after a search.
-const SEARCHED_MS: u64 = 10_000;
+/// A shard counts as queried for this long after a query.
+const QUERIED_MS: u64 = 10_000;
 /// If the indexer had to wait for the lock, it keeps the lock as long, up to this limit. Slow scans would otherwise starve it.
 const MAX_HOLD_MS: u64 = 50;
 /// The indexer turns to the next shard after this many vectors.
@@ -38,7 +38,7 @@ pub(super) struct Memory {
     indexing: Option<Indexing>,
     /// Indexing a half of a split admits no writes, since the undivided shard has to index them too.
     pub(super) is_half: AtomicBool,
-    searched_until_ms: AtomicU64,
+    queried_until_ms: AtomicU64,
 }
 
 /// The state of a shard that gets an index.
@@ -110,8 +110,8 @@ impl Drop for Indexing {
 
 impl Memory {
     pub(super) fn new(table: Table, indexing: Option<Indexing>) -> Self {
-        let (is_half, searched_until_ms) = Default::default();
-        let memory = Self { table: RwLock::new(table), indexing, is_half, searched_until_ms };
+        let (is_half, queried_until_ms) = Default::default();
+        let memory = Self { table: RwLock::new(table), indexing, is_half, queried_until_ms };
         memory.change(|_| {});
         memory
     }
@@ -121,8 +121,8 @@ impl Memory {
     }
 
     /// Like [`Memory::read`], and makes the indexer hold the lock only briefly for a while.
-    pub(super) fn search(&self) -> RwLockReadGuard<'_, Table> {
-        self.searched_until_ms.store(SystemClock.boot_ms() + SEARCHED_MS, Ordering::Relaxed);
+    pub(super) fn query(&self) -> RwLockReadGuard<'_, Table> {
+        self.queried_until_ms.store(SystemClock.boot_ms() + QUERIED_MS, Ordering::Relaxed);
         self.read()
     }
 
@@ -178,14 +178,14 @@ impl Memory {
             if indexing.counts.is_paused(asked_ms) {
                 break;
             }
-            let is_searched = asked_ms < self.searched_until_ms.load(Ordering::Relaxed);
+            let is_queried = asked_ms < self.queried_until_ms.load(Ordering::Relaxed);
             let threads = indexing.counts.threads_for_shard();
-            let most = threads * if is_searched { VECTORS_PER_LOCK } else { VECTORS_PER_QUIET_LOCK };
+            let per_thread = if is_queried { VECTORS_PER_LOCK } else { VECTORS_PER_QUIET_LOCK };
             self.change(|table| {
                 let locked_ms = SystemClock.boot_ms();
                 let until_ms = locked_ms + locked_ms.saturating_sub(asked_ms).min(MAX_HOLD_MS);
                 loop {
-                    let moved = table.index_some(most, threads)?;
+                    let moved = table.index_some(per_thread, threads)?;
                     added += moved;
                     indexing
                         .counts

@@ -26,6 +26,9 @@ use crate::filter::Filter;
 use crate::metric::Metric;
 pub(super) use shortlist::Candidates;
 
+/// Up to this many ids are sorted for a page, whatever its limit.
+const MAX_SORTED: usize = 256;
+
 /// Where a point's vector is.
 #[derive(Clone, Copy)]
 enum Place {
@@ -193,9 +196,18 @@ impl Table {
         }
     }
 
-    /// Iterates over the points whose id is greater than `after`, in ascending order.
-    pub(super) fn ids_after(&self, after: Option<&Key>) -> impl Iterator<Item = (&Key, Slot)> {
+    /// Returns the first `limit` ids in `slots` that are greater than `after`, in ascending order.
+    pub(super) fn first_ids(&self, slots: &RoaringBitmap, after: Option<&Key>, limit: usize) -> Vec<&Key> {
+        // A walk in the order of the ids would visit the whole table to find a few.
+        if slots.len() <= limit.max(MAX_SORTED) as u64 {
+            let mut ids: Vec<&Key> =
+                slots.iter().map(|slot| self.id(slot)).filter(|id| Some(*id) > after).collect();
+            ids.sort_unstable();
+            ids.truncate(limit);
+            return ids;
+        }
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.slots.range::<Key, _>((start, Bound::Unbounded)).map(|(id, slot)| (id, *slot))
+        let following = self.slots.range::<Key, _>((start, Bound::Unbounded));
+        following.filter(|(_, slot)| slots.contains(**slot)).map(|(id, _)| id).take(limit).collect()
     }
 }

@@ -64,9 +64,13 @@ impl Table {
         self.is_rebuilding() || (self.backlog(threshold) > 0 && self.next_to_index().is_some())
     }
 
-    /// Moves up to `most` vectors into the graph, or to the outliers, and links them on up to `threads` threads. Returns their
-    /// number.
-    pub(in crate::store) fn index_some(&mut self, most: usize, threads: usize) -> Result<usize, StoreFault> {
+    /// Moves vectors into the graph, or to the outliers, and links them on up to `threads` threads, each of which gets up to
+    /// `per_thread`. Returns their number.
+    pub(in crate::store) fn index_some(
+        &mut self,
+        per_thread: usize,
+        threads: usize,
+    ) -> Result<usize, StoreFault> {
         if self.next_to_index().is_none() {
             return Ok(0);
         }
@@ -74,6 +78,7 @@ impl Table {
             Some(graph) => graph,
             none => none.insert(Graph::new(self.dimensions, self.metric, self.precision)?),
         };
+        let most = per_thread * graph.usable_threads(threads);
         graph.reserve(most)?;
         let moved = (0..most).map_while(|_| self.move_next()).count();
         let mut result = Ok(moved);

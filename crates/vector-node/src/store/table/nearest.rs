@@ -30,7 +30,8 @@ impl Table {
         query: &[f32],
         slots: &RoaringBitmap,
     ) -> Candidates {
-        let mut shortlist = Shortlist::new(query, self.metric, self.precision, k);
+        let id_of = |slot: Slot| self.id(slot);
+        let mut shortlist = Shortlist::new(query, self.metric, self.precision, k, &id_of);
         let selected = |slot: Option<Slot>| slot.filter(|slot| slots.contains(*slot));
         for graph in self.graph.iter().chain(&self.retired) {
             let matching = slots.intersection_len(graph.slots());
@@ -52,7 +53,7 @@ impl Table {
             let is_in_graph = |slot: &Slot| matches!(self.points[*slot as usize], Some((_, Place::Graph(_))));
             self.look_up(slots.iter().filter(|slot| !is_in_graph(slot)), &mut shortlist);
         }
-        shortlist.finish(|slot| self.id(slot).clone())
+        shortlist.finish()
     }
 
     fn look_up(&self, slots: impl Iterator<Item = Slot>, shortlist: &mut Shortlist<'_>) {

@@ -14,6 +14,8 @@ use crate::metric::Metric;
 
 /// Covers the products that underflow.
 const MIN_UNCERTAINTY: f32 = 1e-30;
+/// A shortlist is pruned once it has grown to twice its last pruned size, plus this many points.
+const SLACK: usize = 256;
 
 /// The result of a search in memory.
 pub(in crate::store) struct Candidates {
@@ -28,7 +30,10 @@ pub(in crate::store) struct Candidates {
 pub(super) struct Shortlist<'a> {
     query: &'a [f32],
     metric: Metric,
+    id_of: &'a dyn Fn(Slot) -> &'a Key,
     is_exact: bool,
+    /// The query is zero, and so is its dot product with every vector.
+    is_zero: bool,
     k: usize,
     /// By how much a score changes at most, if a vector moves by 1.
     slope: f32,
@@ -39,6 +44,7 @@ pub(super) struct Shortlist<'a> {
     cutoff: f32,
     /// Each with the start of its interval. The cutoff may have dropped below that since.
     points: Vec<(f32, Slot)>,
+    prune_at: usize,
 }
 
 /// Maps floats to integers of the same order, and back.
@@ -47,8 +53,15 @@ fn ordered(bits: i32) -> i32 {
 }
 
 impl<'a> Shortlist<'a> {
-    pub(super) fn new(query: &'a [f32], metric: Metric, precision: Precision, k: usize) -> Self {
-        let is_exact = precision == Precision::F32;
+    pub(super) fn new(
+        query: &'a [f32],
+        metric: Metric,
+        precision: Precision,
+        k: usize,
+        id_of: &'a dyn Fn(Slot) -> &'a Key,
+    ) -> Self {
+        let is_zero = metric == Metric::Dot && query.iter().all(|x| *x == 0.0);
+        let is_exact = precision == Precision::F32 || is_zero;
         let slope = match metric {
             Metric::Dot if !is_exact => (query.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>().sqrt()
                 as f32)
@@ -58,12 +71,25 @@ impl<'a> Shortlist<'a> {
         let (rounding, ends, points) =
             (ruvector_cluster_matrix::rounding(query.len()), BinaryHeap::new(), Vec::new());
         let cutoff = if k == 0 { f32::NEG_INFINITY } else { f32::INFINITY };
-        Self { query, metric, is_exact, k, slope, rounding, ends, cutoff, points }
+        Self {
+            query,
+            metric,
+            id_of,
+            is_exact,
+            is_zero,
+            k,
+            slope,
+            rounding,
+            ends,
+            cutoff,
+            points,
+            prune_at: SLACK,
+        }
     }
 
     /// Returns the lowest and the highest score of the point in `row`, whose measure is `sum`.
     fn interval(&self, sum: f32, row: Row<'_>) -> (f32, f32) {
-        let score = self.metric.score_of(sum);
+        let score = if self.is_zero { 0.0 } else { self.metric.score_of(sum) };
         if self.is_exact {
             let score = if score.is_finite() { score } else { self.metric.score(self.query, &row.decode()) };
             return (score, score);
@@ -83,6 +109,22 @@ impl<'a> Shortlist<'a> {
         if let Some(kth) = self.ends.peek().filter(|_| self.ends.len() == self.k) {
             self.cutoff = f32::from_bits(ordered(*kth).cast_unsigned());
         }
+        if self.points.len() >= self.prune_at {
+            self.prune();
+        }
+    }
+
+    /// Drops the points that can no longer be hits. Among equal scores, those are the ones with the higher ids.
+    fn prune(&mut self) {
+        self.points.retain(|(low, _)| *low <= self.cutoff);
+        if self.is_exact && self.points.len() > self.k {
+            let id_of = self.id_of;
+            self.points.select_nth_unstable_by(self.k, |one, other| {
+                one.0.total_cmp(&other.0).then_with(|| id_of(one.1).cmp(id_of(other.1)))
+            });
+            self.points.truncate(self.k);
+        }
+        self.prune_at = 2 * self.points.len() + SLACK;
     }
 
     /// Compares one point.
@@ -107,10 +149,10 @@ impl<'a> Shortlist<'a> {
         });
     }
 
-    pub(super) fn finish(mut self, id_of: impl Fn(Slot) -> Key) -> Candidates {
-        self.points.retain(|(low, _)| *low <= self.cutoff);
+    pub(super) fn finish(mut self) -> Candidates {
+        self.prune();
         self.points.sort_unstable_by(|one, other| one.0.total_cmp(&other.0));
-        let points = self.points.into_iter().map(|(low, slot)| (low, id_of(slot))).collect();
+        let points = self.points.into_iter().map(|(low, slot)| (low, (self.id_of)(slot).clone())).collect();
         Candidates { points, are_exact: self.is_exact, cutoff: self.cutoff }
     }
 }
@@ -138,6 +180,22 @@ mod tests {
         ]
     }
 
+    #[test]
+    fn ties_keep_only_the_lowest_ids() {
+        let ids: Vec<Key> = (0..2_000).map(|n| format!("{:04}", n * 7 % 2_000).into()).collect();
+        let id_of = |slot: Slot| &ids[slot as usize];
+        for (precision, query) in [(Precision::F32, &[1.0, 2.0]), (Precision::I8, &[0.0, 0.0])] {
+            let mut vectors = Matrix::new(2, precision);
+            ids.iter().for_each(|_| vectors.push(&[0.3, 0.7]));
+            let mut shortlist = Shortlist::new(query, Metric::Dot, precision, 2, &id_of);
+            shortlist.scan(&vectors, |index| Some(index as Slot));
+            let Candidates { points, are_exact, .. } = shortlist.finish();
+            let mut found: Vec<&str> = points.iter().map(|(_, id)| &**id).collect();
+            found.sort_unstable();
+            assert_eq!((found, are_exact), (vec!["0000", "0001"], true));
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4_096))]
 
@@ -149,7 +207,7 @@ mod tests {
                 for precision in [Precision::F32, Precision::F16, Precision::I8] {
                     let encoded = Encoded::of(&vector, metric, precision);
                     let sum = metric.measure().of_row(&query, encoded.row());
-                    let (low, high) = Shortlist::new(&query, metric, precision, 1).interval(sum, encoded.row());
+                    let (low, high) = Shortlist::new(&query, metric, precision, 1, &|_| unreachable!()).interval(sum, encoded.row());
                     let score = metric.score(&query, &vector);
                     prop_assert!((low..=high).contains(&score), "{metric}, {precision:?}: {score} in {low}..={high}");
                 }

@@ -263,7 +263,7 @@ fn several_threads_build_one_shard() {
             None,
         );
     }
-    while table.index_some(100, 4).unwrap() > 0 {}
+    while table.index_some(25, 4).unwrap() > 0 {}
     assert_eq!(table.indexed(), POINTS);
     let shard = Shard { memory: Memory::new(table, None), ..Shard::new(Metric::Cosine, vectors) };
     assert_eq!(shard.missed(0..POINTS), 0);
