@@ -21,7 +21,7 @@ built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
 
 # The workspace's default members, except the root package.
-libraries=(ruvector-cluster-{client,data-node,mutants,process,protocol,raft,released,security,storage} vector-node data-node)
+libraries=(ruvector-cluster-{client,data-node,hnsw,matrix,mutants,process,protocol,raft,released,security,storage} vector-node data-node)
 # The tools whose tests only compute.
 checkers=(ruvector-cluster-{check,model,simulation})
 # The part of tests/integration.rs that runs without --full.

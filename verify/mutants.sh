@@ -71,6 +71,7 @@ purge-by-id-only ruvector-cluster --lib purge_spares_the_files_of_another_collec
 absence-deletes ruvector-cluster-data-node --lib only_a_purge_deletes_copies
 purged-copy-recreated ruvector-cluster-data-node --lib only_a_purge_deletes_copies
 bad-config-installed ruvector-cluster-data-node --lib invalid_config_holds_back_only_its_collection
+restore-forgets-cuts ruvector-cluster --test=integration restore_of_an_older_backup_keeps_the_cuts
 restore-keeps-deadlines ruvector-cluster --lib backup_of_a_dropped_collection_purges_nothing
 restore-forgets-collections ruvector-cluster --test=integration restore_recovers_a_later_collection
 MUTANTS
