@@ -312,11 +312,25 @@ async fn mistyped_dimensions_lose_no_named_copy_and_can_be_corrected() {
     let only_there = json!({"replication_factor": 1, "placement": {"require": {"has": ["docs"]}}});
     create(&cluster, "docs", only_there).await;
     fill(&node, "docs", 10).await;
-    for dimensions in ["8", "4"] {
+    let restart = async |node: &mut DataNode, dimensions| {
         node.stop().await;
         node.spawn_program(&program("vector-node"), &["--dimensions", dimensions]);
         assert_eq!(wait_for("a count", DEADLINE, async || count(&others[0], "docs").await).await, 10);
-    }
+    };
+    let default_shards = node.folder().join("shards");
+    let has_default = async |expected: bool| {
+        let found = std::fs::read_dir(&default_shards).into_iter().flatten().count();
+        if (found > 0) == expected { Ok(()) } else { Err(format!("{found} entries")) }
+    };
+    restart(&mut node, "8").await;
+    // Its copies of `default` can never be filled, and tie the directory to the wrong value until a rule removes them.
+    wait_for("a copy of default", DEADLINE, async || has_default(true).await).await;
+    let rules =
+        async |rules| change(&cluster, "PATCH", "/v1/collections/default", json!({"placement": rules})).await;
+    rules(json!({"exclude": {"has": ["docs"]}})).await;
+    wait_for("no copy of default", DEADLINE, async || has_default(false).await).await;
+    restart(&mut node, "4").await;
+    rules(json!({})).await;
     cluster.wait_for_healthy(3).await;
     assert_eq!(node.read("a").await, Ok(vec![1.0; 4]));
 }
