@@ -50,7 +50,7 @@ pub(crate) struct DataClient {
     /// Held during a refresh, so that an older list never replaces a newer one.
     refreshing: Arc<tokio::sync::Mutex<()>>,
     requests: Arc<ShardRequests>,
-    /// The number of shards that a search must cover. It has two values during a split.
+    /// The number of shards that a search must cover. During a split or a switch, either end is right.
     shards: Arc<Mutex<RangeInclusive<u32>>>,
 }
 
@@ -140,11 +140,13 @@ impl DataClient {
     /// Returns the `k` nearest neighbours over all shards. A response that covers fewer shards counts as a failure.
     pub(crate) async fn search(&self, turn: usize, vector: &[f32], k: usize) -> Result<Vec<Neighbour>> {
         let send = |target: String| async move {
-            let least = *self.expected_shards().start();
+            let before = self.expected_shards();
             let response = self.client.search(&target, vector, k).await.map_err(|failure| failure.reason)?;
             let found: SearchResults = serde_json::from_value(response.body).map_err(|e| e.to_string())?;
-            let (some, all) = (found.shards_searched, *self.expected_shards().end());
-            if (least..=all).contains(&some) {
+            // A split or a switch may have begun or ended during the search.
+            let (some, after) = (found.shards_searched, self.expected_shards());
+            let all = *after.end();
+            if [*before.start(), *before.end(), *after.start(), all].contains(&some) {
                 Ok(found.results)
             } else {
                 Err(format!("searched {some} of {all} shards"))
