@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::liveness::Liveness;
 use crate::load::{LoadWatch, NodeLoad, ShardLoad, ShardRates};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
+pub(crate) use memory::MemoryRatios;
 
 pub(crate) use crate::liveness::Unreached;
 #[allow(deprecated, reason = "released paths")]

@@ -49,6 +49,7 @@ mod primaries;
 mod problem;
 mod shares;
 mod solve;
+mod space;
 mod steps;
 
 pub use build::is_mass_failure;

@@ -363,10 +363,10 @@ impl<'a> Free<'a> {
     /// Reserves a slot for each party and the space for the copy, if all are available.
     fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
         let to = step.to.as_ref().filter(|_| step.bytes > 0);
-        let has_space = to.is_none_or(|to| self.room.has(to, step.bytes));
+        let has_space = to.is_none_or(|to| self.room.fits(to, step.shard, step.bytes));
         let is_taken = has_space && self.slots.try_take(parties, turn);
         if let Some(to) = to.filter(|_| is_taken) {
-            self.room.take(to, step.bytes);
+            self.room.reserve(to, step.shard, step.bytes);
         }
         is_taken
     }

@@ -173,7 +173,7 @@ impl Case<'_> {
         let parties =
             Parties { shard: self.row, kind: first.kind, from: first.from.as_ref(), to: first.to.as_ref() };
         let room = Room::of(self.metadata, self.view, self.metadata.policy());
-        if let Some(to) = first.to.as_ref().filter(|to| !room.has(to, first.bytes)) {
+        if let Some(to) = first.to.as_ref().filter(|to| !room.fits(to, first.shard, first.bytes)) {
             let detail = format!(
                 "{to} has no space for this shard's {} until other copies have moved away",
                 bytes_needed(first.bytes)

@@ -112,8 +112,6 @@ struct Shortage<'a> {
     obstacles: BTreeMap<Obstacle, BTreeMap<&'a NodeId, Tally>>,
     /// The number and total size of those remaining shards.
     unplaced: Tally,
-    /// The bytes that each node can still take.
-    free_bytes: BTreeMap<&'a NodeId, u64>,
     /// Free space after the plan's moves.
     room: Room<'a>,
 }
@@ -129,10 +127,9 @@ impl<'a> Shortage<'a> {
         let mut room = Room::of(state, leader_view, state.policy());
         for step in &plan.moves {
             if let Some(to) = &step.to {
-                room.take(to, step.bytes);
+                room.reserve(to, step.shard, step.bytes);
             }
         }
-        let free_bytes = state.nodes().filter_map(|node| Some((&node.id, room.left(node)?))).collect();
         let mut shortage = Self {
             state,
             leader_view,
@@ -143,7 +140,6 @@ impl<'a> Shortage<'a> {
             busy: Vec::new(),
             obstacles: BTreeMap::new(),
             unplaced: Tally::default(),
-            free_bytes,
             room,
         };
         for shard in stuck {
@@ -203,16 +199,11 @@ impl<'a> Shortage<'a> {
             Intent::Schedulable if self.state.retiring_row(shard.id, &node.id).is_some() => {
                 Obstacle::Deleting
             }
-            Intent::Schedulable => match self.free_bytes.get(&node.id) {
-                Some(room) if *room == 0 || *room < bytes => {
-                    if self.room.is_bound_by_memory(node) {
-                        Obstacle::LowMemory
-                    } else {
-                        Obstacle::Full
-                    }
-                }
+            Intent::Schedulable => match (self.room.space(node), self.room.size_of(shard.id, bytes.max(1))) {
                 // The spread constraints are the only remaining cause.
-                Some(_) | None => Obstacle::SameDomain,
+                (space, size) if space.fits(size) => Obstacle::SameDomain,
+                (space, size) if space.lacks_memory_for(size) => Obstacle::LowMemory,
+                _ => Obstacle::Full,
             },
         }
     }

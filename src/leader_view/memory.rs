@@ -1,9 +1,12 @@
 //! Compares a data node's reported memory with the setting `memory_watermark`. The planner, migrations,
 //! splits and health all use these rules. A node that reports no memory has no limit.
 //!
-//! Caveat: a copy's size is a lower bound for its memory, since it excludes indexes.
+//! A copy's memory is its size times a *ratio*, which nodes report for each collection. Indexes raise it, and quantization lowers
+//! it. Caveat: the ratio is an estimate, and a node that has no copy of a collection yet may turn out to have a higher one.
 
-use ruvector_cluster_protocol::ids::NodeId;
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Thousandths};
 
 use super::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
@@ -34,9 +37,24 @@ impl MemoryUse {
     }
 }
 
+/// The highest ratio that a live node reports for each collection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemoryRatios(BTreeMap<CollectionId, Thousandths>);
+
+impl MemoryRatios {
+    /// Returns the memory of a copy with a size of `bytes`.
+    pub(crate) fn memory_bytes(&self, collection: CollectionId, bytes: u64) -> u64 {
+        scaled(bytes, self.0.get(&collection).copied())
+    }
+}
+
+fn scaled(bytes: u64, ratio: Option<Thousandths>) -> u64 {
+    ratio.map_or(bytes, |ratio| bytes.saturating_mul(ratio.0).div_ceil(Thousandths::ONE.0))
+}
+
 impl LeaderView {
     pub(crate) fn memory_use(&self, state: &Metadata, node: &NodeId) -> Option<MemoryUse> {
-        let report = self.liveness.limits_of(node).memory?;
+        let report = self.liveness.limits_of(node).memory.as_ref()?;
         let watermark = u128::from(report.total_bytes) * u128::from(state.memory_watermark().0) / 1_000;
         Some(MemoryUse {
             used_bytes: report.total_bytes.saturating_sub(report.available_bytes),
@@ -46,6 +64,25 @@ impl LeaderView {
         })
     }
 
+    pub(crate) fn memory_ratios(&self, state: &Metadata) -> MemoryRatios {
+        let mut ratios = BTreeMap::new();
+        let live = state.nodes().filter(|row| !row.is_down());
+        let reports = live.filter_map(|row| self.liveness.limits_of(&row.id).memory.as_ref());
+        for entry in reports.flat_map(|report| &report.collections) {
+            let highest = ratios.entry(entry.id).or_insert(entry.ratio);
+            *highest = entry.ratio.max(*highest);
+        }
+        MemoryRatios(ratios)
+    }
+
+    /// Returns the memory that a copy takes on its node, by that node's own ratio.
+    fn memory_of_copy(&self, state: &Metadata, node: &NodeId, shard: &ShardRow) -> u64 {
+        let collection = state.collection_of(shard.id);
+        let mut entries = self.liveness.limits_of(node).memory.iter().flat_map(|report| &report.collections);
+        let ratio = entries.find(|entry| entry.id == collection).map(|entry| entry.ratio);
+        scaled(self.held(node, shard.id).map_or(0, |held| held.size_bytes), ratio)
+    }
+
     /// Returns a node of the shard that lacks the memory for a split, which holds the shard twice.
     pub(crate) fn node_without_memory<'a>(
         &self,
@@ -53,8 +90,8 @@ impl LeaderView {
         shard: &'a ShardRow,
     ) -> Option<&'a NodeId> {
         shard.full_copies().find(|node| {
-            let needed = self.held(node, shard.id).map_or(0, |held| held.size_bytes).max(1);
-            self.memory_use(state, node).and_then(MemoryUse::left_bytes).is_some_and(|left| left < needed)
+            let left = self.memory_use(state, node).and_then(MemoryUse::left_bytes);
+            left.is_some_and(|left| left < self.memory_of_copy(state, node, shard).max(1))
         })
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Liveness;
 
 /// The values in an incarnation's last heartbeat. The default stands for no heartbeat yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ReportedLimits {
     pub(crate) memory: Option<MemoryReport>,
     pub(crate) ignores_min_in_sync: bool,
@@ -17,13 +17,14 @@ impl Liveness {
     pub(crate) fn observe_limits(&mut self, node: &NodeId, beat: &FullHeartbeat) {
         if let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == beat.incarnation) {
             lease.limits = ReportedLimits {
-                memory: beat.memory.filter(|memory| memory.total_bytes > 0),
+                memory: beat.memory.clone().filter(|memory| memory.total_bytes > 0),
                 ignores_min_in_sync: !beat.enforces_min_in_sync,
             };
         }
     }
 
-    pub(crate) fn limits_of(&self, node: &NodeId) -> ReportedLimits {
-        self.nodes.get(node).map(|lease| lease.limits).unwrap_or_default()
+    pub(crate) fn limits_of(&self, node: &NodeId) -> &ReportedLimits {
+        static UNKNOWN: ReportedLimits = ReportedLimits { memory: None, ignores_min_in_sync: false };
+        self.nodes.get(node).map_or(&UNKNOWN, |lease| &lease.limits)
     }
 }

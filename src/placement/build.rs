@@ -108,7 +108,7 @@ impl Built {
         source: Source<'_>,
         nodes: Vec<NodeId>,
         collections: &[Arc<CollectionRow>],
-        (shards, specs_of_shards, are_sizes_known): (Vec<ShardId>, Vec<ShardSpec>, bool),
+        (shards, mut specs_of_shards, are_sizes_known): (Vec<ShardId>, Vec<ShardSpec>, bool),
         is_measured: impl Fn(&NodeId) -> bool,
     ) -> Self {
         let metadata = source.metadata;
@@ -129,6 +129,9 @@ impl Built {
             source.node_spec(node, rack, is_measured(&node.id).then_some(&room), is_held_back)
         });
         let specs: Vec<NodeSpec> = specs.collect();
+        for shard in &mut specs_of_shards {
+            shard.memory_bytes = room.ratios().memory_bytes(collections[shard.collection].id, shard.bytes);
+        }
         let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
         let problem = Problem {
             nodes: specs,
@@ -239,7 +242,8 @@ impl Gathered {
 impl ShardSpec {
     fn of(usage: ShardUse, copies: Copies) -> Self {
         let has_primary = !copies.is_empty();
-        Self { collection: 0, usage, has_primary, copies, idle: Vec::new(), barred: Vec::new(), bytes: 0 }
+        let (idle, barred) = (Vec::new(), Vec::new());
+        Self { collection: 0, usage, has_primary, copies, idle, barred, bytes: 0, memory_bytes: 0 }
     }
 }
 
@@ -285,7 +289,12 @@ impl Source<'_> {
                 None => NodeUse::Open,
             },
         };
-        NodeSpec { weight: node.capacity.0, rack, usage, free_bytes: room.and_then(|room| room.left(node)) }
+        NodeSpec {
+            weight: node.capacity.0,
+            rack,
+            usage,
+            space: room.map(|room| room.space(node)).unwrap_or_default(),
+        }
     }
 
     /// Returns whether the node is up, and its current incarnation has listed all its copies.

@@ -57,7 +57,7 @@ mod tests {
             for nodes in *racks {
                 let rack = problem.zone_of_rack.len();
                 problem.zone_of_rack.push(zone);
-                let node = NodeSpec { weight: 1_000, rack, usage: NodeUse::Open, free_bytes: None };
+                let node = NodeSpec { weight: 1_000, rack, usage: NodeUse::Open, space: Default::default() };
                 problem.nodes.extend(std::iter::repeat_n(node, *nodes));
             }
         }

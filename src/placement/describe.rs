@@ -200,10 +200,15 @@ impl<'a> Describer<'a> {
     /// Describes the node's memory, if that limits the node more than its disk does.
     fn memory_limit(&self, row: &NodeRow) -> Option<String> {
         let room = Room::of_reports(self.metadata, self.leader_view, self.policy);
-        room.is_bound_by_memory(row).then(|| {
-            let watermark = share(self.metadata.memory_watermark().0);
-            format!("its memory is at {}, and memory_watermark is {watermark}", room.describe_memory(&row.id))
-        })
+        room.is_bound_by_memory(row).then(|| self.memory(row))
+    }
+
+    fn memory(&self, row: &NodeRow) -> String {
+        let used = Room::of_reports(self.metadata, self.leader_view, self.policy).describe_memory(&row.id);
+        format!(
+            "its memory is at {used}, and memory_watermark is {}",
+            share(self.metadata.memory_watermark().0)
+        )
     }
 
     fn full(&self, row: &NodeRow) -> String {
@@ -227,13 +232,19 @@ impl<'a> Describer<'a> {
                 Some(("deleting_copy", "is still deleting an earlier copy of this shard".to_owned()))
             }
             Eligibility::NoSpace => {
-                let left = layout.free_bytes()[node].unwrap_or(0);
-                let needed = self.built.problem.shards[shard].bytes;
-                let sizes =
-                    format!("has {} available and the copy needs {}", bytes(left), bytes_needed(needed));
-                Some(match self.row(node).and_then(|row| self.memory_limit(row)) {
-                    Some(limit) => ("low_memory", format!("{sizes}: {limit}")),
-                    None => ("no_room", sizes),
+                let (space, size) = (layout.space()[node], self.built.problem.shards[shard].size());
+                let sizes = |left: Option<u64>, needed| {
+                    format!(
+                        "has {} available and the copy needs {}",
+                        bytes(left.unwrap_or(0)),
+                        bytes_needed(needed)
+                    )
+                };
+                Some(match self.row(node).filter(|_| space.lacks_memory_for(size)) {
+                    Some(row) => {
+                        ("low_memory", format!("{}: {}", sizes(space.memory, size.memory), self.memory(row)))
+                    }
+                    None => ("no_room", sizes(space.disk, size.disk)),
                 })
             }
             Eligibility::Holds
@@ -280,8 +291,8 @@ impl<'a> Describer<'a> {
         if unplaced.is_empty() {
             return Vec::new();
         }
-        // Apply the plan's steps for these shards, then examine what remains. `left_bytes` already reflects the plan.
-        let mut layout = Layout::with_free_space(&self.built.problem, &solution.left_bytes);
+        // Apply the plan's steps for these shards, then examine what remains. `space_left` already reflects the plan.
+        let mut layout = Layout::with_free_space(&self.built.problem, &solution.space_left);
         let shards: BTreeSet<usize> = unplaced.iter().map(|(shard, _)| *shard).collect();
         for step in solution.steps.iter().filter(|step| shards.contains(&step.shard)) {
             let copies = &mut layout.copies[step.shard];

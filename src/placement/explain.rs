@@ -101,7 +101,7 @@ impl<'a> Case<'a> {
         (shard, row): (usize, &'a ShardRow),
     ) -> Self {
         let Solved { built, solution, .. } = solved;
-        let mut layout = Layout::with_free_space(&built.problem, &solution.left_bytes);
+        let mut layout = Layout::with_free_space(&built.problem, &solution.space_left);
         layout.scope = layout.scope_of(shard);
         let measured = solution.measures.get(layout.scope.index()).map(|measure| measure.copies.clone());
         // Without balancing, the shares decide nothing but still show the imbalance.

@@ -2,16 +2,18 @@
 //! watermark*), or until it reaches the memory watermark (`leader_view/memory.rs`).
 //!
 //! When a plan moves a copy off a node, the planner at once counts that copy's space as free. So the plan may assign space that
-//! is still occupied. The coordinator therefore starts a transfer only when the space is really free. [`Room::has`] checks for
+//! is still occupied. The coordinator therefore starts a transfer only when the space is really free. `Room::fits` checks for
 //! that space, using the target's reported disk usage and the transfers that are in flight to the target.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::OnceLock;
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
-use crate::leader_view::LeaderView;
+use super::space::{Size, Space};
+use crate::leader_view::{LeaderView, MemoryRatios};
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, MigrationRow, NodeRow};
 use crate::text::{bytes, percent};
@@ -45,8 +47,10 @@ pub struct Room<'a> {
     metadata: &'a Metadata,
     leader_view: &'a LeaderView,
     policy: &'a RebalancePolicy,
-    /// Bytes that transfers in flight have yet to write to each node.
-    coming: BTreeMap<&'a NodeId, u64>,
+    /// What transfers in flight have yet to add to each node.
+    coming: BTreeMap<&'a NodeId, Size>,
+    /// Computed on first use, since that reads the reports of all nodes.
+    ratios: OnceLock<MemoryRatios>,
     /// False while the first copies are placed if too few disks are below the watermark, so that a new cluster can still start.
     checks_disks: bool,
     /// The same for memory.
@@ -63,7 +67,7 @@ impl<'a> Room<'a> {
         }
         for row in metadata.active_migrations() {
             if let (MigrationKind::Move | MigrationKind::Add, Some(to)) = (row.kind, &row.to) {
-                room.take(to, room.to_come(row, to));
+                room.reserve(to, row.shard, room.to_come(row, to));
             }
         }
         room
@@ -101,6 +105,7 @@ impl<'a> Room<'a> {
             leader_view,
             policy,
             coming: BTreeMap::new(),
+            ratios: OnceLock::new(),
             checks_disks: true,
             checks_memory: true,
         }
@@ -180,26 +185,53 @@ impl<'a> Room<'a> {
 
     /// `bytes` and the copies in flight. At least 1, because a node at its watermark does not even take an empty copy.
     fn wanted(&self, node: &NodeRow, bytes: u64) -> u64 {
-        self.coming.get(&node.id).copied().unwrap_or(0).saturating_add(bytes).max(1)
+        self.coming.get(&node.id).map_or(0, |coming| coming.disk).saturating_add(bytes).max(1)
+    }
+
+    pub(crate) fn ratios(&self) -> &MemoryRatios {
+        self.ratios.get_or_init(|| self.leader_view.memory_ratios(self.metadata))
+    }
+
+    /// Returns what `bytes` of a shard take on a node.
+    pub(crate) fn size_of(&self, shard: ShardId, bytes: u64) -> Size {
+        Size { disk: bytes, memory: self.ratios().memory_bytes(self.metadata.collection_of(shard), bytes) }
+    }
+
+    /// Returns what the node has left once the transfers in flight have arrived.
+    pub(crate) fn space(&self, node: &NodeRow) -> Space {
+        let reported = Space { disk: self.on_disk(node), memory: self.in_memory(node) };
+        reported.after_adding(self.coming.get(&node.id).copied().unwrap_or_default())
+    }
+
+    /// Returns whether the node has the disk space and the memory for `bytes` of a shard now.
+    pub(crate) fn fits(&self, node: &NodeId, shard: ShardId, bytes: u64) -> bool {
+        self.metadata.node(node).is_none_or(|row| self.space(row).fits(self.size_of(shard, bytes)))
+    }
+
+    /// Reserves those for a transfer.
+    pub(crate) fn reserve(&mut self, node: &'a NodeId, shard: ShardId, bytes: u64) {
+        self.add_coming(node, self.size_of(shard, bytes));
+    }
+
+    fn add_coming(&mut self, node: &'a NodeId, size: Size) {
+        let coming = self.coming.entry(node).or_default();
+        *coming = coming.plus(size);
     }
 
     /// Returns the bytes below both watermarks, capped by the free disk space, minus the bytes in flight.
     pub fn left(&self, node: &NodeRow) -> Option<u64> {
-        let coming = self.coming.get(&node.id).copied().unwrap_or(0);
-        let free = self.on_disk(node).into_iter().chain(self.in_memory(node)).min();
-        free.map(|free| free.saturating_sub(coming))
+        self.space(node).least()
     }
 
-    /// Returns whether the node has space for `bytes` now.
+    /// Returns whether the node has `bytes` left now, on disk and in memory.
     pub fn has(&self, node: &NodeId, bytes: u64) -> bool {
         let left = self.metadata.node(node).and_then(|row| self.left(row));
         left.is_none_or(|left| left >= bytes)
     }
 
-    /// Reserves `bytes` on the node for a transfer.
+    /// Reserves `bytes` on the node for a transfer, on disk and in memory.
     pub fn take(&mut self, node: &'a NodeId, bytes: u64) {
-        let coming = self.coming.entry(node).or_default();
-        *coming = coming.saturating_add(bytes);
+        self.add_coming(node, Size { disk: bytes, memory: bytes });
     }
 }
 

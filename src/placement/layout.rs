@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 
 use super::caps::Caps;
 use super::problem::{Copies, Copy, NodeIndex, NodeUse, Problem, ShardUse, Why};
+use super::space::Space;
 use scope::Tally;
 pub(crate) use scope::{Scope, Unit};
 
@@ -65,8 +66,8 @@ pub(crate) struct Layout<'a> {
     pub(crate) for_load: Vec<(usize, Why)>,
     /// Source and target of the last such change, unless it was a swap.
     pub(crate) went_alone: Option<(NodeIndex, NodeIndex)>,
-    /// Free bytes per node. `None` if unlimited.
-    free_bytes: Vec<Option<u64>>,
+    /// By node.
+    space: Vec<Space>,
     /// Set while first copies are balanced, so that no other shard is changed.
     pub(crate) only_new_move: bool,
     /// Rises with every change.
@@ -89,7 +90,7 @@ impl<'a> Layout<'a> {
             dropped: Vec::new(),
             for_load: Vec::new(),
             went_alone: None,
-            free_bytes: problem.nodes.iter().map(|node| node.free_bytes).collect(),
+            space: problem.nodes.iter().map(|node| node.space).collect(),
             only_new_move: false,
             changes: 0,
             is_touched: vec![false; problem.shards.len()],
@@ -109,9 +110,7 @@ impl<'a> Layout<'a> {
     /// Whether `node` has space for the shard, and need not first delete an earlier copy of it.
     pub(crate) fn has_space(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
-        self.free_bytes[node].is_none_or(|free| free >= spec.bytes)
-            && !spec.barred.contains(&node)
-            && !self.is_discarded(shard, node)
+        self.space[node].fits(spec.size()) && !spec.barred.contains(&node) && !self.is_discarded(shard, node)
     }
 
     /// Whether the plan removes a surplus, out-of-sync copy from `node`. A move to that node would cancel out against the
@@ -124,13 +123,13 @@ impl<'a> Layout<'a> {
     }
 
     /// Creates the initial layout, but with the free space that remains after a plan.
-    pub(crate) fn with_free_space(problem: &'a Problem, free_bytes: &[Option<u64>]) -> Self {
-        Self { free_bytes: free_bytes.to_vec(), ..Self::new(problem) }
+    pub(crate) fn with_free_space(problem: &'a Problem, space: &[Space]) -> Self {
+        Self { space: space.to_vec(), ..Self::new(problem) }
     }
 
-    /// Returns the free bytes per node. `None` if unlimited.
-    pub(crate) fn free_bytes(&self) -> &[Option<u64>] {
-        &self.free_bytes
+    /// Returns the free space of each node.
+    pub(crate) fn space(&self) -> &[Space] {
+        &self.space
     }
 
     /// Whether a copy of `shard` in `rack` would respect the zone and rack caps, once `leaving` has left.
@@ -272,7 +271,7 @@ impl<'a> Layout<'a> {
     /// need not accept new copies. It must be up, or the plan would remove a live copy in favor of an absent one.
     pub(crate) fn may_keep(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
-        let has_space = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
+        let has_space = self.space[node].fits(spec.size());
         let usage = self.problem.usage(shard, node);
         let has_left = self.had(shard, node) && !self.stands_on(shard, node);
         usage.keeps() && usage.is_up() && has_left && has_space && !self.is_discarded(shard, node)
@@ -426,8 +425,7 @@ impl<'a> Layout<'a> {
     }
 
     fn recount(&mut self, shard: usize, node: NodeIndex) {
-        let bytes = self.problem.shards[shard].bytes;
-        self.free_bytes[node] = self.free_bytes[node].map(|free| free.saturating_sub(bytes));
+        self.space[node] = self.space[node].after_adding(self.problem.shards[shard].size());
         self.tally_up(shard, |tally| {
             tally.copies.held[node] += 1;
             tally.primaries.is_current = false;
@@ -436,8 +434,7 @@ impl<'a> Layout<'a> {
     }
 
     fn uncount(&mut self, shard: usize, node: NodeIndex) {
-        let bytes = self.problem.shards[shard].bytes;
-        self.free_bytes[node] = self.free_bytes[node].map(|free| free.saturating_add(bytes));
+        self.space[node] = self.space[node].after_removing(self.problem.shards[shard].size());
         self.tally_up(shard, |tally| {
             tally.copies.held[node] -= 1;
             tally.primaries.is_current = false;

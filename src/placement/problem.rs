@@ -7,6 +7,8 @@
 
 use smallvec::SmallVec;
 
+use super::space::{Size, Space};
+
 /// A node's number in a [`Problem`].
 pub(crate) type NodeIndex = usize;
 
@@ -93,8 +95,8 @@ pub(crate) struct NodeSpec {
     pub(crate) rack: usize,
     /// How the planner may use it, unless a [`Class`] says otherwise.
     pub(crate) usage: NodeUse,
-    /// Free bytes below its watermark. `None` if unlimited.
-    pub(crate) free_bytes: Option<u64>,
+    /// What it has left below its watermarks.
+    pub(crate) space: Space,
 }
 
 /// How a class departs from a node's general use.
@@ -171,6 +173,14 @@ pub(crate) struct ShardSpec {
     pub(crate) barred: Vec<NodeIndex>,
     /// Bytes of one copy, as far as known.
     pub(crate) bytes: u64,
+    /// The memory of one copy.
+    pub(crate) memory_bytes: u64,
+}
+
+impl ShardSpec {
+    pub(crate) fn size(&self) -> Size {
+        Size { disk: self.bytes, memory: self.memory_bytes }
+    }
 }
 
 /// The complete input of the solver.

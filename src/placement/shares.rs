@@ -210,7 +210,7 @@ mod tests {
             weight: *weight,
             rack: *rack,
             usage: *usage,
-            free_bytes: None,
+            space: Default::default(),
         };
         let shard = ShardSpec {
             collection: 0,
@@ -220,6 +220,7 @@ mod tests {
             idle: Vec::new(),
             barred: Vec::new(),
             bytes: 0,
+            memory_bytes: 0,
         };
         Problem {
             nodes: nodes.iter().map(node).collect(),

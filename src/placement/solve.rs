@@ -21,6 +21,7 @@ use super::layout::{Layout, Scope, Unit};
 use super::primaries::{self, balance_primaries};
 use super::problem::{Blocked, Problem, Step, Tolerance};
 use super::shares::Shares;
+use super::space::Space;
 use super::steps::{settle_primaries, steps};
 
 /// Maximum rounds of repair and balancing. A copy that had no space may fit once balancing has moved others away.
@@ -86,8 +87,8 @@ pub(crate) struct Solution {
     pub(crate) lower_bound: u64,
     /// The shards that still violate a rule.
     pub(crate) unplaced: Unplaced,
-    /// Free bytes per node after the plan. `None` if unlimited.
-    pub(crate) left_bytes: Vec<Option<u64>>,
+    /// Each node's free space after the plan.
+    pub(crate) space_left: Vec<Space>,
     /// The shares used for balancing, by [`Scope::index`]. Empty if balancing is off.
     pub(crate) measures: Vec<Measure>,
     /// Whether load exceeds the start threshold. `None` if it was not checked because other work takes precedence.
@@ -340,6 +341,6 @@ fn solution_of(layout: Layout<'_>, measures: Vec<Measure>, lower_bound: u64, unp
     let assigned = assigned.into_iter().map(|id| (id, nodes(id))).collect();
     let before = layout.count_before();
     let steps = steps(&layout, &before, measures.get(Scope::Totals.index()).map(|measure| &measure.copies));
-    let left_bytes = layout.free_bytes().to_vec();
-    Solution { steps, assigned, before, lower_bound, unplaced, left_bytes, measures, is_load_uneven: None }
+    let space_left = layout.space().to_vec();
+    Solution { steps, assigned, before, lower_bound, unplaced, space_left, measures, is_load_uneven: None }
 }

@@ -35,7 +35,7 @@ fn same_cases(number: u32) -> ProptestConfig {
 }
 
 fn node(weight: u64, rack: usize) -> NodeSpec {
-    NodeSpec { weight, rack, usage: NodeUse::Open, free_bytes: None }
+    NodeSpec { weight, rack, usage: NodeUse::Open, space: Default::default() }
 }
 
 fn unassigned() -> ShardSpec {
@@ -46,6 +46,7 @@ fn unassigned() -> ShardSpec {
         idle: Vec::new(),
         barred: Vec::new(),
         bytes: 1,
+        memory_bytes: 0,
         collection: 0,
     }
 }
@@ -230,7 +231,7 @@ prop_compose! {
                 5 => NodeUse::CutOff,
                 _ => NodeUse::Open,
             },
-            free_bytes: None,
+            space: Default::default(),
         }).collect()
     }
 }
@@ -261,7 +262,7 @@ prop_compose! {
             let usage = if is_unready && usage == ShardUse::Open { ShardUse::Pinned } else { usage };
             let fell_out = if is_one_idle && copies.len() > 1 { copies.pop() } else { None };
             let idle = fell_out.into_iter().map(|copy| copy.node).collect();
-            ShardSpec { collection: 0, usage, copies, has_primary: true, idle, barred: Vec::new(), bytes: 1 }
+            ShardSpec { usage, copies, has_primary: true, idle, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
         Problem { nodes, zone_of_rack: (0..6).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], classes }

@@ -185,8 +185,9 @@ pub trait ShardHost: Send + Sync + 'static {
         None
     }
 
-    /// Returns the node's memory. If it is known, the setting `memory_watermark` applies to the node.
-    fn memory(&self) -> Option<MemoryReport> {
+    /// Returns the node's memory. If it is known, the setting `memory_watermark` applies to the node. `held` is the result of
+    /// [`held`](ShardHost::held).
+    fn memory(&self, _held: &[HeldShard]) -> Option<MemoryReport> {
         None
     }
 

@@ -22,6 +22,12 @@ pub enum Precision {
 }
 
 impl Precision {
+    /// Returns the size of a row.
+    #[must_use]
+    pub fn row_bytes(self, dimensions: usize) -> usize {
+        self.row_words(dimensions) * 4
+    }
+
     pub(crate) fn row_words(self, dimensions: usize) -> usize {
         match self {
             Self::F32 => dimensions,

@@ -13,6 +13,7 @@
 mod config;
 mod content;
 mod conversion;
+mod footprint;
 mod graph;
 mod indexer;
 mod memory;
@@ -30,6 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use ruvector_cluster_data_node::copies::CopySize;
 use ruvector_cluster_data_node::node::{
     Damage, NAMED_ONLY_LAYOUT, Row, ShardStore, Space, Stamp, StoreFault, View,
 };
@@ -48,6 +50,7 @@ pub use crate::query::{Query, Response};
 use crate::value;
 use config::Config;
 pub(crate) use content::Content;
+use footprint::{Share, Totals};
 use graph::Saved;
 pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};
@@ -97,6 +100,7 @@ pub struct StoreOptions {
     index: Option<(Arc<Indexer>, usize)>,
     /// The indexer that all collections of the node share, once one of them needs it.
     shared: Arc<Mutex<Option<Arc<Indexer>>>>,
+    totals: Arc<Totals>,
 }
 
 impl StoreOptions {
@@ -104,8 +108,8 @@ impl StoreOptions {
     /// collections.
     #[must_use]
     pub fn new(dimensions: usize, metric: Metric) -> Self {
-        let (quantization, shared) = Default::default();
-        Self { dimensions, metric, quantization, is_named: false, index: None, shared }
+        let (quantization, shared, totals) = Default::default();
+        Self { dimensions, metric, quantization, is_named: false, index: None, shared, totals }
     }
 
     /// Sets how precisely the shards hold their vectors in memory.
@@ -235,6 +239,7 @@ impl ShardStore for Points {
             is_named: true,
             index: None,
             shared: node.shared.clone(),
+            totals: Arc::default(),
         };
         Ok(match index {
             Index::Flat => options,
@@ -277,7 +282,7 @@ impl ShardStore for Points {
         let indexing = index
             .as_ref()
             .map(|(indexer, threshold)| Indexing::new(file, *threshold, indexer.counts.clone()));
-        let memory = Arc::new(Memory::new(table, indexing));
+        let memory = Arc::new(Memory::new(table, indexing, Share::of(options.totals.clone())));
         options.indexer().into_iter().for_each(|indexer| indexer.register(&memory));
         Ok(Self { dimensions, metric, precision, rows, memory, unreadable: Recurring::default() })
     }
@@ -344,8 +349,13 @@ impl ShardStore for Points {
         options.indexer().is_none_or(|indexer| indexer.admit_forwarded(count as u64))
     }
 
-    fn holds_values_in_memory(_: &StoreOptions) -> bool {
-        true
+    fn memory_bytes(options: &StoreOptions, size: CopySize) -> u64 {
+        let StoreOptions { dimensions, quantization, index, totals, .. } = options;
+        size.vectors.saturating_mul(totals.point_bytes(
+            *dimensions,
+            quantization.precision(),
+            index.is_some(),
+        ))
     }
 
     fn backlog(&self) -> u64 {

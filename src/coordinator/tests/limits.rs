@@ -1,10 +1,12 @@
 //! Migrations respect `min_in_sync` and `memory_watermark`.
 
-use ruvector_cluster_protocol::wire::MemoryReport;
+use ruvector_cluster_protocol::ids::{CollectionId, Thousandths};
+use ruvector_cluster_protocol::wire::{CollectionMemory, MemoryReport};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::metadata::{NewMigration, Op};
+use crate::placement::{PlanOptions, planned};
 
 fn set(world: &mut World, settings: &Value) {
     world.apply(Op::Settings(serde_json::from_value(json!({"set": settings})).unwrap()));
@@ -70,11 +72,38 @@ fn copies_in_memory_must_fit_below_the_watermark() {
     for (available_bytes, fits) in [(199, false), (200, true)] {
         let mut memory = MemoryReport::new(available_bytes, 1_000);
         memory.holds_copies = true;
-        world.memory = ["d1", "d2", "d3"].map(|node| (id(node), memory)).into();
+        world.memory = ["d1", "d2", "d3"].map(|node| (id(node), memory.clone())).into();
         world.run_ms(10_000);
         assert_eq!(world.copies()[2] > 0, fits);
         let shard = world.metadata.shard(ShardId(0)).unwrap();
         assert_eq!(world.leader_view.node_without_memory(&world.metadata, shard).is_none(), fits);
+    }
+}
+
+#[test]
+fn copies_count_with_the_memory_that_their_nodes_report() {
+    // d3 has 60 bytes below the watermark. Like a new node, it reports no ratio.
+    for (thousandths, copies) in [(610, 0), (600, 1), (300, 2), (100, 4)] {
+        let mut world = two_nodes(6);
+        let mut memory = MemoryReport::new(160, 1_000);
+        memory.holds_copies = true;
+        world.memory.insert(id("d3"), memory.clone());
+        memory.collections = vec![CollectionMemory::new(CollectionId::DEFAULT, Thousandths(thousandths))];
+        world.memory.extend(["d1", "d2"].map(|node| (id(node), memory.clone())));
+        world.run_ms(2_000);
+        let shard = world.metadata.shard(ShardId(0)).unwrap();
+        assert_eq!(world.leader_view.node_without_memory(&world.metadata, shard).is_none(), copies > 0);
+
+        world.join("d3", "d3");
+        world.tick_until(|world| world.leader_view.memory_use(&world.metadata, &id("d3")).is_some());
+        let policy = world.metadata.policy();
+        let options = PlanOptions::for_operator(world.now_ms, policy);
+        let moves = planned(&world.metadata, &world.leader_view, policy, &options).plan.moves;
+        let arriving =
+            moves.iter().filter(|step| step.kind == MigrationKind::Move && step.to == Some(id("d3")));
+        assert_eq!(arriving.count(), copies, "with a ratio of {thousandths} thousandths");
+        world.run_ms(10_000);
+        assert_eq!(world.copies()[2] > 0, copies > 0);
     }
 }
 

@@ -312,7 +312,7 @@ impl World {
         });
         let installed = data.installed.unwrap_or(self.metadata.revision());
         let mut request = FullHeartbeat::new(data.incarnation, installed, held.collect());
-        request.memory = self.memory.get(node).copied();
+        request.memory = self.memory.get(node).cloned();
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
         let now = self.now();

@@ -237,7 +237,7 @@ proptest! {
             carry_out(&mut problem, &solution);
         }
         for (node, room) in problem.nodes.iter_mut().zip(&room).filter(|(node, _)| node.usage == NodeUse::Open) {
-            node.free_bytes = Some(*room);
+            node.space.disk = Some(*room);
         }
         let of = |part: fn(&(u64, u64, u32, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
         let loads = Loads { reads: of(|draw| draw.0), writes: of(|draw| draw.1), rests: vec![false; problem.shards.len()] };
@@ -256,7 +256,7 @@ proptest! {
                 continue;
             }
             let (before, held) = (bytes(&problem), counts(&problem));
-            let mut free: Vec<Option<u64>> = problem.nodes.iter().map(|node| node.free_bytes).collect();
+            let mut free: Vec<Option<u64>> = problem.nodes.iter().map(|node| node.space.disk).collect();
             for step in &solution.steps {
                 let Action::Move { from, to } = step.action else { panic!("bytes go with copies: {step:?}") };
                 prop_assert!(problem.nodes[from].usage.gives() && problem.nodes[to].usage.takes());

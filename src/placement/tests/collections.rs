@@ -151,7 +151,7 @@ fn collections_share_the_free_space_and_the_shard_most_at_risk_gets_it() {
     let usages = [NodeUse::Full, NodeUse::Full, NodeUse::Draining];
     problem.nodes.iter_mut().zip(usages).for_each(|(node, usage)| node.usage = usage);
     for (free_bytes, shards) in [(1, &[2][..]), (2, &[2, 1]), (3, &[2, 1, 0])] {
-        problem.nodes[3].free_bytes = Some(free_bytes);
+        problem.nodes[3].space.disk = Some(free_bytes);
         let mut steps = solve(&problem, Some(Balancing::FULL)).steps;
         steps.retain(|step| step.why.is_forced());
         assert_eq!(steps.iter().map(|step| step.shard).collect::<Vec<_>>(), shards);

@@ -28,7 +28,7 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
     let caps = Caps::of(problem, 0);
     let (spec, target) = (&problem.shards[shard], &problem.nodes[to]);
     let takes = target.usage == NodeUse::Open && target.weight > 0;
-    let has_space = target.free_bytes.is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&to);
+    let has_space = target.space.disk.is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&to);
     let is_held = spec.copies.iter().any(|copy| copy.node == to) || spec.idle.contains(&to);
     let stays = |usage: NodeUse| !matches!(usage, NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff);
     let before: Vec<usize> = spec.copies.iter().map(|copy| copy.node).collect();
@@ -71,7 +71,7 @@ prop_compose! {
     ) -> Problem {
         let mut problem = problem;
         for (spec, room) in problem.nodes.iter_mut().zip(rooms) {
-            spec.free_bytes = Some(room).filter(|room| *room < 2);
+            spec.space.disk = Some(room).filter(|room| *room < 2);
         }
         if let Some(spec) = problem.nodes.get_mut(weightless) {
             spec.weight = 0;
@@ -143,7 +143,7 @@ fn each_blocking_rule_has_its_own_variant() {
     problem.zone_of_rack = vec![0; 6];
     let copies = [0, 1, 2].map(|node| Copy { node, in_sync: true });
     problem.shards[0].copies = Copies::from_iter(copies);
-    problem.nodes[4].free_bytes = Some(0);
+    problem.nodes[4].space.disk = Some(0);
     problem.shards[0].barred = vec![5];
     let found = |problem: &Problem, to: usize| eligibility(&Layout::new(problem), 0, to);
     let instead_of =

@@ -226,7 +226,7 @@ fn happens(problem: &mut Problem, (change, draw): (Change, usize)) {
         Change::Joins { weight, rack } => problem.nodes.push(node(weight, rack)),
         Change::Becomes(usage) => problem.nodes[place].usage = usage,
         Change::Weighs(weight) => problem.nodes[place].weight = weight,
-        Change::HasSpaceFor(bytes) => problem.nodes[place].free_bytes = Some(bytes),
+        Change::HasSpaceFor(bytes) => problem.nodes[place].space.disk = Some(bytes),
     }
 }
 
@@ -263,10 +263,10 @@ proptest! {
         let after = bytes(&problem);
         for (number, node) in problem.nodes.iter().enumerate() {
             let came = after[number].saturating_sub(before[number]);
-            prop_assert!(node.free_bytes.is_none_or(|free| came <= free), "node {} takes {}", number, came);
+            prop_assert!(node.space.disk.is_none_or(|free| came <= free), "node {} takes {}", number, came);
             // Rolled-back trial moves must not leave extra free space.
-            let left = node.free_bytes.map(|free| free + before[number] - after[number]);
-            prop_assert_eq!(solution.left_bytes[number], left, "room on node {}", number);
+            let left = node.space.disk.map(|free| free + before[number] - after[number]);
+            prop_assert_eq!(solution.space_left[number].disk, left, "room on node {}", number);
         }
         for (number, shard) in problem.shards.iter().enumerate() {
             if solution.unplaced.iter().all(|(of, _)| *of != number) {
@@ -277,7 +277,7 @@ proptest! {
         // If a node can only give or only keep, balance may be unreachable. quality.rs checks those cases against the oracle.
         let is_free = |node: &NodeSpec| {
             let is_plain = matches!(node.usage, NodeUse::Open | NodeUse::Draining | NodeUse::Dead);
-            is_plain && node.weight > 0 && node.free_bytes.is_none()
+            is_plain && node.weight > 0 && node.space.disk.is_none()
         };
         if problem.nodes.iter().all(is_free) && solution.unplaced.is_empty() {
             prop_assert!(is_even(&problem));
@@ -285,7 +285,7 @@ proptest! {
         // Update the free space, as later heartbeats would.
         for (number, node) in problem.nodes.iter_mut().enumerate() {
             let (came, left) = (after[number].saturating_sub(before[number]), before[number].saturating_sub(after[number]));
-            node.free_bytes = node.free_bytes.map(|free| free - came + left);
+            node.space.disk = node.space.disk.map(|free| free - came + left);
         }
         prop_assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
     }

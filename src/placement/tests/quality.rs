@@ -58,7 +58,7 @@ prop_compose! {
                 3 => NodeUse::Dead,
                 _ => NodeUse::Open,
             },
-            free_bytes: None,
+            space: Default::default(),
         }).collect();
         let shards = shards.into_iter().map(|draws| {
             let mut copies = Copies::new();
@@ -67,7 +67,7 @@ prop_compose! {
                     copies.push(Copy { node, in_sync: true });
                 }
             }
-            ShardSpec { collection: 0, usage: ShardUse::Open, copies, has_primary: true, idle: Vec::new(), barred: Vec::new(), bytes: 1 }
+            ShardSpec { usage: ShardUse::Open, copies, has_primary: true, ..unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
         Problem { nodes, zone_of_rack: (0..4).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], classes }
@@ -142,7 +142,7 @@ prop_compose! {
             weight: weight * 500,
             rack,
             usage: NodeUse::Open,
-            free_bytes: None,
+            space: Default::default(),
         }).collect()
     }
 }

@@ -200,6 +200,7 @@ fn missing_copy_does_not_wait_for_balancing() {
         idle: idle.to_vec(),
         barred: Vec::new(),
         bytes: 1,
+        memory_bytes: 0,
         collection: 0,
     };
     let problem = Problem {

@@ -11,6 +11,7 @@ mod fence;
 pub(super) mod files;
 mod handle;
 mod host;
+mod memory;
 #[cfg(test)]
 mod tests;
 

@@ -24,7 +24,6 @@ pub(super) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
     pub(super) integrity: Integrity<S>,
-    pub(super) holds_values_in_memory: bool,
     pub(super) peers: Peers,
     pub(super) reachability: Reachability,
     pub(super) server_state: ServerState,
@@ -111,9 +110,9 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         Some(self.dir.space()?.total_bytes)
     }
 
-    fn memory(&self) -> Option<MemoryReport> {
+    fn memory(&self, held: &[HeldShard]) -> Option<MemoryReport> {
         let mut memory = crate::system_memory::measure()?;
-        memory.holds_copies = self.holds_values_in_memory;
+        self.copies.node_store().collections.report_memory(held, &mut memory);
         Some(memory)
     }
 

@@ -127,7 +127,6 @@ impl<S: ShardStore> DataNode<S> {
         let for_agent = Arc::new(NodeHost {
             dir,
             integrity: Integrity::new(&node_id, &copies, &peers, router.cache()),
-            holds_values_in_memory: S::holds_values_in_memory(&options),
             copies: copies.clone(),
             peers: peers.clone(),
             reachability,

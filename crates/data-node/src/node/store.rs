@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use super::content::{Content, Held};
 use super::damage::{Damage, Guarded};
 use super::row::{Row, Space, Stamp, StoreFault};
+use crate::copies::CopySize;
 use crate::replica::{Key, Value};
 
 /// The [layout](ShardStore::layout) of a node that holds no copies of the collection `default`. Such a node needs
@@ -161,10 +162,10 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Abandons any unfinished [`reclaim`](ShardStore::reclaim) and releases its space, because the disk is too full.
     fn cancel_reclaim(&self) {}
 
-    /// Whether the database holds all its values in memory. If so, a node receives or splits a copy only if
-    /// the copy's size fits below the node's memory watermark.
-    fn holds_values_in_memory(_options: &Self::Options) -> bool {
-        false
+    /// Estimates the memory of a copy with this size, including its indexes. A node receives or splits a copy only if that much
+    /// fits below its memory watermark. The default, 0, is for a database that reads its rows from disk. Must not block.
+    fn memory_bytes(_options: &Self::Options, _size: CopySize) -> u64 {
+        0
     }
 
     /// Returns the number of rows that wait for background work, such as indexing. A split waits until its halves have caught up,

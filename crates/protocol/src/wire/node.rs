@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Time, lenient};
-use crate::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
+use crate::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 
 /// The scheduling state that the operator has requested for a data node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -161,7 +161,7 @@ pub struct HeldShard {
 }
 
 /// A data node's memory, within the limits of its machine and its cgroups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct MemoryReport {
@@ -171,16 +171,40 @@ pub struct MemoryReport {
     /// Used plus available bytes. The leader ignores a report in which this is 0.
     #[serde(deserialize_with = "lenient::count")]
     pub total_bytes: u64,
-    /// Whether a copy takes at least its `size_bytes` of this memory.
+    /// Whether copies take this memory. If so, a new copy must fit below the memory watermark.
     #[serde(default, deserialize_with = "lenient::or_default")]
     pub holds_copies: bool,
+    /// How much of it the copies of each collection take. If no node lists a collection, its copies take their `size_bytes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub collections: Vec<CollectionMemory>,
 }
 
 impl MemoryReport {
     /// Creates the report of a node that reads its copies from disk.
     #[must_use]
     pub fn new(available_bytes: u64, total_bytes: u64) -> Self {
-        Self { available_bytes, total_bytes, holds_copies: false }
+        Self { available_bytes, total_bytes, holds_copies: false, collections: Vec::new() }
+    }
+}
+
+/// The memory that a data node's copies of one collection take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CollectionMemory {
+    /// The collection's id.
+    pub id: CollectionId,
+    /// The copies' memory, divided by their `size_bytes`, and rounded to three decimal places.
+    #[serde(deserialize_with = "lenient::rate")]
+    #[cfg_attr(feature = "schema", schemars(with = "f64"))]
+    pub ratio: Thousandths,
+}
+
+impl CollectionMemory {
+    /// Creates an entry.
+    #[must_use]
+    pub fn new(id: CollectionId, ratio: Thousandths) -> Self {
+        Self { id, ratio }
     }
 }
 

@@ -13,6 +13,7 @@ use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 
+use super::footprint::Share;
 use super::indexer::{Counts, RebuildPermit};
 use super::table::Table;
 
@@ -36,6 +37,7 @@ pub(super) struct Memory {
     table: RwLock<Table>,
     /// `None` with `--index flat`.
     indexing: Option<Indexing>,
+    footprint: Share,
     /// Indexing a half of a split admits no writes, since the undivided shard has to index them too.
     pub(super) is_half: AtomicBool,
     queried_until_ms: AtomicU64,
@@ -109,9 +111,9 @@ impl Drop for Indexing {
 }
 
 impl Memory {
-    pub(super) fn new(table: Table, indexing: Option<Indexing>) -> Self {
+    pub(super) fn new(table: Table, indexing: Option<Indexing>, footprint: Share) -> Self {
         let (is_half, queried_until_ms) = Default::default();
-        let memory = Self { table: RwLock::new(table), indexing, is_half, queried_until_ms };
+        let memory = Self { table: RwLock::new(table), indexing, footprint, is_half, queried_until_ms };
         memory.change(|_| {});
         memory
     }
@@ -129,6 +131,7 @@ impl Memory {
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.write();
         let result = change(&mut table);
+        self.footprint.set(table.footprint());
         if let Some(indexing) = &self.indexing {
             indexing.publish(table.backlog(indexing.threshold), table.indexed(), table.to_reindex());
             indexing.rebuild.lock().take_if(|_| !table.is_rebuilding());

@@ -24,6 +24,9 @@ const MAX_TEXT_BYTES: usize = 256;
 const MAX_VALUES: usize = 64;
 /// The maximum number of paths of an indexed point.
 const MAX_PATHS: usize = 256;
+/// The approximate memory of a term's entry in a field's tree, and of a slot in a bitmap.
+const TERM_BYTES: u64 = 72;
+const SLOT_BYTES: u64 = 2;
 
 /// The terms of one point, by path. A path that is left out of the index has `None`, and so has a point with too many paths.
 pub(super) struct PointTerms(Option<BTreeMap<String, Option<Vec<Term>>>>);
@@ -50,6 +53,8 @@ pub(super) struct Postings {
     fields: BTreeMap<String, Field>,
     /// The points with too many paths.
     omitted: RoaringBitmap,
+    /// An estimate of the memory.
+    bytes: u64,
 }
 
 /// The index of one path.
@@ -78,6 +83,10 @@ struct Selection {
 }
 
 impl Postings {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) fn insert(&mut self, slot: Slot, PointTerms(paths): PointTerms) {
         let Some(paths) = paths else {
             self.omitted.insert(slot);
@@ -89,7 +98,14 @@ impl Postings {
                 field.omitted.insert(slot);
             }
             for value in values.into_iter().flatten() {
-                field.values.entry(value).and_modify(|slots| slots.insert(slot)).or_insert(Slots::One(slot));
+                self.bytes += SLOT_BYTES;
+                match field.values.entry(value) {
+                    Entry::Occupied(mut slots) => slots.get_mut().insert(slot),
+                    Entry::Vacant(entry) => {
+                        self.bytes += term_bytes(entry.key());
+                        entry.insert(Slots::One(slot));
+                    }
+                }
             }
         }
     }
@@ -103,7 +119,9 @@ impl Postings {
             let field = entry.get_mut();
             field.omitted.remove(slot);
             for value in values.into_iter().flatten() {
+                self.bytes = self.bytes.saturating_sub(SLOT_BYTES);
                 if field.values.get_mut(&value).is_some_and(|slots| !slots.remains_without(slot)) {
+                    self.bytes = self.bytes.saturating_sub(term_bytes(&value));
                     field.values.remove(&value);
                 }
             }
@@ -118,7 +136,8 @@ impl Postings {
         self.omitted.remove(slot);
         for field in self.fields.values_mut() {
             field.omitted.remove(slot);
-            field.values.retain(|_, slots| slots.remains_without(slot));
+            let emptied = field.values.extract_if(.., |_, slots| !slots.remains_without(slot));
+            self.bytes = self.bytes.saturating_sub(emptied.map(|(term, _)| term_bytes(&term)).sum());
         }
     }
 
@@ -224,6 +243,10 @@ impl Slots {
             }
         }
     }
+}
+
+fn term_bytes(term: &Term) -> u64 {
+    TERM_BYTES + if let Term::Text(text) = term { text.len() as u64 } else { 0 }
 }
 
 fn union<'a>(lists: impl Iterator<Item = &'a Slots>) -> RoaringBitmap {

@@ -56,6 +56,8 @@ pub(super) struct Table {
     /// During a rebuild, the previous graph. See [`indexing`].
     retired: Option<Graph>,
     postings: Postings,
+    /// The total length of the ids.
+    id_bytes: u64,
     /// The number of vectors that were added to the graph or removed from it, counted from the state of the loaded file.
     graph_changes: u64,
 }
@@ -75,6 +77,7 @@ impl Table {
             graph: None,
             retired: None,
             postings: Postings::default(),
+            id_bytes: 0,
             graph_changes: 0,
         }
     }
@@ -92,6 +95,7 @@ impl Table {
             None => Place::Outlier(self.outliers.push(slot, vector.row())),
         };
         self.points[slot as usize] = Some((id.clone(), place));
+        self.id_bytes += id.len() as u64;
         self.slots.insert(id, slot);
         self.used.insert(slot);
         self.postings.insert(slot, terms);
@@ -128,6 +132,7 @@ impl Table {
     pub(super) fn remove(&mut self, id: &str, terms: Option<PointTerms>) {
         let Some(slot) = self.slots.remove(id) else { return };
         let Some((_, place)) = self.points[slot as usize].take() else { return };
+        self.id_bytes -= id.len() as u64;
         self.free.push(slot);
         self.used.remove(slot);
         self.postings.remove(slot, terms);
@@ -154,6 +159,11 @@ impl Table {
         if let Some((_, place)) = &mut self.points[slot as usize] {
             *place = new;
         }
+    }
+
+    /// Returns the number of points, and the memory of their ids and of the index of their metadata.
+    pub(super) fn footprint(&self) -> (u64, u64) {
+        (self.slots.len() as u64, self.id_bytes + self.postings.bytes())
     }
 
     /// Returns the table's own reference to an id.

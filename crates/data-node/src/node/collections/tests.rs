@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 use crate::agent::CollectionShards;
+use crate::copies::CopySize;
 use crate::node::{DataNode, Kept, NodeConfig, NodeError, RequestError, Row, Stamp, StoreFault, View};
 use crate::replica::store::ReplicaStore as _;
 use crate::replica::{Key, Value};
@@ -58,6 +59,9 @@ impl ShardStore for Rows {
     }
     fn search(view: &View<'_, Self>, (): &()) -> Result<usize, StoreFault> {
         Ok(view.rows().count())
+    }
+    fn memory_bytes(options: &String, size: CopySize) -> u64 {
+        size.vectors * options.len() as u64
     }
 }
 
@@ -376,4 +380,23 @@ async fn named_only_node_stops_if_the_control_nodes_ignore_that() {
     assert!(matches!(write(&running.node).await, Err(RequestError::NoCollection(_))));
     let error = format!("{:?}", running.task.await.unwrap().unwrap_err());
     assert!(error.contains("need all control nodes to run 0.1.12"), "{error}");
+}
+
+#[tokio::test]
+async fn memory_is_reported_by_collection() {
+    let running = Running::start(tempfile::tempdir().unwrap(), record(1, &[])).await;
+    running.until(|it| it.serves(SHARD)).await;
+    let held = |(id, vectors): (u32, u64)| {
+        let copy =
+            json!({"id": id, "epoch": 1, "position": 0, "size_bytes": 100 * vectors, "vectors": vectors});
+        serde_json::from_value(copy).unwrap()
+    };
+    let report = |copies: [(u32, u64); 2]| {
+        let mut report = ruvector_cluster_protocol::wire::MemoryReport::new(1, 1);
+        running.node.inner.copies.node_store().collections.report_memory(&copies.map(held), &mut report);
+        assert!(report.holds_copies);
+        json!(report.collections)
+    };
+    assert_eq!(report([(0, 3), (1, 7)]), json!([{"id": 0, "ratio": 0.05}, {"id": 1, "ratio": 0.06}]));
+    assert_eq!(report([(0, 3), (1, 0)]), json!([{"id": 0, "ratio": 0.05}]));
 }

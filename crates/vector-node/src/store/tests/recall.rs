@@ -1,6 +1,7 @@
 //! Tests the recall of a shard's index with difficult vectors and histories. No database is involved.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -9,6 +10,7 @@ use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
 use crate::metric::Metric;
 use crate::query::Search;
+use crate::store::footprint::Share;
 use crate::store::graph::Saved;
 use crate::store::indexer::Indexer;
 use crate::store::memory::{Indexing, Memory};
@@ -70,7 +72,11 @@ impl Shard {
             );
         }
         saved.into_iter().for_each(|saved| table.adopt(saved));
-        let memory = Memory::new(table, Some(Indexing::new(file, 1, indexer.counts.clone())));
+        let memory = Memory::new(
+            table,
+            Some(Indexing::new(file, 1, indexer.counts.clone())),
+            Share::of(Arc::default()),
+        );
         Self { memory, indexer, metric, precision, points, dir }
     }
 
@@ -265,7 +271,10 @@ fn several_threads_build_one_shard() {
     }
     while table.index_some(25, 4).unwrap() > 0 {}
     assert_eq!(table.indexed(), POINTS);
-    let shard = Shard { memory: Memory::new(table, None), ..Shard::new(Metric::Cosine, vectors) };
+    let shard = Shard {
+        memory: Memory::new(table, None, Share::of(Arc::default())),
+        ..Shard::new(Metric::Cosine, vectors)
+    };
     assert_eq!(shard.missed(0..POINTS), 0);
 }
 

@@ -133,8 +133,8 @@ impl<S: ShardStore> Copy<S> {
             let content = unpoison(self.content.read());
             (content.stored(), content.pending_deletes(usize::MAX))
         };
-        let mut bytes_left = if S::holds_values_in_memory(options) { self.size().bytes } else { 0 };
-        check_memory(bytes_left)?;
+        let mut left = self.size();
+        check_memory(S::memory_bytes(options, left))?;
         let new = S::open(path, options).map_err(unopened)?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut stored = stored.into_iter().peekable();
@@ -146,8 +146,9 @@ impl<S: ShardStore> Copy<S> {
             if rows.len() >= S::ROWS_PER_WRITE || bytes >= PART_BYTES || stored.peek().is_none() {
                 new.try_write(&rows, &[]).map_err(unopened)?;
                 self.read_back(&new, &rows);
-                bytes_left = bytes_left.saturating_sub(bytes as u64);
-                check_memory(bytes_left)?;
+                left.vectors = left.vectors.saturating_sub(rows.len() as u64);
+                left.bytes = left.bytes.saturating_sub(bytes as u64);
+                check_memory(S::memory_bytes(options, left))?;
                 (rows, bytes) = (Vec::new(), 0);
             }
             // A damaged database may take no more writes, so its replacement has to finish.

@@ -123,8 +123,8 @@ impl ShardStore for Plain {
         })
     }
 
-    fn holds_values_in_memory(_: &Gate) -> bool {
-        true
+    fn memory_bytes(_: &Gate, size: crate::copies::CopySize) -> u64 {
+        size.bytes
     }
 
     fn search(view: &View<'_, Self>, (): &()) -> Result<Seen, StoreFault> {
