@@ -40,6 +40,7 @@ mod control_thread;
 pub mod copies;
 mod files;
 pub mod handler;
+mod key_map;
 pub mod node;
 pub mod replica;
 pub mod security;

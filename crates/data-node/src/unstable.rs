@@ -1,5 +1,5 @@
-//! Internals for the model checker and the simulation in `verify/`. This module is outside the compatibility
-//! promise: anything in it may change in any release.
+//! Internals for `vector-node`, and for the model checker and the simulation in `verify/`. This module is outside the
+//! compatibility promise: anything in it may change in any release.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
 use crate::copies::{Copies, NodeStore, Outcome};
+pub use crate::key_map::KeyMap;
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
 pub use crate::replica::output::{Output, Reply};

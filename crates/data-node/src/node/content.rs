@@ -13,93 +13,33 @@
 //! record, which the replay also applies.
 
 mod damaged;
+mod entry;
 mod expected;
 mod listing;
 mod record;
 mod untouched;
 
-use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
+use crate::key_map::KeyMap;
 use crate::replica::store::StoreState;
 use crate::replica::tail::{TAIL_ENTRIES, Tail, TailEntry};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
 
-use super::damage::{Damage, system_fault};
 use super::row::{Row, Stamp, StoreFault};
-use damaged::is_valid;
 pub(super) use damaged::{Stage, UNCHECKED, Version, checksum};
+pub(super) use entry::{Entry, Held};
 pub(super) use listing::{Listed, Listing, Manifest, ManifestFile};
 pub(super) use record::{Base, Record};
 use untouched::Untouched;
 
 /// The size limit for keys and values in one frame of a new journal, in bytes. Exceeded by at most one value.
 const FRAME_BYTES: usize = 8 << 20;
-
-/// Where a key's value is stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Held {
-    /// In the journal and in memory.
-    Fresh(Value),
-    /// In the database, unless the row is damaged.
-    InDatabase,
-    /// Nowhere: the key was deleted while the copy is being filled.
-    Tombstone,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) position: Position,
-    pub(super) held: Held,
-    /// The database has a row for this key, from this write or an older one, or may have one because a flush is in progress.
-    in_rows: bool,
-    /// Bytes of key and value.
-    bytes: u64,
-    /// Covers key, stamp and value. `None` if this copy has never had the value.
-    pub(super) checksum: Option<u32>,
-}
-
-impl Entry {
-    /// Whether the write belongs to the stream of a fill that started after `base`.
-    fn is_forwarded(&self, epoch: Epoch, base: Position) -> bool {
-        self.position.epoch == epoch && self.position > base
-    }
-
-    /// Returns the bytes of key and value.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the
-    /// database, which is then verified. Any error but one of the system is a [`Damage`].
-    pub(super) fn row(
-        &self,
-        key: &Key,
-        get: impl FnOnce(&str) -> Result<Option<Value>, StoreFault>,
-    ) -> Result<Option<Row>, StoreFault> {
-        let value = match &self.held {
-            Held::Fresh(value) => value.clone(),
-            Held::InDatabase => match get(key) {
-                Ok(Some(value))
-                    if self.checksum.is_some_and(|sum| is_valid(sum, key, self.position, &value)) =>
-                {
-                    value
-                }
-                Ok(Some(_)) => return Err(Damage::row(key, "its checksum is wrong").into()),
-                Ok(None) => return Err(Damage::row(key, "it is missing from the database").into()),
-                Err(error) if error.is::<Damage>() || system_fault(&error).is_some() => return Err(error),
-                Err(error) => return Err(Damage::row(key, error).into()),
-            },
-            Held::Tombstone => return Ok(None),
-        };
-        Ok(Some(Row { key: key.clone(), position: self.position, value }))
-    }
-}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
@@ -109,9 +49,9 @@ pub(super) struct Content {
     pub(super) changed: Option<BTreeSet<Key>>,
     /// The most rows that the copy has had with its current database, which may still have their space.
     pub(super) peak_rows: u64,
-    entries: BTreeMap<Key, Entry>,
-    /// Keys whose value is not yet flushed to the database.
-    fresh: BTreeSet<Key>,
+    entries: KeyMap<Entry>,
+    /// The values that are not yet flushed to the database.
+    fresh: BTreeMap<Key, Value>,
     /// The keys in `fresh` whose current value the database has rejected.
     refused: BTreeSet<Key>,
     /// Deleted keys whose row is still in the database.
@@ -232,7 +172,7 @@ impl Content {
             Record::FillRange { epoch, base, chunk } => self.fill_range(epoch, base, chunk),
             Record::EndFill => {
                 self.state.full = true;
-                self.entries.retain(|_, entry| entry.held != Held::Tombstone);
+                self.entries.retain(|entry| entry.held != Held::Tombstone);
             }
         }
     }
@@ -241,17 +181,14 @@ impl Content {
         let Write { position, key, value } = write;
         match value {
             Some(value) => {
-                let bytes = (key.len() + value.len()) as u64;
+                let bytes = Entry::size((key.len() + value.len()) as u64);
                 let was_deleted = self.pending_deletes.remove(&key);
                 let in_rows = was_deleted || self.entries.get(&key).is_some_and(|entry| entry.in_rows);
                 let checksum =
                     Some(if self.is_unchecked { UNCHECKED } else { checksum(&key, position, &value) });
-                self.insert(
-                    key.clone(),
-                    Entry { position, held: Held::Fresh(value), in_rows, bytes, checksum },
-                );
+                self.insert(key.clone(), Entry { position, held: Held::Fresh, in_rows, bytes, checksum });
                 self.refused.remove(&key);
-                self.fresh.insert(key);
+                self.fresh.insert(key, value);
             }
             None => {
                 self.remove(&key);
@@ -272,7 +209,7 @@ impl Content {
 
     fn insert(&mut self, key: Key, entry: Entry) {
         self.note_change(&key);
-        self.bytes += entry.bytes;
+        self.bytes += entry.bytes();
         self.vectors += 1;
         self.sum = self.sum.wrapping_add(expected::term(&key, entry.position));
         self.listing.note(&key, Some(&entry), None);
@@ -297,7 +234,7 @@ impl Content {
 
     fn forget(&mut self, key: &Key, old: &Entry) {
         if old.held != Held::Tombstone {
-            self.bytes -= old.bytes;
+            self.bytes -= old.bytes();
             self.vectors -= 1;
             self.sum = self.sum.wrapping_sub(expected::term(key, old.position));
             self.clear_stage(key);
@@ -308,10 +245,10 @@ impl Content {
     }
 
     /// Returns the entries in the range of `chunk`.
-    fn covered_by(&self, chunk: &Chunk) -> Range<'_, Key, Entry> {
+    fn covered_by(&self, chunk: &Chunk) -> impl Iterator<Item = (&Key, &Entry)> {
         let start = chunk.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let end = chunk.upto.as_ref().map_or(Bound::Unbounded, Bound::Included);
-        self.entries.range::<Key, _>((start, end))
+        self.entries.range((start, end))
     }
 
     fn fill_range(&mut self, epoch: Epoch, base: Position, chunk: Chunk) {
@@ -345,7 +282,12 @@ impl Content {
 
     /// Returns all keys but the lost ones, in ascending order.
     pub(super) fn keys(&self) -> Vec<Key> {
-        self.entries.keys().filter(|key| self.stage(key) != Some(Stage::Lost)).cloned().collect()
+        self.entries
+            .iter()
+            .map(|(key, _)| key)
+            .filter(|key| self.stage(key) != Some(Stage::Lost))
+            .cloned()
+            .collect()
     }
 
     /// Returns the row of `key`, if it has a value. `get` reads a value from the database.
@@ -354,7 +296,12 @@ impl Content {
         key: &Key,
         get: impl FnOnce(&str) -> Result<Option<Value>, StoreFault>,
     ) -> Result<Option<Row>, StoreFault> {
-        self.entries.get(key).map_or(Ok(None), |entry| entry.row(key, get))
+        self.entries.get(key).map_or(Ok(None), |entry| entry.row(key, self.fresh_value(key), get))
+    }
+
+    /// Returns the value of `key`, if it is unflushed.
+    pub(super) fn fresh_value(&self, key: &str) -> Option<Value> {
+        self.fresh.get(key).cloned()
     }
 
     /// Returns the live entries after `after` in ascending order, and the key that ends the range. The range ends at `until`, or
@@ -369,7 +316,7 @@ impl Content {
         let in_range = |(key, _): &(&Key, &Entry)| until.is_none_or(|until| *key <= until);
         let mut found: Vec<(Key, Entry)> = Vec::new();
         let mut bytes = 0;
-        for (key, entry) in self.entries.range::<Key, _>((start, Bound::Unbounded)).take_while(in_range) {
+        for (key, entry) in self.entries.range((start, Bound::Unbounded)).take_while(in_range) {
             if entry.held == Held::Tombstone {
                 continue;
             }
@@ -377,7 +324,7 @@ impl Content {
                 let upto = Some(last.clone());
                 return (found, upto);
             }
-            bytes += entry.bytes;
+            bytes += entry.bytes();
             found.push((key.clone(), entry.clone()));
         }
         (found, until.cloned())
@@ -388,14 +335,12 @@ impl Content {
         self.rows_of(self.fresh.iter(), limit)
     }
 
-    fn rows_of<'a>(&self, keys: impl Iterator<Item = &'a Key>, limit: usize) -> Vec<Row> {
-        let row = |key: &Key| match self.entries.get(key) {
-            Some(Entry { position, held: Held::Fresh(value), .. }) => {
-                Some(Row { key: key.clone(), position: *position, value: value.clone() })
-            }
-            Some(_) | None => None,
+    fn rows_of<'a>(&self, fresh: impl Iterator<Item = (&'a Key, &'a Value)>, limit: usize) -> Vec<Row> {
+        let row = |(key, value): (&Key, &Value)| {
+            let entry = self.entries.get(key).filter(|entry| entry.held == Held::Fresh)?;
+            Some(Row { key: key.clone(), position: entry.position, value: value.clone() })
         };
-        keys.filter_map(row).take(limit).collect()
+        fresh.filter_map(row).take(limit).collect()
     }
 
     /// Returns the keys whose value is only in the database, in ascending order.
@@ -405,7 +350,7 @@ impl Content {
 
     /// Returns the bytes of unflushed keys and values.
     pub(super) fn unflushed_bytes(&self) -> u64 {
-        self.fresh.iter().filter_map(|key| self.entries.get(key)).map(|entry| entry.bytes).sum()
+        self.fresh.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
     }
 
     /// Returns up to `limit` keys whose row must still be deleted from the database.
@@ -438,7 +383,7 @@ impl Content {
     /// Starts a flush of up to `rows` writes and `keys` deletes. Until [`end_flush`](Content::end_flush), it is unknown which of
     /// them the database has applied. A key that changes in the meantime stays pending for the next flush.
     pub(super) fn begin_flush(&mut self, rows: usize, keys: usize) -> (Vec<Row>, Vec<Key>) {
-        let fresh = self.rows_of(self.fresh.difference(&self.refused), rows);
+        let fresh = self.rows_of(self.fresh.iter().filter(|(key, _)| !self.refused.contains(*key)), rows);
         let pending_deletes = self.pending_deletes(keys);
         for row in &fresh {
             if let Some(entry) = self.entries.get_mut(&row.key) {
@@ -452,9 +397,8 @@ impl Content {
     pub(super) fn end_flush(&mut self, rows: &[Row], keys: &[Key]) {
         for Row { key, position, value } in rows {
             // A fill may have set another value with the same stamp in the meantime.
-            let is_as_flushed = |entry: &&mut Entry| {
-                entry.position == *position && matches!(&entry.held, Held::Fresh(held) if held == value)
-            };
+            let is_as_flushed =
+                |entry: &&mut Entry| entry.position == *position && self.fresh.get(key) == Some(value);
             if let Some(entry) = self.entries.get_mut(key).filter(is_as_flushed) {
                 entry.held = Held::InDatabase;
                 self.fresh.remove(key);
@@ -474,7 +418,7 @@ impl Content {
         let is_there =
             |row: &&Row| self.entries.get(&row.key).is_some_and(|entry| entry.position == row.position);
         let refused: Vec<Key> = rows.iter().filter(is_there).map(|row| row.key.clone()).collect();
-        self.refused.extend(refused.into_iter().filter(|key| self.fresh.contains(key)));
+        self.refused.extend(refused.into_iter().filter(|key| self.fresh.contains_key(key)));
         self.refused.len()
     }
 

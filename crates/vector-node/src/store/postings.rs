@@ -12,7 +12,7 @@ use std::ops::Bound::Unbounded;
 use std::ops::ControlFlow;
 
 use roaring::{MultiOps, RoaringBitmap};
-use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::KeyMap;
 
 use super::Slot;
 use crate::filter::terms::{self, Term};
@@ -72,7 +72,7 @@ enum Slots {
 }
 
 /// The slot of each id.
-type Ids = BTreeMap<Key, Slot>;
+type Ids = KeyMap<Slot>;
 
 /// The result of a condition.
 #[derive(Default)]
@@ -185,9 +185,9 @@ impl Postings {
                 if matches!((first, last), (Unbounded, Unbounded)) { listed | &field.omitted } else { listed }
             }),
             Condition::Lacks(path) => self.lacking(path, &slots),
-            Condition::IdIn(set) => Selection::exactly(set.iter().filter_map(|id| ids.get(&**id)), &slots),
+            Condition::IdIn(set) => Selection::exactly(set.iter().filter_map(|id| ids.get(id)), &slots),
             Condition::IdWithin(range) => {
-                Selection::exactly(ids.range::<Key, _>(range.clone()).map(|(_, slot)| slot), &slots)
+                Selection::exactly(ids.range(range.clone()).map(|(_, slot)| slot), &slots)
             }
         }
     }

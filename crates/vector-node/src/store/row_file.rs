@@ -145,7 +145,7 @@ impl RowFile {
 
     /// Returns the number of rows.
     pub(super) fn count(&self) -> usize {
-        self.state.read().index.iter().len()
+        self.state.read().index.len()
     }
 
     /// Returns the stamps of all rows, in the order of their keys.

@@ -10,11 +10,11 @@ mod indexing;
 mod nearest;
 mod shortlist;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use roaring::RoaringBitmap;
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::KeyMap;
 use ruvector_cluster_matrix::{Precision, Row};
 
 use super::Slot;
@@ -43,7 +43,7 @@ pub(super) struct Table {
     dimensions: usize,
     metric: Metric,
     precision: Precision,
-    slots: BTreeMap<Key, Slot>,
+    slots: KeyMap<Slot>,
     /// By slot. `None` for a slot in `free`.
     points: Vec<Option<(Key, Place)>>,
     free: Vec<Slot>,
@@ -68,7 +68,7 @@ impl Table {
             dimensions,
             metric,
             precision,
-            slots: BTreeMap::new(),
+            slots: KeyMap::default(),
             points: Vec::new(),
             free: Vec::new(),
             used: RoaringBitmap::new(),
@@ -217,7 +217,7 @@ impl Table {
             return ids;
         }
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let following = self.slots.range::<Key, _>((start, Bound::Unbounded));
+        let following = self.slots.range((start, Bound::Unbounded));
         following.filter(|(_, slot)| slots.contains(**slot)).map(|(id, _)| id).take(limit).collect()
     }
 }

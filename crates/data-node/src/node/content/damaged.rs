@@ -151,6 +151,7 @@ impl Content {
         key: Key,
         Listed { position, bytes, checksum, stage }: Listed,
     ) {
+        let bytes = Entry::size(bytes);
         self.insert(key.clone(), Entry { position, held: Held::InDatabase, in_rows: true, bytes, checksum });
         if stage.is_some() {
             self.set_stage(&key, position, stage);
@@ -192,7 +193,7 @@ impl Content {
     /// Takes any of the database's `rows` that has a pending change for superseded. Released journals have no
     /// bound for their stamps.
     pub(in crate::node) fn accept_pending(&mut self, rows: &BTreeMap<Key, Stamp>) {
-        let stamps = self.fresh.iter().chain(&self.pending_deletes).filter_map(|key| rows.get(key));
+        let stamps = self.fresh.keys().chain(&self.pending_deletes).filter_map(|key| rows.get(key));
         self.superseded = stamps.map(|row| row.position).fold(self.superseded, Ord::max);
     }
 
@@ -207,7 +208,7 @@ impl Content {
     /// Adds the rows of `keys` as damaged, if `expected` lists a later version than this content has.
     pub(in crate::node) fn add_missing<'a>(&mut self, expected: &Self, keys: impl Iterator<Item = &'a Key>) {
         for (key, entry) in keys.filter_map(|key| expected.entry(key)) {
-            let Entry { position, bytes, checksum, .. } = *entry;
+            let (position, bytes, checksum) = (entry.position, entry.bytes(), entry.checksum);
             let is_older = |own: &Entry| own.held == Held::InDatabase && own.position < position;
             if self.entries.get(key).is_none_or(is_older) {
                 let stage = expected.stage(key).or(Some(Stage::Found));

@@ -67,7 +67,7 @@ impl Listing {
         put_number(out, key.len() as u64);
         out.extend_from_slice(key.as_bytes());
         let Some(entry) = entry else { return };
-        for number in [entry.position.epoch.0, entry.position.n, entry.bytes] {
+        for number in [entry.position.epoch.0, entry.position.n, entry.bytes()] {
             put_number(out, number);
         }
         if let Some(checksum) = entry.checksum {

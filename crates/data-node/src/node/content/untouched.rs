@@ -71,6 +71,6 @@ impl Content {
 
     /// Whether any of the keys of `chunk` is unflushed.
     pub(in crate::node) fn has_unflushed_of(&self, chunk: &Chunk) -> bool {
-        chunk.writes.iter().any(|write| self.fresh.contains(&write.key))
+        chunk.writes.iter().any(|write| self.fresh.contains_key(&write.key))
     }
 }

@@ -290,18 +290,19 @@ impl<S: ShardStore> Copy<S> {
         // Writes continue, but flushes are blocked, so the selected rows stay in the database until they are read.
         let _unchanged = unpoison(self.database_changes.read());
         let store = self.database()?;
-        let (mut chunk, entries) = {
+        let (mut chunk, entries, fresh) = {
             let content = unpoison(self.content.read());
             let (at, total_bytes) = (content.state.tail.last(), Some(content.bytes()));
             let (entries, upto) = content.range(after, until, max_bytes);
-            (Chunk { after: after.cloned(), upto, at, writes: Vec::new(), total_bytes }, entries)
+            let fresh: Vec<_> = entries.iter().map(|(key, _)| content.fresh_value(key)).collect();
+            (Chunk { after: after.cloned(), upto, at, writes: Vec::new(), total_bytes }, entries, fresh)
         };
         let stored = entries.iter().filter(|(_, entry)| entry.held == Held::InDatabase);
         let values = store.try_get_adjacent(&stored.map(|(key, _)| &**key).collect::<Vec<_>>());
         // After a failure, the rows are read one by one, to find out which are damaged.
         let mut values = values.unwrap_or_default().into_iter();
-        for (key, entry) in entries {
-            let row = entry.row(&key, |key| values.next().map_or_else(|| store.try_get(key), Ok));
+        for ((key, entry), fresh) in entries.into_iter().zip(fresh) {
+            let row = entry.row(&key, fresh, |key| values.next().map_or_else(|| store.try_get(key), Ok));
             chunk.writes.push(self.checked(key, &entry, row)?);
         }
         Ok(chunk)
@@ -364,7 +365,8 @@ impl<S: ShardStore> Copy<S> {
         let Some((_, entry)) = content.entry(key) else {
             return Ok(Write { position: Position::default(), key: key.clone(), value: None });
         };
-        let (row, entry) = (entry.row(key, |key| store.try_get(key)), entry.clone());
+        let (row, entry) =
+            (entry.row(key, content.fresh_value(key), |key| store.try_get(key)), entry.clone());
         drop(content);
         self.checked(key.clone(), &entry, row)
     }

@@ -1,8 +1,7 @@
 //! Maps each key to its current record. An entry has 48 bytes, and shares the key's text with the caller.
 
-use std::collections::BTreeMap;
-
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::KeyMap;
 use ruvector_cluster_protocol::ids::Position;
 
 use super::record::{FIXED_BYTES, Head, Kind};
@@ -33,8 +32,7 @@ impl Location {
 
 #[derive(Default)]
 pub(super) struct Index {
-    /// Not a hash map, which would block all reads while it grows.
-    rows: BTreeMap<Key, Location>,
+    rows: KeyMap<Location>,
     live_bytes: u64,
 }
 
@@ -55,7 +53,11 @@ impl Index {
         self.rows.get(key).copied()
     }
 
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&Key, &Location)> {
+    pub(super) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &Location)> {
         self.rows.iter()
     }
 

@@ -87,7 +87,7 @@ impl<S: ShardStore> Copy<S> {
         let Some(entry) = entry.filter(|entry| entry.held == Held::InDatabase) else { return Ok(None) };
         let read = store.try_get(key);
         let doubt = read.as_ref().err().filter(|error| !is_damage(error)).map(damaged);
-        let value = self.checked(key.clone(), &entry, entry.row(key, |_| read))?.value;
+        let value = self.checked(key.clone(), &entry, entry.row(key, None, |_| read))?.value;
         doubt.map_or(Ok(()), Err)?;
         let was_damaged = unpoison(self.content.read()).stage(key).is_some();
         if was_damaged && value.is_some() {

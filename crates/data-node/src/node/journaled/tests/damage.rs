@@ -282,8 +282,8 @@ fn database_is_not_replaced_without_memory_for_a_second_one() {
     let dir = tempfile::tempdir().unwrap();
     let store = flushed(dir.path());
     let (copy, database) = (store.copy().unwrap(), file(dir.path(), "database"));
-    let huge = Listed { position: at(1, 1), bytes: 1 << 50, checksum: None, stage: Some(Stage::Found) };
-    copy.content.write().unwrap().put_listed("a".into(), huge);
+    let huge = Listed { position: at(1, 1), bytes: 1 << 31, checksum: None, stage: Some(Stage::Found) };
+    (0..1 << 14).for_each(|n| copy.content.write().unwrap().put_listed(format!("huge{n}").into(), huge));
     assert!(with_causes(&store.compact(&copy).unwrap_err()).contains("bytes of free memory"));
     assert!(database.exists() && store.get("b").unwrap() == Some(value(2)));
 }

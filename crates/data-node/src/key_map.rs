@@ -1,0 +1,192 @@
+//! An ordered map for the tables that have an entry for each row of a copy.
+//!
+//! The nodes of a `BTreeMap` have a fixed size, and are only half full after ascending insertions. With three such tables, that
+//! waste would exceed the size of a quantized vector. Here, entries are in sorted *runs* that grow in small steps. Unlike a hash map,
+//! the map never blocks its readers while it copies itself.
+
+use std::ops::{Bound, RangeBounds};
+
+use crate::replica::Key;
+
+/// A run is split in two before it exceeds this length.
+const MAX_RUN: usize = 128;
+/// A run's capacity changes by this many entries.
+const STEP: usize = 8;
+
+/// Maps keys to small values, in ascending order of the keys.
+#[derive(Clone, Debug)]
+pub struct KeyMap<V> {
+    /// None is empty, and their concatenation is sorted.
+    runs: Vec<Vec<(Key, V)>>,
+    len: usize,
+}
+
+impl<V> Default for KeyMap<V> {
+    fn default() -> Self {
+        Self { runs: Vec::new(), len: 0 }
+    }
+}
+
+impl<V> KeyMap<V> {
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is no entry.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the run that `key` belongs in, and the result of a binary search there.
+    fn find(&self, key: &str) -> (usize, Result<usize, usize>) {
+        let run = self.runs.partition_point(|run| *run[0].0 <= *key).saturating_sub(1);
+        (run, self.runs.get(run).map_or(Err(0), |run| run.binary_search_by(|(other, _)| (**other).cmp(key))))
+    }
+
+    /// Returns the map's own reference to `key`, and its value.
+    pub fn get_key_value(&self, key: &str) -> Option<(&Key, &V)> {
+        let (run, at) = self.find(key);
+        let (key, value) = &self.runs.get(run)?[at.ok()?];
+        Some((key, value))
+    }
+
+    /// Returns the value of `key`.
+    pub fn get(&self, key: &str) -> Option<&V> {
+        self.get_key_value(key).map(|(_, value)| value)
+    }
+
+    /// Returns the value of `key`, for a change.
+    pub fn get_mut(&mut self, key: &str) -> Option<&mut V> {
+        let (run, at) = self.find(key);
+        Some(&mut self.runs.get_mut(run)?[at.ok()?].1)
+    }
+
+    /// Sets the value of `key`, and returns the previous one.
+    pub fn insert(&mut self, key: Key, value: V) -> Option<V> {
+        let (number, at) = match self.find(&key) {
+            (run, Ok(at)) => return Some(std::mem::replace(&mut self.runs[run][at].1, value)),
+            (run, Err(at)) => (run, at),
+        };
+        if self.runs.is_empty() {
+            self.runs.push(Vec::new());
+        }
+        let run = &mut self.runs[number];
+        if run.len() == run.capacity() {
+            run.reserve_exact(STEP);
+        }
+        run.insert(at, (key, value));
+        if run.len() == MAX_RUN {
+            // Shrinking in place might not free the other half.
+            let halves = [run.drain(..MAX_RUN / 2).collect(), run.drain(..MAX_RUN / 2).collect()];
+            self.runs.splice(number..=number, halves);
+        }
+        self.len += 1;
+        None
+    }
+
+    /// Removes `key`, and returns its value.
+    pub fn remove(&mut self, key: &str) -> Option<V> {
+        let (number, at) = self.find(key);
+        let run = self.runs.get_mut(number)?;
+        let (_, value) = run.remove(at.ok()?);
+        if run.is_empty() {
+            self.runs.remove(number);
+        } else if run.capacity() >= run.len() + 2 * STEP {
+            run.shrink_to_fit();
+        }
+        self.len -= 1;
+        Some(value)
+    }
+
+    /// Removes the entries whose value `keeps` rejects.
+    pub fn retain(&mut self, mut keeps: impl FnMut(&V) -> bool) {
+        self.runs.retain_mut(|run| {
+            run.retain(|(_, value)| keeps(value));
+            !run.is_empty()
+        });
+        self.len = self.runs.iter().map(Vec::len).sum();
+    }
+
+    /// Iterates over all entries.
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &V)> {
+        self.runs.iter().flatten().map(|(key, value)| (key, value))
+    }
+
+    /// Iterates over all entries, for changes of their values.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Key, &mut V)> {
+        self.runs.iter_mut().flatten().map(|(key, value)| (&*key, value))
+    }
+
+    /// Iterates over the entries in `range`. There are none if it ends before it starts.
+    pub fn range<R: RangeBounds<Key>>(&self, range: R) -> impl Iterator<Item = (&Key, &V)> + use<'_, V, R> {
+        let (run, skipped) = match range.start_bound() {
+            Bound::Unbounded => (0, 0),
+            Bound::Included(key) | Bound::Excluded(key) => match self.find(key) {
+                (run, Ok(at)) if matches!(range.start_bound(), Bound::Excluded(_)) => (run, at + 1),
+                (run, Ok(at) | Err(at)) => (run, at),
+            },
+        };
+        let following = self.runs[run..].iter().flatten().skip(skipped).map(|(key, value)| (key, value));
+        following.take_while(move |(key, _)| (Bound::Unbounded, range.end_bound()).contains(*key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Key> {
+        (0..600).prop_map(|number: u32| number.to_string().into())
+    }
+
+    fn bound() -> impl Strategy<Value = Bound<Key>> {
+        prop_oneof![Just(Bound::Unbounded), key().prop_map(Bound::Included), key().prop_map(Bound::Excluded)]
+    }
+
+    proptest! {
+        #[test]
+        fn behaves_like_a_btree_map(
+            phases in prop::collection::vec((prop::collection::vec(key(), 0..1_200), 0..5_u8), 1..5),
+            ranges in prop::collection::vec((bound(), bound()), 8),
+        ) {
+            let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
+            for (keys, kind) in phases {
+                for (value, key) in keys.into_iter().enumerate() {
+                    prop_assert_eq!(map.get_key_value(&key), model.get_key_value(&key));
+                    match kind {
+                        0 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
+                        1 => prop_assert_eq!(map.get_mut(&key), model.get_mut(&key)),
+                        _ => prop_assert_eq!(map.insert(key.clone(), value), model.insert(key, value)),
+                    }
+                }
+                if kind == 4 {
+                    map.retain(|value| value % 64 == 0);
+                    model.retain(|_, value| *value % 64 == 0);
+                }
+                prop_assert!(map.len() == model.len() && map.iter().eq(&model) && map.iter_mut().eq(&mut model));
+                for range in &ranges {
+                    prop_assert!(map.range(range.clone()).eq(model.iter().filter(|(key, _)| range.contains(*key))));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn capacity_follows_the_length() {
+        let mut map = KeyMap::default();
+        let capacity = |map: &KeyMap<u32>| map.runs.iter().map(Vec::capacity).sum::<usize>();
+        for number in 0..10_000 {
+            map.insert(number.to_string().into(), number);
+        }
+        assert!(capacity(&map) < 11_000);
+        for number in (0..10_000).filter(|number| number % 4 > 0) {
+            map.remove(&number.to_string());
+        }
+        assert!(capacity(&map) < 5_000);
+    }
+}
