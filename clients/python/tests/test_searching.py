@@ -179,6 +179,13 @@ class Points(DataNodes):
         self.assertRaises(DataOutcomeUnknown, self.on(new_node(lambda _: HANG_UP), deadline=15).delete_all)
         self.assertTrue(10 < clock.elapsed_s <= 15, clock.elapsed_s)
 
+    def test_info_has_quantization_and_instructions_unless_the_node_is_old(self) -> None:
+        vectors = self.on(new_node(old_node), lambda _: Reply(200, {**INFO, "quantization": "i8", "instructions": "avx2"}))
+        old, new = vectors.info("d1"), vectors.info("d2")
+        self.assertEqual([(one.quantization, one.instructions, one.extra) for one in (old, new)], [(None, None, {}), ("i8", "avx2", {})])
+        positional = NodeInfo("1.0.0", 3, "cosine", "hnsw", 7, 2, "d2", {"unknown": 1})
+        self.assertEqual((positional, positional.extra), (new, {"unknown": 1}))
+
     def test_info_comes_from_the_named_node(self) -> None:
         vectors = self.on(old_node, new_node(old_node))
         self.assertEqual([vectors.info("d2"), vectors.info()], [NodeInfo(**INFO, node="d2")] * 2)
