@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import enum
 import subprocess
 import sys
@@ -45,6 +46,13 @@ class Real(SharedCluster):
         self.vectors.delete(KEY)
         self.vectors.delete_many(range(-1, 2))
         self.assertEqual(self.ids(), [str(2**64 - 1)])
+
+    def test_points_survive_a_round_trip_through_a_frame_or_dicts(self) -> None:
+        points = [Point(1, (1, 0), {"n": 1}), Point(2, (0, 1)), Point(3, (1, 1), {"extra": "kept"})]
+        self.vectors.put_many(points)
+        for convert in (pd.DataFrame, lambda stored: map(dataclasses.asdict, stored)):
+            self.vectors.put_many(convert(list(self.vectors.scroll())))
+            self.assertEqual(list(self.vectors.scroll()), points)
 
     def test_range_filters_order_instants_of_all_types(self) -> None:
         instants = [

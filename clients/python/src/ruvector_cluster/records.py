@@ -13,7 +13,7 @@ from .scalars import is_missing
 #: Rows of a DataFrame to convert at once.
 _BLOCK_ROWS = 1_000
 
-_METADATA = "metadata"
+_METADATA, _EXTRA = "metadata", "extra"
 
 #: An item of `put_many`.
 Record = Union[Point, Mapping[str, Any]]
@@ -39,6 +39,9 @@ class Columns:
             return record
         self._require(record, "it has no key")
         fields = {key: value for key, value in record.items() if key != self.id and key != self.vector}
+        # `dataclasses.asdict` and pandas turn a point's own `extra` into a key, which is not part of its metadata.
+        if _METADATA in fields and isinstance(fields.get(_EXTRA), Mapping) and not fields[_EXTRA]:
+            del fields[_EXTRA]
         nested = fields.get(_METADATA)
         if isinstance(nested, Mapping):
             del fields[_METADATA]
