@@ -136,6 +136,17 @@ class Encoding(OneNode):
         self.assertEqual(self.stored, [{"id": str(2**60 + 1), "vector": [1], "metadata": {"shop": "s", "stock": None}}] * 4)
         self.assertEqual(self.call("put_many", pd.DataFrame()), 0)
 
+    def test_put_array_does_not_iterate_over_the_column_names_of_a_frame(self) -> None:
+        put_array = self.client(self.seed).vectors.put_array
+        frame = pd.DataFrame({"id": [7, 8], "price": [1.5, np.nan]}, index=[1, 0])
+        self.assertRaisesRegex(ConfigError, "ids is a DataFrame", put_array, frame[["id"]][:1], [[1]])
+        self.assertRaisesRegex(ConfigError, "length of metadata is 2", put_array, [7], [[1]], frame)
+        self.assertRaisesRegex(ConfigError, "several columns 'id'", put_array, [7, 8], [[1], [2]], frame[["id", "id"]])
+        for columns in (["price"], []):
+            put_array(frame["id"], [[1], [2]], frame[columns])
+        expected = [("7", {"price": 1.5}), ("8", {"price": None}), ("7", None), ("8", None)]
+        self.assertEqual([(point["id"], point.get("metadata")) for point in self.stored], expected)
+
     def test_a_bad_frame_names_the_column_or_the_row(self) -> None:
         for frame, why in [
             (pd.DataFrame({"key": [1], "vector": [[1]]}), "has no column 'id'.*'key'.*`id_column`"),

@@ -9,6 +9,7 @@ from .errors import ConfigError
 from .ids import PointId
 from .model import Point
 from .packing import blocks_of
+from .records import Frame, is_frame, metadata_of
 from .rows import PackedPoint
 
 _END: Any = object()
@@ -22,25 +23,30 @@ class Matrix(Protocol):
     def __getitem__(self, rows: slice, /) -> Any: ...
 
 
-def points_of(
-    ids: Iterable[PointId], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]]
-) -> Iterator[Union[Point, PackedPoint]]:
+#: The metadata of each row of a matrix.
+RowMetadata = Union[Iterable[Optional[Mapping[str, Any]]], Frame, None]
+
+
+def points_of(ids: Iterable[PointId], vectors: Matrix, metadata: RowMetadata) -> Iterator[Union[Point, PackedPoint]]:
     """Pairs each row with its id and metadata. Raises ConfigError: at once, or from the iterator if an input has no length."""
     shape = getattr(vectors, "shape", None)
     if shape is not None and len(shape) != 2:
         raise ConfigError(f"vectors has the shape {tuple(shape)}: give a 2-D array with one row for each id")
     if isinstance(vectors, (str, bytes, Mapping)) or not isinstance(vectors, Sized) or not hasattr(vectors, "__getitem__"):
         raise ConfigError(f"vectors is a {type(vectors).__name__}: give a 2-D array, or call `put_many`")
+    if is_frame(ids):
+        # Iterating over it would yield the names of its columns.
+        raise ConfigError("ids is a DataFrame: give one of its columns, such as frame['id']")
     rows = len(vectors)
     return _paired(_column("ids", ids, rows), vectors, repeat(None, rows) if metadata is None else _column("metadata", metadata, rows))
 
 
-def _column(name: str, items: Iterable[Any], rows: int) -> Iterator[Any]:
+def _column(name: str, items: object, rows: int) -> Iterator[Any]:
     if isinstance(items, (str, bytes, bytearray, Mapping, set, frozenset)) or not isinstance(items, Iterable):
         raise ConfigError(f"{name} is a {type(items).__name__}: give a list with one item for each row of vectors")
     if isinstance(items, Sized) and len(items) != rows:
         raise _mismatch(name, str(len(items)), rows)
-    return iter(items)
+    return metadata_of(items) if is_frame(items) else iter(items)
 
 
 def _paired(ids: Iterator[Any], vectors: Matrix, metadata: Iterator[Any]) -> Iterator[Union[Point, PackedPoint]]:

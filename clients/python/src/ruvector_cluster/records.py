@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass
-from typing import Any, Iterable, Iterator, Mapping, Protocol, Union
+from itertools import repeat
+from typing import Any, Iterable, Iterator, Mapping, Optional, Protocol, Union
 
 from .errors import ConfigError
 from .model import Point
@@ -60,10 +61,7 @@ class Columns:
     def records_of(self, frame: Any) -> Iterator[dict[Any, Any]]:
         """Iterates over the rows of a DataFrame. The named levels of its index count as columns. Raises ConfigError at once."""
         levels = [name for name in frame.index.names if name is not None and name not in frame.columns]
-        names = [*levels, *frame.columns]
-        if len(set(names)) < len(names):
-            repeated = next(name for name in names if names.count(name) > 1)
-            raise ConfigError(f"the DataFrame has several columns {repeated!r}: rename them")
+        names = _distinct([*levels, *frame.columns])
         # A DataFrame of no records has no columns either.
         if len(frame):
             self._require(names, "the DataFrame has no column")
@@ -78,6 +76,19 @@ class Columns:
 def is_frame(points: object) -> bool:
     """If the caller has a DataFrame, pandas is already loaded."""
     return isinstance(points, getattr(sys.modules.get("pandas"), "DataFrame", ()))
+
+
+def metadata_of(frame: Any) -> Iterator[Optional[dict[Any, Any]]]:
+    """Iterates over the rows of a DataFrame as metadata, without its index. Raises ConfigError at once."""
+    names = _distinct(list(frame.columns))
+    return _rows(frame, [], names) if names else repeat(None, len(frame))
+
+
+def _distinct(names: list[Any]) -> list[Any]:
+    if len(set(names)) < len(names):
+        repeated = next(name for name in names if names.count(name) > 1)
+        raise ConfigError(f"the DataFrame has several columns {repeated!r}: rename them")
+    return names
 
 
 def _rows(frame: Any, levels: list[Any], names: list[Any]) -> Iterator[dict[Any, Any]]:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, SupportsFloat, Union, cast
 from uuid import UUID
 
-from .arrays import Matrix, points_of
+from .arrays import Matrix, RowMetadata, points_of
 from .batch import DELETE, PUT, Batch, Operation, is_container, put_of
 from .batch import MAX_BATCH_BYTES as MAX_BATCH_BYTES
 from .batch import MAX_BATCH_ROWS as MAX_BATCH_ROWS
@@ -92,10 +92,10 @@ class Vectors:
             return self._run_batch(put_of(columns), lambda: columns.records_of(points), is_repeatable=True)
         return self._run_batch(put_of(columns), lambda: cast("Iterable[Record]", points), is_repeatable=is_container(points))
 
-    def put_array(
-        self, ids: Iterable[PointId], vectors: Matrix, metadata: Optional[Iterable[Optional[Mapping[str, Any]]]] = None
-    ) -> int:
+    def put_array(self, ids: Iterable[PointId], vectors: Matrix, metadata: RowMetadata = None) -> int:
         """Writes the rows of a 2-D array, and returns their number. `ids` and `metadata` have one item for each row.
+
+        `metadata` may be a DataFrame, whose columns become the fields. Its rows are paired by position, and its index is left out.
 
         The array may have any numeric type and any layout. It is read in small blocks, so a memory map may be larger than memory.
         Streams and fails as `put_many` does with a generator: `points[7]` in an error is row 7. It starts again after a switch
