@@ -128,6 +128,11 @@ class Encoding(OneNode):
             self.assertRegex(str(self.error_of(ConfigError, "put_many", [{"id": 1, "vector": [1]}, bad])), why)
         self.assertEqual(self.stored, [])
 
+    def test_one_point_is_not_taken_for_a_list(self) -> None:
+        for one in (Point(1, [1]), {"id": 1, "vector": [1]}, {"id": [1, 2], "vector": [[1], [2]]}):
+            self.assertRegex(str(self.error_of(ConfigError, "put_many", one)), "^points is one")
+        self.assertEqual(self.call("put_many", dict.fromkeys([Point(1, [1])] * 2)), 1)
+
     def test_a_named_index_counts_as_a_column(self) -> None:
         columns = {"id": [2**60 + 1], "vector": [[1]], "shop": pd.Categorical(["s"]), "stock": pd.array([None], dtype="Int64")}
         frame = pd.DataFrame(columns, index=["unnamed"])

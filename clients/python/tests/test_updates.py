@@ -37,6 +37,10 @@ class Real(SharedCluster):
         metadata = [None, {"n": 1, "day": "2024-03-01"}, {"m": 1}, {"m": 1}]
         self.assertEqual(list(self.vectors.scroll()), [Point(n, (n, 0), fields) for n, fields in enumerate(metadata)])
 
+    def test_a_filter_is_not_taken_for_ids(self) -> None:
+        self.assertRaisesRegex(ConfigError, "update_where", self.vectors.update, {"n": 1}, replace=None)
+        self.assertEqual(self.vectors.update(self.vectors.get_many([1, 2]), replace=None), UpdateResult(2))
+
     def test_update_by_filter(self) -> None:
         async def update() -> list[int]:
             async with AsyncClient(self.seed) as client:

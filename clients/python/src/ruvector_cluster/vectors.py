@@ -87,6 +87,8 @@ class Vectors:
         If an alias is switched meanwhile, a DataFrame or a built-in container is written again, completely, to the new collection.
         Any other iterable can't be read again, and causes CollectionChanged. Either way, some points may be in the old collection.
         """
+        if isinstance(points, Point) or (isinstance(points, Mapping) and id_column in points):
+            raise ConfigError(f"points is one {type(points).__name__}: give a list of points or a DataFrame, or call `put`")
         columns = Columns(id_column, vector_column)
         if is_frame(points):
             return self._run_batch(put_of(columns), lambda: columns.records_of(points), is_repeatable=True)
@@ -167,6 +169,9 @@ class Vectors:
 
         Streams and fails as `put_many`, and is safe to repeat. Data nodes up to 0.1.12 cause Unsupported.
         """
+        # The result of `get_many` is a dict too, and its keys are ids.
+        if isinstance(ids, Mapping) and not all(isinstance(value, Point) for value in ids.values()):
+            raise ConfigError(f"ids is {ids!r:.60}: give a list of ids, or call `update_where` with a filter")
         members = change_members(set, unset, replace, dry_run=dry_run)
         items = [ids] if _is_one_id(ids) else cast("Iterable[PointId]", ids)
 
