@@ -16,6 +16,7 @@ import numpy as np
 import pandas as pd
 
 from ruvector_cluster import AsyncClient, ConfigError, Point
+from ruvector_cluster.batch import is_container
 from support.shared import SharedCluster
 from test_batches import OneNode
 
@@ -112,6 +113,12 @@ class Encoding(OneNode):
             self.error_of(ConfigError, "delete_many", ids)
         self.call("delete_many", [enum.IntEnum("Kind", "first")(1)])
         self.assertEqual(self.stored, ["1"])
+
+    def test_a_range_of_ids_is_a_container(self) -> None:
+        self.assertTrue(is_container(range(3)))
+        count = self.client(self.seed).vectors.count
+        for ids in (range(3), {"a": 1}.keys()):
+            self.assertRaisesRegex(ConfigError, "convert it to a list", count, {"$id": {"$in": ids}})
 
     def test_other_keys_of_a_dict_become_metadata(self) -> None:
         keys = [{}, {"metadata": None}, {"metadata": {"a": 1}, "b": 2}, {"metadata": "text"}, {"payload": {"a": 1}}]

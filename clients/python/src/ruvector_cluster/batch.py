@@ -103,7 +103,7 @@ DELETE = Operation("/v1/delete", "ids", "deleted", id_row, checked_id, id_text)
 
 def is_container(items: object) -> bool:
     """Only built-in containers: a progress bar that wraps a generator is a Collection too, but can be read only once."""
-    return isinstance(items, (list, tuple, set, frozenset, dict, deque, MappingView))
+    return isinstance(items, (list, tuple, range, set, frozenset, dict, deque, MappingView))
 
 
 class Batch:

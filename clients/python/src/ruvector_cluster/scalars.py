@@ -7,7 +7,7 @@ import math
 import numbers
 from datetime import date, time
 from decimal import Decimal
-from typing import Any, Callable, Mapping
+from typing import Any, Callable, Mapping, MappingView
 from uuid import UUID
 
 from .dates import from_datetime64, iso_text
@@ -99,7 +99,7 @@ def _plain_tree(path: str, given: object, convert: Callable[[Any], Any]) -> obje
     if isinstance(value, float) and not math.isfinite(value):
         raise ValueError(f"{path} is {value}, which has no JSON form: give a finite number or None")
     if value is not None and not isinstance(value, (str, int, float)):
-        instead = "a list" if isinstance(value, (set, frozenset)) else "a string or a number"
+        instead = "a list" if isinstance(value, (set, frozenset, range, MappingView)) else "a string or a number"
         raise ValueError(f"{path} is of type {type(value).__name__}, which has no JSON form: convert it to {instead}")
     return value
 
