@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pandas as pd
 from langchain_core.documents import Document
 from langchain_core.embeddings import Embeddings
 from langchain_core.indexing import InMemoryRecordManager, aindex
@@ -91,6 +92,11 @@ class Store(SharedCluster):
         found = [(one.page_content, one.metadata, score) for one, score in store.similarity_search_with_score("0")]
         self.assertEqual(found, [("imported", {}, -1), ("", {}, 0), ("180", {}, 1)])
 
+    def test_columns_of_a_frame_are_added(self) -> None:
+        store, frame = self.store(), pd.DataFrame({"id": [7, 8], "text": ["0", "90"], "fields": [{"a": 1}, None]})
+        self.assertEqual(store.add_texts(frame["text"], frame["fields"], ids=frame["id"]), ["7", "8"])
+        self.assertEqual(store.get_by_ids([7, 8]), [Document("0", id="7", metadata={"a": 1}), Document("90", id="8")])
+
     def test_the_indexing_api_works_with_an_asyncio_client(self) -> None:
         async def index(name: str) -> list[Document]:
             async with AsyncClient(self.seed) as client:
@@ -110,6 +116,9 @@ class Store(SharedCluster):
             (TypeError, lambda: store.delete(["0"], namespace="other")),
             (TypeError, lambda: store.similarity_search("0", where={"angle": 1})),
             (ConfigError, lambda: store.add_texts(["1", "2"], ids=["1"])),
+            (ConfigError, lambda: store.add_texts("12")),
+            (ConfigError, lambda: store.add_texts(["1", "2"], ids="ab")),
+            (ConfigError, lambda: store.add_texts(["1"], {"angle": 1})),
             (ConfigError, lambda: store.add_texts(["1", "2"], [{}, {"page_content": "x"}])),
             (NoCollection, lambda: RuvectorStore(self.client, Angles(), collection="misspelt").add_texts(["1"])),
         ]:

@@ -116,7 +116,11 @@ class RuvectorStore(VectorStore):
         It embeds `batch_size` texts at a time, and streams and fails as `Vectors.put_many` does with a generator.
         """
         _refuse_unknown(kwargs)
-        texts = list(texts)
+        for name, given in (("texts", texts), ("metadatas", metadatas), ("ids", ids)):
+            # Iterating over a string would yield one item for each character.
+            if isinstance(given, (str, bytes)):
+                raise ConfigError(f"{name} is a {type(given).__name__}: give a list with one item for each document")
+        texts, metadatas = list(texts), [] if metadatas is None else list(metadatas)
         for name, column in (("metadatas", metadatas or None), ("ids", ids)):
             if column is not None and len(column) != len(texts):
                 raise ConfigError(f"the length of {name} is {len(column)}, but that of texts is {len(texts)}: give one for each text")
@@ -191,6 +195,8 @@ class RuvectorStore(VectorStore):
             yield from vectors
 
     def _fields(self, text: str, metadata: Optional[Mapping[str, Any]]) -> dict[str, Any]:
+        if metadata is not None and not isinstance(metadata, Mapping):
+            raise ConfigError(f"a document's metadata is a {type(metadata).__name__}: give a list of dicts as `metadatas`")
         if metadata and self._text_key in metadata:
             raise ConfigError(f"a document's metadata has the field {self._text_key!r}, which holds its text: give another `text_key`")
         return {**(metadata or {}), self._text_key: text}
