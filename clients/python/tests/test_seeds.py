@@ -76,6 +76,9 @@ class Seeds(Scripted):
         self.assertEqual([self.client(old.addr, new.addr).pause() for _ in range(8)], [5] * 8)
         self.assertEqual(clock.elapsed_s, 0)
 
+    def test_a_wildcard_coordinator_is_on_the_host_of_the_data_node(self) -> None:
+        self.assertEqual(coordinators_of(Origin("data", 9), ["0.0.0.0:1", "[::]:2"]), (Origin("data", 1), Origin("data", 2)))
+
     def test_a_loopback_coordinator_is_on_the_host_of_the_data_node(self) -> None:
         named = ["localhost:1", "[::1]:2", "other:3", "no port", 4]
         remote = coordinators_of(Origin("data", 9, "https"), named)

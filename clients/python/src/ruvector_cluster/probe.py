@@ -72,18 +72,22 @@ def _outcome(origin: Origin, answer: Answer) -> Union[Refused, Elsewhere]:
 
 
 def coordinators_of(data_node: Origin, addrs: list[Any]) -> tuple[Origin, ...]:
-    """Parses the addresses that a data node has named. A loopback address means that node's host, which may not be the client's."""
+    """Parses the addresses that a data node has named.
+
+    A loopback or wildcard address means that node's host, which may not be the client's.
+    """
     origins = [origin for addr in addrs if isinstance(addr, str) and (origin := parse_origin(addr, data_node.scheme))]
-    if not _is_loopback(data_node.host):
-        origins = [replace(origin, host=data_node.host) if _is_loopback(origin.host) else origin for origin in origins]
+    if not _is_own_host(data_node.host):
+        origins = [replace(origin, host=data_node.host) if _is_own_host(origin.host) else origin for origin in origins]
     return tuple(dict.fromkeys(origins))
 
 
-def _is_loopback(host: str) -> bool:
+def _is_own_host(host: str) -> bool:
     try:
-        return ipaddress.ip_address(host).is_loopback
+        address = ipaddress.ip_address(host)
     except ValueError:
         return host == "localhost"
+    return address.is_loopback or address.is_unspecified
 
 
 def _list_in(answer: Answer, field: str) -> Optional[list[Any]]:
