@@ -138,6 +138,8 @@ async fn backup_under_writes_a_failover_and_a_split_restores_every_earlier_write
     let (target, nodes) = start(&[0, 4]).await;
     let output = ends_with(0, spawn("restore", &backup, &nodes[0].addr(), &[])).await;
     assert!(output.contains("v1 has a replication factor of 2 instead of 3"), "{output}");
+    let warning = "default keeps its own settings, which differ from the backup's: replication_factor is 1 instead of 3";
+    assert!(output.contains(warning), "{output}");
     let restored = read_all(&nodes[1], "docs").await;
     assert_eq!(earlier.iter().find(|(id, point)| restored.get(*id) != Some(point)), None);
     assert_eq!((earlier.len(), read_all(&nodes[1], "default").await), (MANY, default));

@@ -108,7 +108,7 @@ async fn prepare<'a>(
         verify(&options.directory, saved).await?;
     }
     for job in &mut jobs {
-        if let Target::Existing(id) = job.target {
+        if let Target::Existing { id, .. } = job.target {
             job.restored =
                 count_restored(cluster.client_of(id), &options.directory, job.saved, job.name).await?;
         }
@@ -155,7 +155,16 @@ async fn carry_out(cluster: &Cluster, jobs: &[Job<'_>], directory: &Path) -> any
 /// Creates the target unless it exists, and returns its id.
 async fn create(cluster: &Cluster, job: &Job<'_>) -> anyhow::Result<CollectionId> {
     let request = match &job.target {
-        Target::Existing(id) => return Ok(*id),
+        Target::Existing { id, differences } => {
+            if !differences.is_empty() {
+                print_line(&format!(
+                    "warning: {} keeps its own settings, which differ from the backup's: {}",
+                    job.name,
+                    differences.join(", ")
+                ));
+            }
+            return Ok(*id);
+        }
         Target::New(request) => request,
     };
     let record = cluster.control.create_collection(request).await?.record;

@@ -9,6 +9,7 @@ use ruvector_cluster_protocol::wire::{
     CollectionRecord, CollectionState, CreateCollectionRequest, DEFAULT_COLLECTION, Intent, Node,
 };
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::manifest::{Layout, Saved};
@@ -24,8 +25,11 @@ const MAX_SHARDS: u64 = 1_000;
 /// The collection that a saved one is restored into.
 pub(super) enum Target {
     New(Box<CreateCollectionRequest>),
-    /// It keeps its settings and placement rules.
-    Existing(CollectionId),
+    /// It keeps its settings and placement rules. `differences` describes those that are not as in the backup.
+    Existing {
+        id: CollectionId,
+        differences: Vec<String>,
+    },
 }
 
 impl Target {
@@ -50,7 +54,7 @@ impl Target {
         if record.state == CollectionState::Creating {
             require_creation(cluster, record).await?;
         }
-        let (layout, _) = cluster.describe(record.id).await?;
+        let (layout, config) = cluster.describe(record.id).await?;
         let text =
             |Layout { dimensions, metric }: &Layout| format!("dimensions {dimensions} and metric {metric}");
         ensure!(
@@ -60,8 +64,33 @@ impl Target {
             text(&saved.layout),
             other_name(saved)
         );
-        Ok(Self::Existing(record.id))
+        // The record of `default` has no config, and that of another collection lacks the default values.
+        let mut present = record.clone();
+        present.config = config;
+        Ok(Self::Existing { id: record.id, differences: differences(&present, &saved.collection) })
     }
+}
+
+/// Describes each setting of `present` that is not as in `saved`. Compares only the config fields that both have.
+pub(super) fn differences(present: &CollectionRecord, saved: &CollectionRecord) -> Vec<String> {
+    let settings = |record: &CollectionRecord| {
+        let mut settings = vec![
+            ("replication_factor".to_owned(), json!(record.replication_factor)),
+            ("min_in_sync".to_owned(), json!(record.min_in_sync)),
+            ("split_bytes".to_owned(), json!(record.split_bytes)),
+            ("split_hot".to_owned(), json!(record.split_hot)),
+            ("split_interval_ms".to_owned(), json!(record.split_interval_ms)),
+            ("placement".to_owned(), json!(record.placement)),
+        ];
+        settings.extend(record.config.clone());
+        settings
+    };
+    let originals = settings(saved);
+    let describe = |(name, value): (String, Value)| {
+        let (_, original) = originals.iter().find(|(other, _)| *other == name)?;
+        (value != *original).then(|| format!("{name} is {value} instead of {original}"))
+    };
+    settings(present).into_iter().filter_map(describe).collect()
 }
 
 /// Waits until a new collection takes writes.

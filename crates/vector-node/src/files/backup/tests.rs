@@ -19,7 +19,7 @@ use super::manifest::{COMPLETE, Content, Layout, Manifest, Saved, UNFINISHED};
 use super::point_file::verify;
 use super::restore::write_points;
 use super::save::{OnLost, save_points};
-use super::target::{count_restored, plan_creation};
+use super::target::{count_restored, differences, plan_creation};
 use crate::files::client::Client;
 use crate::files::client::tests::client_of;
 use crate::files::progress::Progress;
@@ -256,4 +256,18 @@ fn new_collection_has_no_more_copies_than_eligible_nodes() {
     assert_eq!((request.replication_factor, request.min_in_sync), (Some(1), Some(1)));
     assert_eq!(request.placement, saved.collection.placement);
     assert!(error_of(plan_creation(&saved, "docs", &nodes[..2])).contains("label the nodes"));
+}
+
+#[test]
+fn settings_that_an_existing_target_keeps_are_named() {
+    let config = |fields: Value| fields.as_object().unwrap().clone();
+    let mut saved = CollectionRecord::default();
+    saved.config = config(json!({"dimensions": 2, "index": "hnsw"}));
+    let mut present = saved.clone();
+    assert_eq!(differences(&present, &saved), Vec::<String>::new());
+
+    (saved.replication_factor, present.replication_factor) = (3, 1);
+    present.config = config(json!({"dimensions": 2, "index": "flat", "quantization": "none"}));
+    let expected = ["replication_factor is 1 instead of 3", r#"index is "flat" instead of "hnsw""#];
+    assert_eq!(differences(&present, &saved), expected);
 }
