@@ -82,7 +82,11 @@ impl Saved {
 impl Manifest {
     /// Reads the manifest of a complete backup.
     pub(super) fn of_complete_backup(directory: &Path) -> anyhow::Result<Self> {
-        fs::metadata(directory)?;
+        ensure!(
+            fs::metadata(directory)?.is_dir(),
+            "it is a file: pass the directory that `vector-node backup` wrote, or use `ruvector-cluster snapshot restore` for \
+             a backup of the metadata"
+        );
         match Self::read(&directory.join(COMPLETE))? {
             Some(manifest) if manifest.collections.iter().all(|saved| saved.content.is_complete) => {
                 Ok(manifest)

@@ -199,6 +199,12 @@ async fn lost_point_fails_the_backup_or_is_counted() {
 }
 
 #[tokio::test]
+async fn file_in_place_of_the_directory_is_explained() {
+    let dir = complete_backup().await;
+    assert!(error_of(verified(&dir.path().join(COMPLETE)).await).contains("pass the directory"));
+}
+
+#[tokio::test]
 async fn directory_in_use_is_refused() {
     let dir = complete_backup().await;
     assert!(error_of(Directory::open(dir.path())).contains("already has a complete backup"));
