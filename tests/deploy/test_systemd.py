@@ -6,6 +6,7 @@ import shlex
 import shutil
 import socket
 import subprocess
+import time
 
 from harness import BIN, CLI, DEADLINE_S, DEPLOY, ROOT, Case, endpoint, replaced, run
 
@@ -96,6 +97,15 @@ class Units(Case):
         # After a failure, a start job waits for RestartSec. A restart job does not.
         verbs = re.findall(r"systemctl (\w+) ruvector-cluster-backup(?!\.timer)", (ROOT / "docs/operating/deploy.md").read_text())
         self.assertEqual(set(verbs), {"restart"})
+
+    def test_old_unfinished_vectors_are_deleted_before_the_metadata_need_room(self):
+        self.configure({})
+        backup = Service("ruvector-cluster-backup", self.dir)
+        today = time.strftime("%Y%m%d.partial", time.gmtime())
+        for name in ["19700101.partial", "19700101T000000Z.vectors", today]:
+            self.write(backup.state / name / "0.points", "")
+        run(*backup.commands[0], env=backup.env)
+        self.assertEqual(sorted(path.name for path in backup.state.iterdir()), ["19700101T000000Z.vectors", today])
 
     def test_an_open_cluster_starts_and_is_backed_up(self):
         self.configure({})
