@@ -1,5 +1,7 @@
 //! Finds the role of each column from a CSV file's first row.
 
+use std::collections::BTreeSet;
+
 use anyhow::{bail, ensure};
 
 use super::cell::Kind;
@@ -20,7 +22,7 @@ pub(super) struct Header {
 
 pub(super) enum Vector {
     Text(usize),
-    /// Ascending.
+    /// In the order of the components.
     Components(Vec<usize>),
 }
 
@@ -43,11 +45,12 @@ impl Header {
             bail!("the header has the column `{}` twice", excerpt(name));
         }
         let vector = Vector::find(&names, numbered, columns)?;
+        let of_vector = vector.positions();
         // pandas writes its index first, without a name. Reading that file and saving it again names it so.
         let index = matches!(names[0], "" | "Unnamed: 0").then_some(0);
         let id = match columns.find_id(&names)? {
             None if index.is_some() && !columns.numbers_rows() => index,
-            None if (0..names.len()).all(|at| vector.has(at)) => None,
+            None if of_vector.len() == names.len() => None,
             None => columns.require_id(&names)?,
             found => found,
         };
@@ -56,7 +59,7 @@ impl Header {
         for name in &columns.text_column {
             kinds[find(&names, &[name]).ok_or_else(|| absent("--text-column", name, &names))?] = Kind::Text;
         }
-        let is_metadata = |at: usize| !vector.has(at) && ![id, index].contains(&Some(at));
+        let is_metadata = |at: usize| !of_vector.contains(&at) && ![id, index].contains(&Some(at));
         let metadata = kinds.into_iter().enumerate().filter(|(at, _)| is_metadata(*at)).collect();
         Ok(Self { names: owned(), id, vector, metadata, is_absent: false })
     }
@@ -69,7 +72,7 @@ impl Vector {
             Err(error) => error,
         };
         let components = match columns.vector_column.as_deref().map(|name| name.strip_suffix('*')) {
-            Some(Some(prefix)) => (0..names.len()).filter(|at| is_component(names[*at], prefix)).collect(),
+            Some(Some(prefix)) => with_prefix(names, prefix),
             Some(None) => Vec::new(),
             None => numbered,
         };
@@ -81,18 +84,23 @@ impl Vector {
         Ok(Self::Components(components))
     }
 
-    fn has(&self, column: usize) -> bool {
+    fn positions(&self) -> BTreeSet<usize> {
         match self {
-            Self::Text(at) => *at == column,
-            Self::Components(all) => all.binary_search(&column).is_ok(),
+            Self::Text(at) => BTreeSet::from([*at]),
+            Self::Components(all) => all.iter().copied().collect(),
         }
     }
 }
 
-/// Only a number may follow the prefix, so that `v*` doesn't take `views` for a component.
-fn is_component(name: &str, prefix: &str) -> bool {
-    name.strip_prefix(prefix)
-        .is_some_and(|rest| rest.trim_start_matches(['_', '.', ' ']).parse::<u32>().is_ok())
+/// Returns the positions of the columns whose name is `prefix` and a number, so `v*` doesn't take `views` for a component.
+/// They are ordered by that number, because a program that sorts by name puts `v10` before `v2`.
+fn with_prefix(names: &[&str], prefix: &str) -> Vec<usize> {
+    let number_at = |at: usize| -> Option<u32> {
+        names[at].strip_prefix(prefix)?.trim_start_matches(['_', '.', ' ']).parse().ok()
+    };
+    let mut positions: Vec<usize> = (0..names.len()).filter(|at| number_at(*at).is_some()).collect();
+    positions.sort_by_key(|at| number_at(*at));
+    positions
 }
 
 /// Returns the positions of the columns 0, 1, 2 and so on, as pandas names those of a matrix.

@@ -47,6 +47,13 @@ fn matrix_without_ids_gets_row_numbers() {
 }
 
 #[test]
+fn components_are_ordered_by_their_numbers() {
+    let columns = Columns { vector_column: Some("v*".to_owned()), ..Columns::default() };
+    let read = read_with(b"v1,v10,id,v2\n1,10,a,2\n", columns);
+    assert_eq!(read.unwrap(), ["line 2 a [1.0, 2.0, 10.0] "]);
+}
+
+#[test]
 fn cells_get_their_types() {
     let text = "id,vector,n,zip,hash,yes,none,tags,metadata\n007,[1],1.50,01234,12e3456,TRUE,,\"[\"\"a\"\"]\",\"{\"\"k\"\":1}\"\n";
     let metadata = r#"{"k":1,"n":1.50,"zip":"01234","hash":"12e3456","yes":true,"tags":["a"]}"#;
