@@ -32,11 +32,18 @@ impl Header {
         let owned = || names.iter().map(|name| (*name).to_owned()).collect();
         let numbered = numbered(&names);
         if numbered.len() < names.len()
+            && columns.vector_column.as_deref() != Some("*")
             && names.iter().all(|name| name.replace(',', ".").parse::<f32>().is_ok())
         {
             ensure!(
                 columns.id_column.is_none() && columns.vector_column.is_none(),
                 "the file has no header, so its columns have no names"
+            );
+            let counts_from_one = names.iter().enumerate().all(|(at, name)| *name == (at + 1).to_string());
+            ensure!(
+                names.len() == 1 || !counts_from_one,
+                "the row 1, 2 and so on may be a header or a vector: pass --vector-column '*' if it is a header, \
+                 or else write its first number as 1.0"
             );
             let vector = Vector::Components((0..names.len()).collect());
             return Ok(Self { names: owned(), id: None, vector, metadata: Vec::new(), is_absent: true });

@@ -54,6 +54,15 @@ fn components_are_ordered_by_their_numbers() {
 }
 
 #[test]
+fn header_that_counts_from_one_is_not_taken_for_a_vector() {
+    let error = read("1,2\n3,4\n").unwrap_err();
+    assert!(error.starts_with("line 1: the row 1, 2 and so on may be a header or a vector"), "{error}");
+    let columns = Columns { vector_column: Some("*".to_owned()), ..Columns::default() };
+    assert_eq!(read_with(b"1,2\n3,4\n", columns).unwrap(), ["line 2 0 [3.0, 4.0] "]);
+    assert_eq!(read("1.0,2\n").unwrap(), ["line 1 0 [1.0, 2.0] "]);
+}
+
+#[test]
 fn cells_get_their_types() {
     let text = "id,vector,n,zip,hash,yes,none,tags,metadata\n007,[1],1.50,01234,12e3456,TRUE,,\"[\"\"a\"\"]\",\"{\"\"k\"\":1}\"\n";
     let metadata = r#"{"k":1,"n":1.50,"zip":"01234","hash":"12e3456","yes":true,"tags":["a"]}"#;
