@@ -4,6 +4,7 @@ use anyhow::{Context, anyhow, bail};
 
 use super::UsageError;
 use super::point::excerpt;
+use super::progress::print_line;
 
 /// The names that are tried in turn, unless an option gives one. Case makes no difference.
 const ID_NAMES: [&str; 3] = ["id", "_id", "ids"];
@@ -72,6 +73,17 @@ impl Columns {
                 list(names)
             ),
             found => Ok(found),
+        }
+    }
+
+    /// Says that `substitute` gives the ids, unless the user has asked for row numbers. The file's `others` may have the real ids.
+    pub(super) fn note_substitute_ids(&self, substitute: &str, others: &[&str]) {
+        if !self.numbers_rows() && !others.is_empty() {
+            print_line(&format!(
+                "note: there is no `id` among {}, so the ids are {substitute}, which another file may repeat: \
+                 pass --id-column or --id-prefix to choose others",
+                list(others)
+            ));
         }
     }
 

@@ -34,6 +34,9 @@ pub(super) fn read(archive: impl Read + Seek, columns: Columns) -> anyhow::Resul
     let mut members = unpack(archive)?;
     let matrix = members.remove(find_matrix(&members, &columns)?);
     let id_at = columns.find_id(&names_of(&members))?;
+    if id_at.is_none() {
+        columns.note_substitute_ids("row numbers", &names_of(&members));
+    }
     let rows = matrix.array.shape.first().copied();
     let (mut ids, mut fields) = (None, Vec::new());
     for (at, Member { name, array, data }) in members.into_iter().enumerate() {

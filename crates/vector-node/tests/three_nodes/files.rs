@@ -55,6 +55,10 @@ async fn export_returns_the_imported_text_and_failures_name_their_cause() {
     );
     assert_eq!(json!(cluster.read("d2", "a").await.unwrap().metadata), json!({"year": 3}));
 
+    fs::write(path("index.csv"), format!(";key;vector;year\n0;{}", row("a", 1))).unwrap();
+    let (_, stderr) = run(&cluster, &["import", "index.csv"], Stdio::null(), 0).await;
+    assert!(stderr.contains("no `id` among `key`, `year`, so the ids are the first column's"), "{stderr}");
+
     let (_, stderr) = run(&cluster, &["import", "-"], Stdio::null(), 0).await;
     assert!(stderr.contains("warning: stdin contains no points"), "{stderr}");
 }

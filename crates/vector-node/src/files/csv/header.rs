@@ -67,7 +67,11 @@ impl Header {
             kinds[find(&names, &[name]).ok_or_else(|| absent("--text-column", name, &names))?] = Kind::Text;
         }
         let is_metadata = |at: usize| !of_vector.contains(&at) && ![id, index].contains(&Some(at));
-        let metadata = kinds.into_iter().enumerate().filter(|(at, _)| is_metadata(*at)).collect();
+        let metadata: Vec<_> = kinds.into_iter().enumerate().filter(|(at, _)| is_metadata(*at)).collect();
+        if id == index && columns.id_column.is_none() {
+            let others: Vec<&str> = metadata.iter().map(|(at, _)| names[*at]).collect();
+            columns.note_substitute_ids("the first column's values", &others);
+        }
         Ok(Self { names: owned(), id, vector, metadata, is_absent: false })
     }
 }
