@@ -5,6 +5,7 @@
 mod cell;
 mod header;
 mod line_feeds;
+mod mixed;
 #[cfg(test)]
 mod tests;
 
@@ -16,9 +17,11 @@ use csv::{ByteRecord, ReaderBuilder};
 use super::columns::Columns;
 use super::json_lines::BYTE_ORDER_MARK;
 use super::point::{Location, MAX_RECORD_BYTES, Point, check_finite, excerpt};
+use super::progress::print_line;
 use super::{record, vector_text};
 use header::{Header, Vector};
 use line_feeds::LineFeeds;
+use mixed::Mixed;
 
 /// A last line that is appended to the file. The parser accepts a quote that is never closed, and this reveals one.
 const END: &[u8] = b"\n\0";
@@ -34,6 +37,8 @@ pub(super) struct Csv<R> {
     columns: Columns,
     /// The file has no header, so the record that was read last is a point.
     is_pending: bool,
+    /// One for each column.
+    mixed: Vec<Mixed>,
     row: u64,
 }
 
@@ -128,7 +133,9 @@ impl<R: BufRead> Csv<R> {
         let mut records = Records::new(reader)?;
         let mut read = || records.advance()?.then(|| Header::parse(&records.cells()?, &columns)).transpose();
         let header = read().with_context(|| Location::Line(records.line))?;
-        Ok(header.map(|header| Self { records, is_pending: header.is_absent, header, columns, row: 0 }))
+        let Some(header) = header else { return Ok(None) };
+        let mixed = vec![Mixed::default(); header.names.len()];
+        Ok(Some(Self { records, is_pending: header.is_absent, mixed, header, columns, row: 0 }))
     }
 
     fn read_point(&mut self) -> anyhow::Result<Option<Point>> {
@@ -156,7 +163,11 @@ impl<R: BufRead> Csv<R> {
         for &(at, kind) in metadata.iter().filter(|(at, _)| !cells[*at].is_empty()) {
             ensure!(!names[at].is_empty(), "column {} has a value, but no name in the header", at + 1);
             let json = cell::to_json(cells[at], kind, &self.columns, self.records.delimiter);
-            fields.push((&*names[at], json.with_context(|| format!("column `{}`", excerpt(&names[at])))?));
+            let json = json.with_context(|| format!("column `{}`", excerpt(&names[at])))?;
+            if let Some(warning) = self.mixed[at].observe(&names[at], &json) {
+                print_line(&format!("warning: {}: {warning}", Location::Line(self.records.line)));
+            }
+            fields.push((&*names[at], json));
         }
         let metadata =
             record::metadata_of(fields.iter().map(|(name, json)| (*name, json.as_str())).collect())?;
