@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use super::columns::Columns;
 use super::csv::Csv;
@@ -27,6 +27,9 @@ const DECOMPRESS: &str = "decompress it, and pipe it to `vector-node import -`";
 const UNSUPPORTED: &[(&[u8], &str, &str)] = &[
     (b"PAR1", "in Parquet format", USE_PYTHON),
     (b"\xd0\xcf\x11\xe0", "an Excel workbook", "save it as CSV"),
+    (b"ARROW1", "in Arrow or Feather format", CONVERT),
+    (b"\x80\x04\x95", "a Python pickle", CONVERT),
+    (b"\x80\x05\x95", "a Python pickle", CONVERT),
     (b"\x89HDF", "in HDF5 format", CONVERT),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", DECOMPRESS),
     (b"\xfd7zXZ", "compressed with xz", DECOMPRESS),
@@ -122,6 +125,10 @@ pub(super) fn open(
         _ => File::open(path),
     };
     let file = file.context("cannot open the file")?;
+    ensure!(
+        !file.metadata()?.is_dir(),
+        "it is a directory: import each file in it, or use `vector-node restore` for a backup"
+    );
     let offset = Offset(file.try_clone()?);
     let is_regular = file.metadata()?.is_file();
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
@@ -209,6 +216,8 @@ mod tests {
             ("a.jsonl", b"\0{\0\"", "UTF-16"),
             ("a.npz", b"PK\x03\x04\0\0", "ZIP archive"),
             ("a.parquet", b"PAR1", "python -m ruvector_cluster import"),
+            ("a.feather", b"ARROW1\0\0", "Arrow or Feather"),
+            ("a.pkl", b"\x80\x05\x95\x10\0\0", "a Python pickle"),
             ("a.ivecs", FVECS_ROW, "unknown binary format"),
             ("a.npy", LINE, "no .npy header"),
             ("a.gz", &gzipped[..gzipped.len() - 1], "gzip data is truncated"),
@@ -230,6 +239,13 @@ mod tests {
         assert_eq!(count(&bytes).unwrap(), 2);
         *bytes.last_mut().unwrap() ^= 1;
         assert_eq!(count(&bytes).unwrap_err().to_string(), "nothing was imported");
+    }
+
+    #[test]
+    fn directory_is_rejected_with_the_command_for_a_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        let error = open(directory.path(), None, Columns::default()).map(drop).unwrap_err();
+        assert!(error.to_string().contains("vector-node restore"), "{error}");
     }
 
     #[test]

@@ -23,11 +23,29 @@ pub(super) fn to_point(
     if let Some(name) = first_repeated(names.iter().copied()) {
         bail!("the record has the field `{}` twice", excerpt(name));
     }
-    let (vector_at, id_at) = (columns.find_vector(&names)?, columns.require_id(&names)?);
+    let vector_at = columns.find_vector(&names).map_err(|error| match remedy_for_table(fields) {
+        Some(remedy) => anyhow!("{error}; {remedy}"),
+        None => error,
+    })?;
+    let id_at = columns.require_id(&names)?;
     let id = id_at.map_or_else(|| Ok(columns.id_of(row)), |at| parse_id(fields[at].1.get()))?;
     let others = fields.iter().enumerate().filter(|(at, _)| *at != vector_at && Some(*at) != id_at);
     let metadata = metadata_of(others.map(|(_, (name, value))| (name.as_str(), value.get())).collect())?;
     Ok(Point { location, id, vector: parse_vector(fields[vector_at].1.get())?, metadata })
+}
+
+/// Returns a remedy if an object without a vector looks like a whole table, rather than one record.
+fn remedy_for_table(fields: &[(String, &RawValue)]) -> Option<String> {
+    let has = |wanted: &str| fields.iter().any(|(name, _)| name == wanted);
+    let has_only_objects = fields.len() > 1 && fields.iter().all(|(_, value)| value.get().starts_with('{'));
+    if has_only_objects || (has("columns") && has("data")) {
+        return Some("if pandas wrote the file, save it with `to_json(orient='records')`".to_owned());
+    }
+    let is_list_of_objects =
+        |json: &str| json.strip_prefix('[').is_some_and(|rest| rest.trim_ascii_start().starts_with('{'));
+    let (name, _) = fields.iter().find(|(_, value)| is_list_of_objects(value.get()))?;
+    let name = excerpt(name);
+    Some(format!("if the records are in `{name}`, pipe `jq '.\"{name}\"' FILE` to `vector-node import -`"))
 }
 
 /// Merges the fields, whose values are JSON, with the keys of the field `metadata`.
@@ -60,6 +78,10 @@ pub(super) fn parse_id(json: &str) -> anyhow::Result<String> {
     ensure!(
         !json.starts_with("{\"0\":"),
         "the file has an object for each column: save it with `to_json(orient='records')`"
+    );
+    ensure!(
+        !json.starts_with('['),
+        "the id is a list: if the file has a list for each column, save an object for each point instead"
     );
     serde_json::from_str(json)
         .map_err(|_| anyhow!("`id` must be a Unicode string or an integer, but is {}", excerpt(json)))
