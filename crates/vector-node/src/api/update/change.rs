@@ -95,6 +95,11 @@ impl Edit {
                     "`{name:.64}` has a dot, but `set` and `unset` take top-level fields: set the whole object"
                 ));
             }
+            if matches!(name.as_str(), "$set" | "$unset" | "$inc" | "$push") && !unset.contains(name) {
+                return Err(format!(
+                    "`{name}` is an operator of other databases: `set` takes the fields themselves"
+                ));
+            }
             if !seen.insert(name) {
                 return Err(format!("`set` and `unset` name the field `{name:.64}` twice"));
             }
@@ -125,5 +130,11 @@ mod tests {
         assert_eq!(change.apply(b"").unwrap(), r#"{"new":[1,2],"b":null}"#);
         assert_eq!(edit("{}", r#"["a"]"#).unwrap().apply(b"").unwrap(), "");
         assert!(change.apply(b"{").is_err());
+    }
+
+    #[test]
+    fn operators_of_other_databases_are_not_stored_as_fields() {
+        assert!(edit(r#"{"$set": {"a": 1}}"#, "null").is_err());
+        assert!(edit(r#"{"$ref": 1}"#, r#"["$set"]"#).is_ok());
     }
 }
