@@ -41,7 +41,7 @@ pub(crate) fn install(index: &mut Index) -> Result<(), crate::Error> {
     let distance = |one: *const f32, other: *const f32| {
         let lent = LENT.get().cast::<Distance<'_>>();
         assert!(!lent.is_null(), "usearch needs a distance, but none is lent");
-        // SAFETY: usearch passes vectors of this index, or a query whose length it has checked. Each has 4 bytes, as checked above.
+        // SAFETY: usearch passes vectors of this index, or a new one whose length it has checked. Each has 4 bytes, as checked above.
         let (one, other) =
             unsafe { (one.cast::<Label>().read_unaligned(), other.cast::<Label>().read_unaligned()) };
         // SAFETY: `lend` is on this thread's stack, so its argument is alive. Its `Loan` removes the address before it returns.

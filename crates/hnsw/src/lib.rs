@@ -6,9 +6,11 @@
 //! usearch's methods take `&self`, but a search is not safe during an insertion. Here, insertions take `&mut self`.
 
 mod distance;
+mod search;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{BufReader, Read as _};
 use std::num::NonZeroUsize;
@@ -19,14 +21,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
+pub use search::Query;
+
 /// The number of links per node on the upper levels, called M in the HNSW paper. The lowest level has twice as many.
-pub const CONNECTIVITY: usize = 16;
+/// With 14, a node of that level takes 126 bytes. usearch pads nodes to multiples of 64, so one with 15 would take 192.
+pub const CONNECTIVITY: usize = 14;
 /// The number of candidates for a new node's links, called efConstruction in the paper.
-const EXPANSION_ADD: usize = 128;
+const EXPANSION_ADD: usize = 100;
 /// Nodes that are inserted at the same time may not see each other. In a smaller graph, that could split it.
 const MIN_NODES_FOR_THREADS: usize = 256;
-/// The label of a search's query. No node has it, since a range of labels excludes its end.
-const QUERY: Label = Label::MAX;
 /// In usearch's file, the distance from the end of the vectors to the number of dimensions.
 const DIMENSIONS_OFFSET: usize = 33;
 
@@ -39,6 +42,8 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 /// An HNSW graph. It only grows.
 pub struct Links {
     index: Index,
+    /// The highest level, and its first node, where searches start.
+    entry: Option<(usize, Reverse<Label>)>,
 }
 
 fn empty_index() -> Result<Index, Error> {
@@ -48,7 +53,7 @@ fn empty_index() -> Result<Index, Error> {
         quantization: ScalarKind::F32,
         connectivity: CONNECTIVITY,
         expansion_add: EXPANSION_ADD,
-        // A search keeps at least as many candidates as it returns, so each search can choose their number.
+        // usearch's own search is not used.
         expansion_search: 1,
         multi: false,
     })?)
@@ -76,7 +81,20 @@ impl Links {
     fn of(mut index: Index) -> Result<Self, Error> {
         distance::install(&mut index)?;
         index.reserve_capacity_and_threads(index.size(), cores())?;
-        Ok(Self { index })
+        let (labels, mut links) = (0..Label::try_from(index.size())?, Self { index, entry: None });
+        links.update_entry(labels);
+        Ok(links)
+    }
+
+    /// Lets searches start at one of these nodes, if that has a higher level than all others.
+    fn update_entry(&mut self, labels: Range<Label>) {
+        for label in labels {
+            let entry = Some((self.index.level_of_key(label.into()), Reverse(label)));
+            // The level of a label whose insertion has failed is 0.
+            if entry > self.entry && self.index.contains(label.into()) {
+                self.entry = entry;
+            }
+        }
     }
 
     /// Makes room for `more` nodes.
@@ -86,7 +104,7 @@ impl Links {
     pub fn reserve(&mut self, more: usize) -> Result<(), Error> {
         let nodes = self.index.size() + more;
         if nodes > self.index.capacity() {
-            self.index.reserve_capacity_and_threads(nodes + nodes / 4 + 1_024, cores())?;
+            self.index.reserve_capacity_and_threads(nodes + nodes / 8 + 1_024, cores())?;
         }
         Ok(())
     }
@@ -136,24 +154,8 @@ impl Links {
             }
             work();
         });
+        self.update_entry(labels);
         failed.into_inner().unwrap_or_default()
-    }
-
-    /// Returns approximately the `count` nearest nodes that `allows` accepts, with their distances, nearest first. `distance`
-    /// returns that of a node from the query.
-    ///
-    /// # Errors
-    /// If more searches run at once than there are cores.
-    pub fn search(
-        &self,
-        count: usize,
-        distance: impl Fn(Label) -> f32,
-        allows: impl Fn(Label) -> bool,
-    ) -> Result<Vec<(Label, f32)>, Error> {
-        let allows = |key: u64| Label::try_from(key).is_ok_and(&allows);
-        let search = || self.index.filtered_search(&[f32::from_bits(QUERY)], count, allows);
-        let matches = distance::lend(&|one, other| distance(if one == QUERY { other } else { one }), search)?;
-        Ok(matches.keys.into_iter().map(|key| key as Label).zip(matches.distances).collect())
     }
 
     /// Returns the size of the file that [`Links::save`] writes.

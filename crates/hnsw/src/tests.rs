@@ -12,27 +12,53 @@ fn distance(one: Label, other: Label) -> f32 {
     (a - c).hypot(b - d)
 }
 
+/// Looks for even labels near node 1.
+struct Even;
+
+impl Query for Even {
+    fn distance(&self, label: Label) -> f32 {
+        distance(1, label)
+    }
+
+    fn allows(&self, label: Label) -> bool {
+        label.is_multiple_of(2)
+    }
+}
+
 /// Counts the nodes that a search for their own position doesn't find.
 fn missed(links: &Links) -> usize {
-    let nearest = |label| links.search(16, |other| distance(label, other), |_| true).unwrap()[0];
+    let nearest = |label| links.search(16, &|other| distance(label, other))[0];
     (0..NODES).filter(|label| nearest(*label) != (*label, 0.0)).count()
 }
 
 #[test]
 fn nodes_from_several_threads_are_found_after_a_save() {
     let mut links = Links::new().unwrap();
-    assert_eq!(links.search(1, |_| 0.0, |_| true).unwrap(), []);
+    assert_eq!(links.search(1, &|_| 0.0), []);
     for start in (0..NODES).step_by(100) {
         links.reserve(100).unwrap();
         assert!(links.insert(start..start + 100, 4, &distance).is_empty());
     }
     assert_eq!(missed(&links), 0);
-    let even = links.search(10, |other| distance(1, other), |label| label % 2 == 0).unwrap();
+    let even = links.search(10, &Even);
     assert!(even.len() == 10 && even.iter().all(|(label, _)| label % 2 == 0), "{even:?}");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     links.save(file.path()).unwrap();
     assert_eq!(missed(&Links::load(file.path()).unwrap()), 0);
+}
+
+#[test]
+fn search_returns_what_usearch_returns() {
+    let scattered = |one: Label, other: Label| distance(one, other) + (one ^ other) as f32 / 64.0;
+    let mut links = Links::new().unwrap();
+    links.reserve(NODES as usize).unwrap();
+    assert!(links.insert(0..NODES, 1, &scattered).is_empty());
+    for query in NODES..NODES + 50 {
+        let search = || links.index.search(&[f32::from_bits(query)], 5).unwrap();
+        let ours = links.search(5, &|other| scattered(query, other));
+        assert!(ours.iter().map(|hit| hit.1).eq(distance::lend(&scattered, search).distances));
+    }
 }
 
 /// The nodes arrive in the order of their positions, and a thread often pauses in the middle of an insertion.
@@ -48,7 +74,7 @@ fn neighbours_that_are_inserted_at_once_stay_reachable() {
     let mut links = Links::new().unwrap();
     links.reserve(NODES as usize).unwrap();
     assert!(links.insert(0..300, 1, &on_line).is_empty() && links.insert(300..NODES, 4, &slow).is_empty());
-    let nearest = |label| links.search(64, |other| on_line(label, other), |_| true).unwrap()[0].0;
+    let nearest = |label| links.search(64, &|other| on_line(label, other))[0].0;
     assert_eq!((0..NODES).filter(|label| nearest(*label) != *label).count(), 0);
 }
 

@@ -8,7 +8,7 @@ use multiversion::multiversion;
 use multiversion::target::{match_target, target_cfg_f};
 
 use crate::Measure;
-use crate::row::{Component, Precision, Row, Scaled};
+use crate::row::{Component, Precision, Row, Scaled, join};
 
 /// The number of partial sums.
 pub(crate) const LANES: usize = 16;
@@ -16,6 +16,9 @@ pub(crate) const LANES: usize = 16;
 /// A scan reads this many distant parts of a block at once. A processor prefetches each of them, and stops at the end of each page
 /// of memory, so that several streams are faster than one.
 const STREAMS: usize = 4;
+
+/// The words in a line of the processor's cache.
+const LINE_WORDS: usize = 16;
 
 /// Compiles a function for each instruction set. In its body, `$fused` says whether that has a fused multiply-add.
 macro_rules! for_each_instruction_set {
@@ -45,8 +48,19 @@ for_each_instruction_set! {
     pub(crate) fn measure(measure: Measure, query: &[f32], row: Row<'_>) -> f32, FUSED, {
         match row.precision {
             Precision::F32 => measure_one::<f32, FUSED>(measure, query, row),
+            Precision::SplitF32 => measure_one::<i16, FUSED>(measure, query, row),
             Precision::F16 => measure_one::<u16, FUSED>(measure, query, row),
             Precision::I8 => measure_one::<i8, FUSED>(measure, query, row),
+        }
+    }
+}
+
+for_each_instruction_set! {
+    /// Measures a split row exactly.
+    pub(crate) fn measure_joined(measure: Measure, query: &[f32], row: Row<'_>) -> f32, FUSED, {
+        match measure {
+            Measure::Dot => joined_sum::<false, FUSED>(query, row),
+            Measure::SquaredDistance => joined_sum::<true, FUSED>(query, row),
         }
     }
 }
@@ -56,6 +70,7 @@ for_each_instruction_set! {
     pub(crate) fn scan(measure: Measure, query: &[f32], precision: Precision, block: &[u32], results: &mut [f32]), FUSED, {
         match precision {
             Precision::F32 => scan_block::<f32, FUSED>(measure, query, block, results),
+            Precision::SplitF32 => scan_block::<i16, FUSED>(measure, query, block, results),
             Precision::F16 => scan_block::<u16, FUSED>(measure, query, block, results),
             Precision::I8 => scan_block::<i8, FUSED>(measure, query, block, results),
         }
@@ -64,8 +79,11 @@ for_each_instruction_set! {
 
 for_each_instruction_set! {
     pub(crate) fn squared_distance(one: Row<'_>, other: Row<'_>) -> f32, FUSED, {
+        fetch(one.words);
+        fetch(other.words);
         match one.precision {
             Precision::F32 => between::<f32, FUSED>(one, other),
+            Precision::SplitF32 => between::<i16, FUSED>(one, other),
             Precision::F16 => between::<u16, FUSED>(one, other),
             Precision::I8 => between::<i8, FUSED>(one, other),
         }
@@ -73,6 +91,32 @@ for_each_instruction_set! {
 }
 
 // The functions below must be inlined, or they would be compiled only for the oldest processors.
+
+/// Reads a word of each cache line. A search of a graph mostly waits for memory, and this way it waits for all lines at once.
+#[inline(always)]
+pub(crate) fn fetch(words: &[u32]) {
+    let firsts = words.as_chunks::<LINE_WORDS>().0.iter().map(|line| line[0]);
+    std::hint::black_box(firsts.chain(words.last().copied()).fold(0, |bits, word| bits | word));
+}
+
+/// Like [`sums`], for the components of one split row.
+#[inline(always)]
+fn joined_sum<const IS_DISTANCE: bool, const FUSED: bool>(query: &[f32], row: Row<'_>) -> f32 {
+    assert_eq!(query.len(), row.dimensions);
+    let (codes, remainders) = row.parts();
+    let (query, codes, remainders) =
+        (query.as_chunks::<LANES>(), codes.as_chunks::<LANES>(), remainders.as_chunks::<LANES>());
+    let mut lanes = [0.0; LANES];
+    for ((query, codes), remainders) in query.0.iter().zip(codes.0).zip(remainders.0) {
+        for lane in 0..LANES {
+            let component = join(codes[lane], remainders[lane]);
+            lanes[lane] = add_term::<IS_DISTANCE, FUSED>(lanes[lane], query[lane], component);
+        }
+    }
+    query.1.iter().zip(codes.1).zip(remainders.1).fold(total(&lanes), |sum, ((x, code), remainder)| {
+        add_term::<IS_DISTANCE, FUSED>(sum, *x, join(*code, *remainder))
+    })
+}
 
 #[inline(always)]
 fn measure_one<C: Component, const FUSED: bool>(measure: Measure, query: &[f32], row: Row<'_>) -> f32 {

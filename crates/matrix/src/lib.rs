@@ -9,10 +9,13 @@ mod row;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
+
 pub use kernels::instructions;
 pub use row::{Precision, Row};
 
-/// The largest size of a block, in words: 256 KiB. Blocks let a matrix grow and shrink without copying itself.
+/// The size of a block's words: 256 KiB. Blocks let a matrix grow and shrink without copying itself. An allocator would round
+/// a size that is not a power of two up.
 const BLOCK_WORDS: usize = 1 << 16;
 
 /// What is summed over the components of two vectors.
@@ -34,6 +37,15 @@ impl Measure {
     /// Measures a query and the vector that `row` decodes to.
     #[must_use]
     pub fn of_row(self, query: &[f32], row: Row<'_>) -> f32 {
+        match row.precision {
+            Precision::SplitF32 => kernels::measure_joined(self, query, row),
+            Precision::F32 | Precision::F16 | Precision::I8 => self.estimate(query, row),
+        }
+    }
+
+    /// Like [`Measure::of_row`], but reads only the codes of a [split](Precision::SplitF32) row. [`Row::error`] bounds the difference.
+    #[must_use]
+    pub fn estimate(self, query: &[f32], row: Row<'_>) -> f32 {
         kernels::measure(self, query, row)
     }
 }
@@ -45,16 +57,33 @@ pub fn rounding(dimensions: usize) -> f32 {
     (dimensions / kernels::LANES + 2 * kernels::LANES) as f32 * f32::EPSILON
 }
 
+/// Consecutive rows of a matrix.
+#[derive(Debug)]
+struct Block {
+    words: Vec<u32>,
+    remainders: Vec<u32>,
+}
+
+/// Appends a row of zeros, and returns it. The capacity doubles, up to `most_rows`.
+fn append(part: &mut Vec<u32>, row_words: usize, most_rows: usize) -> &mut [u32] {
+    let start = part.len();
+    if start == part.capacity() {
+        part.reserve_exact(start.max(row_words).min(most_rows * row_words - start));
+    }
+    part.resize(start + row_words, 0);
+    &mut part[start..]
+}
+
 /// A growable array of vectors with equal dimensions.
 #[derive(Debug)]
 pub struct Matrix {
     dimensions: usize,
     precision: Precision,
     row_words: usize,
-    /// The logarithm of the rows per block. Finding a row then needs no division.
-    shift: u32,
+    remainder_words: usize,
+    block_rows: u32,
     /// All but the last one are full, and none is empty.
-    blocks: Vec<Vec<u32>>,
+    blocks: Vec<Block>,
     rows: usize,
 }
 
@@ -62,9 +91,10 @@ impl Matrix {
     /// Creates an empty matrix, which allocates nothing.
     #[must_use]
     pub fn new(dimensions: usize, precision: Precision) -> Self {
-        let row_words = precision.row_words(dimensions);
-        let shift = (BLOCK_WORDS / row_words.max(1)).max(1).ilog2();
-        Self { dimensions, precision, row_words, shift, blocks: Vec::new(), rows: 0 }
+        let (row_words, remainder_words) =
+            (precision.row_words(dimensions), precision.remainder_words(dimensions));
+        let block_rows = (BLOCK_WORDS / row_words.max(1)).max(1) as u32;
+        Self { dimensions, precision, row_words, remainder_words, block_rows, blocks: Vec::new(), rows: 0 }
     }
 
     /// Returns the number of components of each vector.
@@ -82,7 +112,7 @@ impl Matrix {
     /// Returns the size of each row.
     #[must_use]
     pub fn row_bytes(&self) -> usize {
-        self.row_words * 4
+        self.precision.row_bytes(self.dimensions)
     }
 
     /// Returns the number of rows.
@@ -91,45 +121,56 @@ impl Matrix {
         self.rows
     }
 
-    /// Returns a row's block, and the range of its words there.
+    /// Returns a row's block, and the ranges of its words and of its remainders there.
     #[inline]
-    fn locate(&self, index: usize) -> (usize, std::ops::Range<usize>) {
-        let start = (index & ((1 << self.shift) - 1)) * self.row_words;
-        (index >> self.shift, start..start + self.row_words)
+    fn locate(&self, index: usize) -> (usize, Range<usize>, Range<usize>) {
+        // Some processors divide 64 bits three times as slowly.
+        let index = u32::try_from(index).expect("a matrix has fewer than 2^32 rows");
+        let (block, row) = ((index / self.block_rows) as usize, (index % self.block_rows) as usize);
+        let range = |words: usize| row * words..(row + 1) * words;
+        (block, range(self.row_words), range(self.remainder_words))
     }
 
     /// Returns a row. Panics if there is none at `index`.
     #[must_use]
     #[inline]
     pub fn row(&self, index: usize) -> Row<'_> {
-        let (block, range) = self.locate(index);
-        Row { words: &self.blocks[block][range], dimensions: self.dimensions, precision: self.precision }
+        let (Self { dimensions, precision, .. }, (block, words, remainders)) = (self, self.locate(index));
+        let block = &self.blocks[block];
+        Row {
+            words: &block.words[words],
+            remainders: &block.remainders[remainders],
+            dimensions: *dimensions,
+            precision: *precision,
+        }
     }
 
-    /// Appends a row of zeros, and returns it.
-    fn grow(&mut self) -> &mut [u32] {
-        let (block, range) = self.locate(self.rows);
-        if range.start == 0 {
+    /// Appends a row of zeros, and returns its words and its remainders.
+    fn grow(&mut self) -> (&mut [u32], &mut [u32]) {
+        let (number, rows) = (self.locate(self.rows).0, self.block_rows as usize);
+        if number == self.blocks.len() {
             // The first block grows gradually, so that a small matrix stays small.
-            let rows = if block == 0 { 1 } else { 1 << self.shift };
-            self.blocks.push(Vec::with_capacity(rows * self.row_words));
+            let part = |words: usize| Vec::with_capacity(if number == 0 { 0 } else { rows * words });
+            self.blocks.push(Block { words: part(self.row_words), remainders: part(self.remainder_words) });
         }
         self.rows += 1;
-        self.blocks[block].resize(range.end, 0);
-        &mut self.blocks[block][range]
+        let Block { words, remainders } = &mut self.blocks[number];
+        (append(words, self.row_words, rows), append(remainders, self.remainder_words, rows))
     }
 
     /// Encodes and appends a vector. Panics if it has other dimensions.
     pub fn push(&mut self, vector: &[f32]) {
         assert_eq!(vector.len(), self.dimensions);
-        self.precision.encode(vector, self.grow());
+        let (precision, (words, remainders)) = (self.precision, self.grow());
+        precision.encode(vector, words, remainders);
     }
 
     /// Appends a row of another matrix. Unless their precisions differ, it is copied exactly.
     pub fn push_row(&mut self, row: Row<'_>) {
         assert_eq!(row.dimensions, self.dimensions);
         if row.precision == self.precision {
-            self.grow().copy_from_slice(row.words);
+            self.grow();
+            self.set(self.rows - 1, row);
         } else {
             self.push(&row.decode());
         }
@@ -137,43 +178,47 @@ impl Matrix {
 
     /// Appends the [bytes](Row::bytes) of a row. Panics if they have another size.
     pub fn push_bytes(&mut self, bytes: &[u8]) {
-        bytemuck::cast_slice_mut(self.grow()).copy_from_slice(bytes);
+        let (words, remainders) = self.grow();
+        let (first, second) = bytes.split_at(size_of_val(words));
+        bytemuck::cast_slice_mut(words).copy_from_slice(first);
+        bytemuck::cast_slice_mut(remainders).copy_from_slice(second);
     }
 
     /// Overwrites a row with one of the same dimensions and precision.
     pub fn set(&mut self, index: usize, row: Row<'_>) {
         assert_eq!((row.dimensions, row.precision), (self.dimensions, self.precision));
-        let (block, range) = self.locate(index);
-        self.blocks[block][range].copy_from_slice(row.words);
+        let (block, words, remainders) = self.locate(index);
+        self.blocks[block].words[words].copy_from_slice(row.words);
+        self.blocks[block].remainders[remainders].copy_from_slice(row.remainders);
     }
 
     /// Removes a row, and moves the last one to its place.
     pub fn swap_remove(&mut self, index: usize) {
         assert!(index < self.rows);
         self.rows -= 1;
-        let (last_block, last_range) = self.locate(self.rows);
-        let last = self.blocks[last_block].split_off(last_range.start);
-        self.blocks.pop_if(|block| block.is_empty());
+        let (block, words, remainders) = self.locate(self.rows);
+        let words = self.blocks[block].words.split_off(words.start);
+        let remainders = self.blocks[block].remainders.split_off(remainders.start);
+        self.blocks.pop_if(|block| block.words.is_empty());
         if index < self.rows {
-            let (block, range) = self.locate(index);
-            self.blocks[block][range].copy_from_slice(&last);
+            let Self { dimensions, precision, .. } = *self;
+            self.set(index, Row { words: &words, remainders: &remainders, dimensions, precision });
         }
     }
 
     /// Removes all rows.
     pub fn clear(&mut self) {
-        self.blocks.clear();
-        self.rows = 0;
+        *self = Self::new(self.dimensions, self.precision);
     }
 
-    /// Measures all rows, with the same results as [`Measure::of_row`]. Calls `visit` with the index of a row, and the results
+    /// Measures all rows, with the same results as [`Measure::estimate`]. Calls `visit` with the index of a row, and the results
     /// for it and some following ones.
     pub fn scan(&self, measure: Measure, query: &[f32], visit: &mut dyn FnMut(usize, &[f32])) {
         let mut results = Vec::new();
-        for (number, block) in self.blocks.iter().enumerate() {
-            results.resize(block.len() / self.row_words, 0.0);
-            kernels::scan(measure, query, self.precision, block, &mut results);
-            visit(number << self.shift, &results);
+        for (number, Block { words, .. }) in self.blocks.iter().enumerate() {
+            results.resize(words.len() / self.row_words, 0.0);
+            kernels::scan(measure, query, self.precision, words, &mut results);
+            visit(number * self.block_rows as usize, &results);
         }
     }
 }

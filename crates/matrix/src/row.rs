@@ -4,17 +4,24 @@
 //! has a *code* for each component, padded with zeros to whole words. A component is about its code times the scale.
 //!
 //! Each row has its own scale, so encoding needs no training, and is independent of other vectors.
+//!
+//! A *split* row is a quantized row whose codes are the upper 16 bits of the components. The lower bits are its *remainders*. They
+//! are stored elsewhere, so a comparison that needs no exact result reads half as much memory.
 
 use crate::{Measure, kernels};
 
 /// The scale and the error.
 const HEAD_WORDS: usize = 2;
+/// An approximate distance is computed again from the remainders, unless it is this many times its error.
+const MIN_DISTANCE_PER_ERROR: f32 = 32.0;
 
 /// How a matrix stores each component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
     /// Exactly.
     F32,
+    /// Exactly, in two parts. The first suffices for an [estimate](Measure::estimate).
+    SplitF32,
     /// As a float of 16 bits.
     F16,
     /// As an integer from -127 to 127.
@@ -25,26 +32,31 @@ impl Precision {
     /// Returns the size of a row.
     #[must_use]
     pub fn row_bytes(self, dimensions: usize) -> usize {
-        self.row_words(dimensions) * 4
+        (self.row_words(dimensions) + self.remainder_words(dimensions)) * 4
+    }
+
+    pub(crate) fn remainder_words(self, dimensions: usize) -> usize {
+        if self == Self::SplitF32 { dimensions.div_ceil(2) } else { 0 }
     }
 
     pub(crate) fn row_words(self, dimensions: usize) -> usize {
         match self {
             Self::F32 => dimensions,
-            Self::F16 => HEAD_WORDS + dimensions.div_ceil(2),
+            Self::SplitF32 | Self::F16 => HEAD_WORDS + dimensions.div_ceil(2),
             Self::I8 => HEAD_WORDS + dimensions.div_ceil(4),
         }
     }
 
     /// Fills a row of zeros. The scale and the codes are the same on every processor.
-    pub(crate) fn encode(self, vector: &[f32], words: &mut [u32]) {
+    pub(crate) fn encode(self, vector: &[f32], words: &mut [u32], remainders: &mut [u32]) {
         match self {
             Self::F32 => return words.copy_from_slice(bytemuck::cast_slice(vector)),
+            Self::SplitF32 => split(vector, words, remainders),
             Self::F16 => quantize::<u16>(vector, words),
             Self::I8 => quantize::<i8>(vector, words),
         }
-        let row = Row { words, dimensions: vector.len(), precision: self };
-        let distance = Measure::SquaredDistance.of_row(vector, row).sqrt();
+        let row = Row { words, remainders, dimensions: vector.len(), precision: self };
+        let distance = Measure::SquaredDistance.estimate(vector, row).sqrt();
         let length = Measure::Dot.of(vector, vector).sqrt();
         words[1] = (distance + 2.0 * crate::rounding(vector.len()) * length + MIN_ERROR).to_bits();
     }
@@ -63,6 +75,22 @@ fn quantize<C: Code>(vector: &[f32], words: &mut [u32]) {
         let codes: &mut [C] = bytemuck::cast_slice_mut(&mut words[HEAD_WORDS..]);
         codes.iter_mut().zip(vector).for_each(|(code, x)| *code = C::nearest(x / scale));
     }
+}
+
+fn split(vector: &[f32], words: &mut [u32], remainders: &mut [u32]) {
+    let codes: &mut [u16] = bytemuck::cast_slice_mut(&mut words[HEAD_WORDS..]);
+    for ((code, remainder), x) in
+        codes.iter_mut().zip(bytemuck::cast_slice_mut::<_, i16>(remainders)).zip(vector)
+    {
+        // The code is rounded to the nearest, so the remainder has a sign.
+        (*code, *remainder) = ((x.to_bits().wrapping_add(1 << 15) >> 16) as u16, x.to_bits() as i16);
+    }
+}
+
+/// Undoes [`split`].
+#[inline(always)]
+pub(crate) fn join(code: i16, remainder: i16) -> f32 {
+    f32::from_bits((i32::from(code) << 16).wrapping_add(remainder.into()).cast_unsigned())
 }
 
 /// A stored component.
@@ -87,6 +115,16 @@ impl Component for f32 {
     #[inline(always)]
     fn decode(self, _: f32) -> f32 {
         self
+    }
+}
+
+/// An `i16` is the code of a split row.
+impl Component for i16 {
+    const OFFSET: usize = HEAD_WORDS;
+
+    #[inline(always)]
+    fn decode(self, _: f32) -> f32 {
+        join(self, 0)
     }
 }
 
@@ -155,13 +193,28 @@ impl<'a, C: Component> Scaled<'a, C> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<'a> {
     pub(crate) words: &'a [u32],
+    pub(crate) remainders: &'a [u32],
     pub(crate) dimensions: usize,
     pub(crate) precision: Precision,
 }
 
 impl<'a> Row<'a> {
     pub(crate) fn of_floats(vector: &'a [f32]) -> Self {
-        Self { words: bytemuck::cast_slice(vector), dimensions: vector.len(), precision: Precision::F32 }
+        Self {
+            words: bytemuck::cast_slice(vector),
+            remainders: &[],
+            dimensions: vector.len(),
+            precision: Precision::F32,
+        }
+    }
+
+    /// Returns the codes and the remainders of a split row.
+    #[inline(always)]
+    pub(crate) fn parts(self) -> (&'a [i16], &'a [i16]) {
+        (
+            Scaled::of(self.words, self.dimensions).components,
+            &bytemuck::cast_slice(self.remainders)[..self.dimensions],
+        )
     }
 
     /// Returns the vector that this row stands for.
@@ -169,12 +222,16 @@ impl<'a> Row<'a> {
     pub fn decode(self) -> Vec<f32> {
         match self.precision {
             Precision::F32 => Scaled::<f32>::of(self.words, self.dimensions).decode(),
+            Precision::SplitF32 => {
+                let (codes, remainders) = self.parts();
+                codes.iter().zip(remainders).map(|(code, remainder)| join(*code, *remainder)).collect()
+            }
             Precision::F16 => Scaled::<u16>::of(self.words, self.dimensions).decode(),
             Precision::I8 => Scaled::<i8>::of(self.words, self.dimensions).decode(),
         }
     }
 
-    /// Returns a bound on the Euclidean distance between the original vector and the decoded one, which is 0 at full precision.
+    /// Returns a bound on the Euclidean distance between the original vector and its codes, or 0 if it has none.
     /// It includes the rounding of dot products, so those of the two vectors with a query differ by at most the bound times the
     /// query's length. It is not finite if a square overflows.
     #[must_use]
@@ -183,16 +240,51 @@ impl<'a> Row<'a> {
         if self.precision == Precision::F32 { 0.0 } else { f32::from_bits(self.words[1]) }
     }
 
-    /// Returns the squared distance to another row. Panics if that has other dimensions or another precision.
+    /// Loads the codes into the processor's cache. The waits for several rows overlap, if no computation comes between them.
+    #[inline]
+    pub fn fetch_codes(self) {
+        kernels::fetch(self.words);
+    }
+
+    /// Likewise, for the whole row.
+    #[inline]
+    pub fn fetch(self) {
+        kernels::fetch(self.words);
+        kernels::fetch(self.remainders);
+    }
+
+    /// Returns the approximate squared distance to another row, for choosing links. Panics if that has other dimensions or
+    /// another precision.
     #[must_use]
     pub fn squared_distance(self, other: Self) -> f32 {
         assert_eq!((self.dimensions, self.precision), (other.dimensions, other.precision));
-        kernels::squared_distance(self, other)
+        let estimate = kernels::squared_distance(self, other);
+        match self.needs_remainders(estimate, self.error() + other.error()) {
+            true => Measure::SquaredDistance.of_row(&self.decode(), other),
+            false => estimate,
+        }
+    }
+
+    /// Likewise, to a query.
+    #[must_use]
+    pub fn squared_distance_to(self, query: &[f32]) -> f32 {
+        let estimate = Measure::SquaredDistance.estimate(query, self);
+        match self.needs_remainders(estimate, self.error()) {
+            true => Measure::SquaredDistance.of_row(query, self),
+            false => estimate,
+        }
+    }
+
+    /// The codes alone can't tell apart vectors that are close to each other, compared with their lengths.
+    fn needs_remainders(self, squared_distance: f32, error: f32) -> bool {
+        let is_reliable =
+            squared_distance.is_finite() && squared_distance > (MIN_DISTANCE_PER_ERROR * error).powi(2);
+        self.precision == Precision::SplitF32 && !is_reliable
     }
 
     /// Returns the row in the processor's byte order.
     #[must_use]
-    pub fn bytes(self) -> &'a [u8] {
-        bytemuck::cast_slice(self.words)
+    pub fn bytes(self) -> Vec<u8> {
+        [self.words, self.remainders].map(bytemuck::cast_slice::<u32, u8>).concat()
     }
 }

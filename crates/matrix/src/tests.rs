@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const PRECISIONS: [Precision; 3] = [Precision::F32, Precision::F16, Precision::I8];
+const PRECISIONS: [Precision; 4] = [Precision::F32, Precision::SplitF32, Precision::F16, Precision::I8];
 
 fn wave(seed: usize, dimensions: usize) -> Vec<f32> {
     (0..dimensions).map(|at| ((seed * 31 + at * at) as f32).sin()).collect()
@@ -27,15 +27,30 @@ fn scans_and_single_rows_match_the_definitions_at_any_length() {
                 scanned.extend_from_slice(results);
             });
             let rows: Vec<_> = (0..39).map(|index| matrix.row(index)).collect();
-            assert_eq!(scanned, rows.iter().map(|row| measure.of_row(&query, *row)).collect::<Vec<_>>());
-            for (result, row) in scanned.into_iter().zip(rows) {
+            assert_eq!(scanned, rows.iter().map(|row| measure.estimate(&query, *row)).collect::<Vec<_>>());
+            for row in rows {
+                let result = measure.of_row(&query, row);
+                assert_eq!(result, measure.of(&query, &row.decode()));
                 let error = f64::from(result) - in_f64(measure, &query, &row.decode());
                 assert!(error.abs() < 1e-5 * dimensions as f64, "{precision:?}, {dimensions} dimensions");
             }
         }
         let (one, other) = (matrix.row(1), matrix.row(38));
-        assert_eq!(one.squared_distance(other), Measure::SquaredDistance.of(&one.decode(), &other.decode()));
+        let exact = Measure::SquaredDistance.of(&one.decode(), &other.decode());
+        let tolerance = if precision == Precision::SplitF32 { exact / 15.0 } else { 0.0 };
+        assert!((one.squared_distance(other) - exact).abs() <= tolerance);
     }
+}
+
+#[test]
+fn split_rows_that_are_close_to_each_other_are_compared_exactly() {
+    let offset = |seed| wave(seed, 100).into_iter().map(|x| 1_000.0 + x).collect::<Vec<_>>();
+    let mut matrix = Matrix::new(100, Precision::SplitF32);
+    (0..2).for_each(|seed| matrix.push(&offset(seed)));
+    let exact = Measure::SquaredDistance.of(&offset(0), &offset(1));
+    assert_ne!(Measure::SquaredDistance.estimate(&offset(0), matrix.row(1)), exact);
+    assert_eq!(matrix.row(0).squared_distance(matrix.row(1)), exact);
+    assert_eq!(matrix.row(1).squared_distance_to(&offset(0)), exact);
 }
 
 #[test]
@@ -54,7 +69,7 @@ fn quantized_rows_are_small_and_close() {
 
 #[test]
 fn removal_moves_the_last_row_across_blocks() {
-    let (mut matrix, mut model) = (Matrix::new(20_000, Precision::F32), Vec::new());
+    let (mut matrix, mut model) = (Matrix::new(20_000, Precision::SplitF32), Vec::new());
     for seed in 0..7 {
         matrix.push(&wave(seed, 20_000));
         model.push(wave(seed, 20_000));
@@ -76,6 +91,14 @@ fn vector() -> impl Strategy<Value = Vec<f32>> {
 }
 
 proptest! {
+    #[test]
+    fn split_rows_keep_every_bit(vector in vector()) {
+        let (mut matrix, mut copy) = (Matrix::new(37, Precision::SplitF32), Matrix::new(37, Precision::SplitF32));
+        matrix.push(&vector);
+        copy.push_bytes(&matrix.row(0).bytes());
+        prop_assert!(copy.row(0).decode().iter().map(|x| x.to_bits()).eq(vector.iter().map(|x| x.to_bits())));
+    }
+
     #[test]
     fn error_bounds_the_distance_to_the_original(vector in vector()) {
         for precision in PRECISIONS {

@@ -260,7 +260,7 @@ impl ShardStore for Points {
 
     fn open(path: &Path, options: &StoreOptions) -> Result<Self, StoreFault> {
         let StoreOptions { dimensions, metric, ref index, .. } = *options;
-        let (rows, precision) = (conversion::open(path)?, options.quantization.precision());
+        let (rows, precision) = (conversion::open(path)?, options.quantization.precision(dimensions));
         let file = path.with_added_extension("hnsw");
         let loaded =
             if index.is_some() { Saved::load(&file, dimensions, metric, precision) } else { Ok(None) };
@@ -353,7 +353,7 @@ impl ShardStore for Points {
         let StoreOptions { dimensions, quantization, index, totals, .. } = options;
         size.vectors.saturating_mul(totals.point_bytes(
             *dimensions,
-            quantization.precision(),
+            quantization.precision(*dimensions),
             index.is_some(),
         ))
     }

@@ -8,6 +8,7 @@
 //! A query calls [`View::keep_searching`] before each search and each point that it reads, never while it
 //! holds the table's lock. Once the request has ended, the query returns early, and its reply is discarded.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use roaring::RoaringBitmap;
@@ -45,8 +46,10 @@ impl<S: ShardStore> Content<'_, S> {
                 wanted.map(|search| self.search(search)).collect::<Result<_, _>>().map(Reply::Hits)
             }
             Request::Count(filter) => {
-                let (slots, unchecked) = self.select(&self.points.memory.query(), filter.as_ref());
+                let table = self.points.memory.query();
+                let (slots, unchecked) = self.select(&table, filter.as_ref());
                 let mut count = slots.len();
+                drop(table);
                 self.check(&unchecked, filter.as_ref(), |_, _| count += 1)?;
                 Ok(Reply::Count(count))
             }
@@ -106,7 +109,7 @@ impl<S: ShardStore> Content<'_, S> {
     }
 
     /// Returns the slots of the matching points, as far as the table can tell, and the ids of the points that it can't judge.
-    fn select(&self, table: &Table, filter: Option<&Filter>) -> (RoaringBitmap, Vec<Key>) {
+    fn select<'t>(&self, table: &'t Table, filter: Option<&Filter>) -> (Cow<'t, RoaringBitmap>, Vec<Key>) {
         let (slots, undecided) = table.select(filter, self.view.outdated_keys());
         let fresh = self.view.fresh().iter().map(|row| &row.key);
         (slots, fresh.chain(undecided.iter().map(|slot| table.id(slot))).cloned().collect())
@@ -152,7 +155,7 @@ impl<S: ShardStore> Content<'_, S> {
     fn candidates(&self, after: Option<&Key>, limit: usize, filter: Option<&Filter>) -> Vec<Key> {
         let table = self.points.memory.query();
         let (slots, undecided) = table.select(filter, self.view.outdated_keys());
-        let slots = slots | undecided;
+        let slots = slots.into_owned() | undecided;
         let flushed = table.first_ids(&slots, after, limit).into_iter();
         let fresh = self.view.fresh().iter().map(|row| &row.key).filter(|id| Some(*id) > after);
         let lost = self.view.lost_keys().iter().filter(|id| Some(*id) > after && may_match(filter, id));

@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use roaring::RoaringBitmap;
 use ruvector_cluster_data_node::node::StoreFault;
 pub(super) use ruvector_cluster_hnsw::Label;
-use ruvector_cluster_hnsw::{CONNECTIVITY, Links};
+use ruvector_cluster_hnsw::{CONNECTIVITY, Links, Query};
 use ruvector_cluster_matrix::{Matrix, Measure, Precision, Row};
 
 use super::Slot;
@@ -39,7 +39,7 @@ const MAX_SQUARED_LENGTH: f32 = f32::MAX / (8.0 + LENGTH_WEIGHT * LENGTH_WEIGHT)
 /// The smallest squared length for cosine and the dot product. It excludes the zero vector, and products that underflow.
 const MIN_SQUARED_LENGTH: f32 = 1e-24;
 /// The maximum number of equal vectors, so that most of their links lead elsewhere.
-const MAX_EQUAL: usize = CONNECTIVITY / 4;
+const MAX_EQUAL: usize = CONNECTIVITY.div_ceil(4);
 
 /// An HNSW index, and the owners of its vectors.
 pub(super) struct Graph {
@@ -183,26 +183,53 @@ impl Graph {
         self.lengths.iter_mut().for_each(|lengths| lengths.remove(label));
     }
 
-    /// Returns candidates for the `k` nearest vectors whose owners `allows` accepts: approximately the `count` nearest, and any
+    /// Returns candidates for the `k` nearest vectors whose owners are in `allowed`, if that is given: approximately the `count` nearest, and any
     /// long ones that may be nearer. Returns fewer than `k` only if it can't reach more.
     pub(super) fn search(
         &self,
         query: &[f32],
         (k, count): (usize, usize),
-        allows: impl Fn(Slot) -> bool,
-    ) -> Result<Vec<Label>, StoreFault> {
-        let (measure, sign) =
-            if self.lengths.is_some() { (Measure::Dot, -1.0) } else { (Measure::SquaredDistance, 1.0) };
-        let distance = |label: Label| sign * measure.of_row(query, self.vectors.row(label as usize));
-        let allows = |label: Label| self.owner(label).is_some_and(&allows);
-        let nearest = self.links.search(count, distance, allows)?;
+        allowed: Option<&RoaringBitmap>,
+    ) -> Vec<Label> {
+        let walk =
+            Walk { graph: self, query, allowed, allows_all: allowed.is_none() && self.len() == self.nodes() };
+        let nearest = self.links.search(count, &walk);
         let mut labels: Vec<Label> = nearest.iter().map(|(label, _)| *label).collect();
         if let Some((lengths, (_, kth))) = self.lengths.as_ref().zip(nearest.get(k.saturating_sub(1))) {
-            labels.extend(lengths.longest(query, -kth).filter(|label| allows(*label)));
+            labels.extend(lengths.longest(query, -kth).filter(|label| walk.allows(*label)));
             labels.sort_unstable();
             labels.dedup();
         }
-        Ok(labels)
+        labels
+    }
+}
+
+/// One search of a graph.
+struct Walk<'a> {
+    graph: &'a Graph,
+    query: &'a [f32],
+    allowed: Option<&'a RoaringBitmap>,
+    /// Saves looking up the owners, which is one more wait for memory.
+    allows_all: bool,
+}
+
+impl Query for Walk<'_> {
+    fn prepare(&self, label: Label) {
+        let row = self.graph.vectors.row(label as usize);
+        if self.graph.lengths.is_some() { row.fetch() } else { row.fetch_codes() }
+    }
+
+    fn distance(&self, label: Label) -> f32 {
+        let row = self.graph.vectors.row(label as usize);
+        match self.graph.lengths {
+            Some(_) => -Measure::Dot.of_row(self.query, row),
+            None => row.squared_distance_to(self.query),
+        }
+    }
+
+    fn allows(&self, label: Label) -> bool {
+        let is_allowed = |slot: Slot| self.allowed.is_none_or(|slots| slots.contains(slot));
+        self.allows_all || self.graph.owner(label).is_some_and(is_allowed)
     }
 }
 
@@ -238,7 +265,7 @@ mod tests {
                 labels[n] = add(&mut graph, n as Slot, &vectors[n]);
             }
         }
-        let nearest = |vector: &[f32]| graph.owner(graph.search(vector, (1, 64), |_| true).unwrap()[0]);
+        let nearest = |vector: &[f32]| graph.owner(graph.search(vector, (1, 64), None)[0]);
         let missed = (0..).zip(&vectors).filter(|(slot, vector)| nearest(*vector) != Some(*slot));
         assert_eq!((missed.count(), graph.len()), (0, 3_000));
     }

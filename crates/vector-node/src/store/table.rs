@@ -10,6 +10,7 @@ mod indexing;
 mod nearest;
 mod shortlist;
 
+use std::borrow::Cow;
 use std::ops::Bound;
 
 use roaring::RoaringBitmap;
@@ -195,15 +196,14 @@ impl Table {
         &self,
         filter: Option<&Filter>,
         except: impl Iterator<Item = &'a Key>,
-    ) -> (RoaringBitmap, RoaringBitmap) {
-        let mut slots = self.used.clone();
+    ) -> (Cow<'_, RoaringBitmap>, RoaringBitmap) {
+        let mut slots = Cow::Borrowed(&self.used);
         for slot in except.filter_map(|id| self.slots.get(id)) {
-            slots.remove(*slot);
+            slots.to_mut().remove(*slot);
         }
-        match filter {
-            Some(filter) => self.postings.select(filter, slots, &self.slots),
-            None => (slots, RoaringBitmap::new()),
-        }
+        let Some(filter) = filter else { return (slots, RoaringBitmap::new()) };
+        let (matching, undecided) = self.postings.select(filter, slots.into_owned(), &self.slots);
+        (Cow::Owned(matching), undecided)
     }
 
     /// Returns the first `limit` ids in `slots` that are greater than `after`, in ascending order.

@@ -197,3 +197,28 @@ fn points_beyond_the_size_limit_are_listed_with_their_sizes() {
         assert_eq!((&*cut.points, &*cut.deferred, cut.is_full), (&all[..1], &sizes[1..], false));
     }
 }
+
+#[test]
+fn estimated_memory_follows_the_quantization_the_index_and_the_indexed_metadata() {
+    let per_point = |options: &StoreOptions| Points::memory_bytes(options, CopySize { vectors: 1, bytes: 0 });
+    let flat = StoreOptions::new(384, Metric::Cosine).with_quantization(Quantization::I8);
+    let empty = per_point(&flat);
+    assert_eq!(per_point(&StoreOptions::new(384, Metric::Cosine)) - empty, 384 * 3);
+    assert!(per_point(&indexed(384, Metric::Cosine).with_quantization(Quantization::I8)) > empty);
+
+    let dir = tempfile::tempdir().unwrap();
+    let points = Points::open(&dir.path().join("rows"), &flat).unwrap();
+    let added_by = |text_bytes: usize| {
+        let row = |n: u64| {
+            let metadata = format!(r#"{{"text":"{n:0text_bytes$}"}}"#);
+            let value = value::encode(&scattered(n, 384), &metadata).unwrap();
+            Row { key: n.to_string().into(), position: at(1, n), value }
+        };
+        points.write(&(0..10).map(row).collect::<Vec<_>>(), &[]).unwrap();
+        per_point(&flat) - empty
+    };
+    assert!((200..300).contains(&added_by(200)));
+    assert_eq!(added_by(5_000), 1, "a long text stays on disk, so only the id counts");
+    drop(points);
+    assert_eq!(per_point(&flat), empty);
+}

@@ -96,7 +96,7 @@ impl Graph {
             file.write_all(&super::checksum(row).to_le_bytes())?;
             small.clear();
             small.push_row(row);
-            file.write_all(if owner.is_some() { small.row(0) } else { row }.bytes())?;
+            file.write_all(&if owner.is_some() { small.row(0) } else { row }.bytes())?;
         }
         file.flush()?;
         Ok(unsealed)

@@ -33,12 +33,19 @@ impl Table {
         let id_of = |slot: Slot| self.id(slot);
         let mut shortlist = Shortlist::new(query, self.metric, self.precision, k, &id_of);
         let selected = |slot: Option<Slot>| slot.filter(|slot| slots.contains(*slot));
+        let are_all = slots.len() == self.slots.len() as u64;
         for graph in self.graph.iter().chain(&self.retired) {
-            let matching = slots.intersection_len(graph.slots());
+            let matching = if are_all { graph.len() as u64 } else { slots.intersection_len(graph.slots()) };
             if let Some(labels) = self.search_graph(graph, (search, k), query, (slots, matching)) {
-                let points =
-                    labels.into_iter().filter_map(|label| Some((graph.owner(label)?, label as usize)));
-                points.for_each(|(slot, index)| shortlist.offer(slot, graph.vectors().row(index)));
+                // The nearest come first, and are likely to be scored exactly.
+                labels.iter().take(k).for_each(|label| graph.vectors().row(*label as usize).fetch());
+                let points: Vec<_> = labels
+                    .into_iter()
+                    .filter_map(|label| Some((graph.owner(label)?, label as usize)))
+                    .collect();
+                points
+                    .into_iter()
+                    .for_each(|(slot, index)| shortlist.offer(slot, graph.vectors().row(index)));
             } else if is_scan_faster(matching, &[graph.vectors()]) {
                 shortlist.scan(graph.vectors(), |index| selected(graph.owner(index as Label)));
             } else {
@@ -79,10 +86,8 @@ impl Table {
             return None;
         }
         let all_match = matching == graph.len() as u64;
-        let found = graph.search(query, (k, candidates), |slot| all_match || slots.contains(slot));
-        let found = found
-            .inspect_err(|error| tracing::debug!(%error, "cannot search the index, so the shard is scanned"));
+        let found = graph.search(query, (k, candidates), (!all_match).then_some(slots));
         // Parts of a graph may be unreachable, but `k` hits are due whenever `k` points match.
-        found.ok().filter(|labels| labels.len() >= k)
+        Some(found).filter(|labels| labels.len() >= k)
     }
 }

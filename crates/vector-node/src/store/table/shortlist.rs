@@ -2,7 +2,10 @@
 //!
 //! A quantized vector gives only an interval for its point's score, because its [error](Row::error) is known. Once `k` intervals end
 //! at or below a *cutoff*, no point whose interval starts above it can be a hit. The caller scores the others from their originals,
-//! so quantization changes neither the scores nor the result of a scan. Without quantization, each interval is the score itself.
+//! so quantization changes neither the scores nor the result of a scan.
+//!
+//! Without quantization, a point's interval is its score. The codes of a [split](Precision::SplitF32) vector rule out most points
+//! before that is computed.
 
 use std::collections::BinaryHeap;
 
@@ -31,7 +34,7 @@ pub(super) struct Shortlist<'a> {
     query: &'a [f32],
     metric: Metric,
     id_of: &'a dyn Fn(Slot) -> &'a Key,
-    is_exact: bool,
+    precision: Precision,
     /// The query is zero, and so is its dot product with every vector.
     is_zero: bool,
     k: usize,
@@ -61,11 +64,11 @@ impl<'a> Shortlist<'a> {
         id_of: &'a dyn Fn(Slot) -> &'a Key,
     ) -> Self {
         let is_zero = metric == Metric::Dot && query.iter().all(|x| *x == 0.0);
-        let is_exact = precision == Precision::F32 || is_zero;
         let slope = match metric {
-            Metric::Dot if !is_exact => (query.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>().sqrt()
-                as f32)
-                .max(f32::MIN_POSITIVE),
+            Metric::Dot if precision != Precision::F32 => {
+                (query.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>().sqrt() as f32)
+                    .max(f32::MIN_POSITIVE)
+            }
             Metric::Dot | Metric::Euclidean | Metric::Cosine => 1.0,
         };
         let (rounding, ends, points) =
@@ -75,7 +78,7 @@ impl<'a> Shortlist<'a> {
             query,
             metric,
             id_of,
-            is_exact,
+            precision,
             is_zero,
             k,
             slope,
@@ -87,20 +90,38 @@ impl<'a> Shortlist<'a> {
         }
     }
 
-    /// Returns the lowest and the highest score of the point in `row`, whose measure is `sum`.
-    fn interval(&self, sum: f32, row: Row<'_>) -> (f32, f32) {
+    /// Whether the collected intervals are scores.
+    fn is_exact(&self) -> bool {
+        self.is_zero || matches!(self.precision, Precision::F32 | Precision::SplitF32)
+    }
+
+    /// Returns the score of the unquantized point in `row`, whose measure is `sum`.
+    fn score(&self, sum: f32, row: Row<'_>) -> f32 {
         let score = if self.is_zero { 0.0 } else { self.metric.score_of(sum) };
-        if self.is_exact {
-            let score = if score.is_finite() { score } else { self.metric.score(self.query, &row.decode()) };
+        if score.is_finite() { score } else { self.metric.score(self.query, &row.decode()) }
+    }
+
+    /// Returns the lowest and the highest score of the point in `row`, whose estimated measure is `sum`.
+    fn interval(&self, sum: f32, row: Row<'_>) -> (f32, f32) {
+        if self.is_zero || self.precision == Precision::F32 {
+            let score = self.score(sum, row);
             return (score, score);
         }
+        let score = self.metric.score_of(sum);
         let uncertainty = self.slope * row.error() + self.rounding * score.abs() + MIN_UNCERTAINTY;
         // A score that would overflow is clamped, so an interval must not end beyond the largest float either.
         let (low, high) = (score - uncertainty, score + uncertainty);
         if low.is_finite() && high.is_finite() { (low, high) } else { (f32::MIN, f32::MAX) }
     }
 
-    fn add(&mut self, slot: Slot, (low, high): (f32, f32)) {
+    fn add(&mut self, slot: Slot, row: Row<'_>, (mut low, mut high): (f32, f32)) {
+        if self.precision == Precision::SplitF32 {
+            low = self.score(self.metric.measure().of_row(self.query, row), row);
+            high = low;
+        }
+        if low > self.cutoff {
+            return;
+        }
         self.points.push((low, slot));
         self.ends.push(ordered(high.to_bits().cast_signed()));
         if self.ends.len() > self.k {
@@ -117,7 +138,7 @@ impl<'a> Shortlist<'a> {
     /// Drops the points that can no longer be hits. Among equal scores, those are the ones with the higher ids.
     fn prune(&mut self) {
         self.points.retain(|(low, _)| *low <= self.cutoff);
-        if self.is_exact && self.points.len() > self.k {
+        if self.is_exact() && self.points.len() > self.k {
             let id_of = self.id_of;
             self.points.select_nth_unstable_by(self.k, |one, other| {
                 one.0.total_cmp(&other.0).then_with(|| id_of(one.1).cmp(id_of(other.1)))
@@ -129,9 +150,9 @@ impl<'a> Shortlist<'a> {
 
     /// Compares one point.
     pub(super) fn offer(&mut self, slot: Slot, row: Row<'_>) {
-        let interval = self.interval(self.metric.measure().of_row(self.query, row), row);
+        let interval = self.interval(self.metric.measure().estimate(self.query, row), row);
         if interval.0 <= self.cutoff {
-            self.add(slot, interval);
+            self.add(slot, row, interval);
         }
     }
 
@@ -139,11 +160,12 @@ impl<'a> Shortlist<'a> {
     pub(super) fn scan(&mut self, vectors: &Matrix, owner: impl Fn(usize) -> Option<Slot>) {
         vectors.scan(self.metric.measure(), self.query, &mut |first, sums| {
             for (index, sum) in (first..).zip(sums) {
-                let interval = self.interval(*sum, vectors.row(index));
+                let row = vectors.row(index);
+                let interval = self.interval(*sum, row);
                 if interval.0 <= self.cutoff
                     && let Some(slot) = owner(index)
                 {
-                    self.add(slot, interval);
+                    self.add(slot, row, interval);
                 }
             }
         });
@@ -152,8 +174,9 @@ impl<'a> Shortlist<'a> {
     pub(super) fn finish(mut self) -> Candidates {
         self.prune();
         self.points.sort_unstable_by(|one, other| one.0.total_cmp(&other.0));
+        let are_exact = self.is_exact();
         let points = self.points.into_iter().map(|(low, slot)| (low, (self.id_of)(slot).clone())).collect();
-        Candidates { points, are_exact: self.is_exact, cutoff: self.cutoff }
+        Candidates { points, are_exact, cutoff: self.cutoff }
     }
 }
 
@@ -204,9 +227,9 @@ mod tests {
             for metric in [Metric::Euclidean, Metric::Cosine, Metric::Dot] {
                 let vector = metric.prepare(vector.clone());
                 let query = if is_same { vector.clone() } else { metric.prepare(query.clone()) };
-                for precision in [Precision::F32, Precision::F16, Precision::I8] {
+                for precision in [Precision::F32, Precision::SplitF32, Precision::F16, Precision::I8] {
                     let encoded = Encoded::of(&vector, metric, precision);
-                    let sum = metric.measure().of_row(&query, encoded.row());
+                    let sum = metric.measure().estimate(&query, encoded.row());
                     let (low, high) = Shortlist::new(&query, metric, precision, 1, &|_| unreachable!()).interval(sum, encoded.row());
                     let score = metric.score(&query, &vector);
                     prop_assert!((low..=high).contains(&score), "{metric}, {precision:?}: {score} in {low}..={high}");

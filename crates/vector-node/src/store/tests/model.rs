@@ -92,11 +92,11 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// The first vector is too long for a graph. The next three are so similar that quantization mixes up their order.
-fn vector(n: u64) -> Vec<f32> {
+fn vector(n: u64, dimensions: usize) -> Vec<f32> {
     if (1..=3).contains(&n) {
-        return scattered(n, DIMENSIONS).into_iter().map(|x| 0.5 + x * 1e-4).collect();
+        return scattered(n, dimensions).into_iter().map(|x| 0.5 + x * 1e-4).collect();
     }
-    scattered(n, DIMENSIONS).into_iter().map(|x| if n == 0 { x * 1e30 } else { x }).collect()
+    scattered(n, dimensions).into_iter().map(|x| if n == 0 { x * 1e30 } else { x }).collect()
 }
 
 type Model = BTreeMap<Key, (Vec<f32>, String)>;
@@ -145,9 +145,12 @@ proptest! {
     fn search_count_and_scroll_equal_the_model(
         metric in proptest::sample::select(vec![Metric::Euclidean, Metric::Cosine, Metric::Dot]),
         quantization in quantization(),
+        // Unquantized vectors of the larger size are split in memory.
+        dimensions in proptest::sample::select(vec![DIMENSIONS, 67]),
         steps in proptest::collection::vec(step(), 60..200),
     ) {
-        let (dir, mut options) = (tempfile::tempdir().unwrap(), indexed(DIMENSIONS, metric).with_quantization(quantization));
+        let vector = |n| vector(n, dimensions);
+        let (dir, mut options) = (tempfile::tempdir().unwrap(), indexed(dimensions, metric).with_quantization(quantization));
         let mut store = Kept::<Points>::open(dir.path().join("7"), options.clone());
         store.create().unwrap();
         let (mut model, mut positions) = (Model::new(), (1..).map(|n| at(1, n)));
@@ -170,7 +173,7 @@ proptest! {
                 Step::Crash | Step::Restart { .. } => {
                     if let Step::Restart { has_index, quantization } = step {
                         store.close().unwrap();
-                        options = if has_index { indexed(DIMENSIONS, metric) } else { StoreOptions::new(DIMENSIONS, metric) };
+                        options = if has_index { indexed(dimensions, metric) } else { StoreOptions::new(dimensions, metric) };
                         options.quantization = quantization;
                     }
                     drop(store);

@@ -198,6 +198,20 @@ fn graph_stops_growing_while_it_waits_for_a_rebuild() {
 }
 
 #[test]
+fn split_vectors_keep_their_recall_however_far_they_are_from_the_origin() {
+    for offset in [0.0, 3.0, 1_000.0] {
+        let shift = |vector: Vec<f32>| vector.into_iter().map(|x| x + offset).collect();
+        let mut vectors: Vec<Vec<f32>> = embeddings(1, POINTS + 20).into_iter().map(shift).collect();
+        let queries = vectors.split_off(POINTS);
+        let shard = Shard::quantized(Metric::Euclidean, Precision::SplitF32, vectors);
+        shard.index();
+        let shard = shard.restart();
+        let recall = shard.recall(&queries, 10);
+        assert!(recall >= 0.98 && shard.indexer.backlog() == 0, "{recall} at {offset}");
+    }
+}
+
+#[test]
 fn dot_product_finds_vectors_of_unequal_lengths() {
     let (mut vectors, mut rng) = (embeddings(1, POINTS + 20), StdRng::seed_from_u64(0));
     let queries = vectors.split_off(POINTS);

@@ -1,0 +1,121 @@
+//! Searches the graph by following its links, as in algorithms 2 and 5 of the HNSW paper.
+//!
+//! usearch's own search asks for one distance at a time, so it waits for each vector's memory in turn. This one names all new
+//! neighbours of a node at once, so the caller can load their vectors together.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+
+use crate::{Label, Links};
+
+/// What a search needs to know about the nodes.
+pub trait Query {
+    /// Announces that the distance of this node is needed soon.
+    fn prepare(&self, _label: Label) {}
+
+    /// Returns the distance of a node from the query.
+    fn distance(&self, label: Label) -> f32;
+
+    /// Whether a node may be a result. The search passes through the others.
+    fn allows(&self, _label: Label) -> bool {
+        true
+    }
+}
+
+impl<F: Fn(Label) -> f32> Query for F {
+    fn distance(&self, label: Label) -> f32 {
+        self(label)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+struct Candidate(f32, Label);
+
+impl Eq for Candidate {}
+
+impl Ord for Candidate {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.total_cmp(&other.0).then(self.1.cmp(&other.1))
+    }
+}
+
+impl PartialOrd for Candidate {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// The nodes that a search has compared on the lowest level.
+struct Visited(Vec<u64>);
+
+impl Visited {
+    /// Returns whether the label is new.
+    fn insert(&mut self, label: Label) -> bool {
+        let (word, bit) = (label as usize / 64, 1 << (label % 64));
+        if word >= self.0.len() {
+            self.0.resize(word + 1, 0);
+        }
+        let is_new = self.0[word] & bit == 0;
+        self.0[word] |= bit;
+        is_new
+    }
+}
+
+impl Links {
+    /// Returns approximately the `count` nearest nodes that `query` allows, with their distances, nearest first.
+    pub fn search(&self, count: usize, query: &impl Query) -> Vec<(Label, f32)> {
+        let Some((top, Reverse(entry))) = self.entry.filter(|_| count > 0) else { return Vec::new() };
+        let (mut start, mut neighbours) = (Candidate(query.distance(entry), entry), Vec::new());
+        for level in (1..=top).rev() {
+            loop {
+                self.neighbours(start.1, level, &mut neighbours, |_| true);
+                match compare(&neighbours, query).min().filter(|nearest| nearest.0 < start.0) {
+                    Some(nearest) => start = nearest,
+                    None => break,
+                }
+            }
+        }
+        let mut visited = Visited(vec![0; self.index.size().div_ceil(64)]);
+        visited.insert(start.1);
+        let mut pending = BinaryHeap::from([Reverse(start)]);
+        let mut found: BinaryHeap<Candidate> = query.allows(start.1).then_some(start).into_iter().collect();
+        // Only a full list of results limits how far the search goes.
+        let radius =
+            |found: &BinaryHeap<Candidate>| found.peek().filter(|_| found.len() >= count).map(|last| last.0);
+        while let Some(Reverse(next)) = pending.pop()
+            && radius(&found).is_none_or(|radius| next.0 <= radius)
+        {
+            self.neighbours(next.1, 0, &mut neighbours, |label| visited.insert(label));
+            for candidate in compare(&neighbours, query) {
+                if radius(&found).is_none_or(|radius| candidate.0 < radius) {
+                    pending.push(Reverse(candidate));
+                    found.extend(query.allows(candidate.1).then_some(candidate));
+                    if found.len() > count {
+                        found.pop();
+                    }
+                }
+            }
+        }
+        found.into_sorted_vec().into_iter().map(|Candidate(distance, label)| (label, distance)).collect()
+    }
+
+    /// Replaces `keys` by those neighbours of a node that `is_wanted` accepts.
+    fn neighbours(
+        &self,
+        label: Label,
+        level: usize,
+        keys: &mut Vec<u64>,
+        mut is_wanted: impl FnMut(Label) -> bool,
+    ) {
+        let mut all = self.index.neighbors(label.into(), level);
+        keys.resize(all.total(), 0);
+        all.drain_into(keys);
+        keys.retain(|key| is_wanted(*key as Label));
+    }
+}
+
+fn compare(keys: &[u64], query: &impl Query) -> impl Iterator<Item = Candidate> {
+    let labels = keys.iter().map(|key| *key as Label);
+    labels.clone().for_each(|label| query.prepare(label));
+    labels.map(|label| Candidate(query.distance(label), label))
+}
