@@ -28,6 +28,8 @@ pub struct Campaign {
     pub from: u64,
     /// The number of consecutive seeds.
     pub seeds: u64,
+    /// Up to this many further seeds run while a [minimum](Outcome::missing) is not met. By chance, a few seeds may lack a rare event.
+    pub spare_seeds: u64,
     /// No new run begins after this time.
     pub seconds: Option<u64>,
     /// Number of threads.
@@ -67,7 +69,11 @@ pub fn campaign(plan: &Campaign) -> Outcome {
             let at = next.fetch_add(1, Ordering::Relaxed);
             let over_ms = plan.seconds.map(|seconds| seconds * 1_000);
             let passed_ms = SystemClock.boot_ms().saturating_sub(began_ms);
-            if at >= all || stopped.load(Ordering::Relaxed) || over_ms.is_some_and(|over| passed_ms >= over) {
+            if stopped.load(Ordering::Relaxed) || over_ms.is_some_and(|over| passed_ms >= over) {
+                return;
+            }
+            let is_covered = || outcome.lock().unwrap_or_else(PoisonError::into_inner).missing().is_empty();
+            if at >= all && (at - all >= plan.spare_seeds || is_covered()) {
                 return;
             }
             let at_list = usize::try_from(at).unwrap_or(usize::MAX);

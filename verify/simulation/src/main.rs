@@ -13,6 +13,10 @@ use ruvector_cluster_simulation::table::{self, Cell};
 const RESIZING_REGRESSIONS: &[u64] = &[41, 52, 64];
 /// Runs with round trips of 50 and 200 ms between the control nodes.
 const SLOW_NETWORKS: &[u64] = &[107, 109];
+/// Runs that switch an alias. Most runs don't.
+const ALIAS_SWITCHES: &[u64] = &[110, 112];
+/// See [`Campaign::spare_seeds`].
+const SPARE_SEEDS: u64 = 20;
 
 /// Simulates whole clusters under faults derived from seeds. Exits 1 on a violation, and 3 if the runs had too little activity.
 #[derive(Parser)]
@@ -88,10 +92,11 @@ fn main() -> ExitCode {
         regressions: if options.fresh_only {
             Vec::new()
         } else {
-            [REGRESSIONS, RESIZING_REGRESSIONS, SLOW_NETWORKS].concat()
+            [REGRESSIONS, RESIZING_REGRESSIONS, SLOW_NETWORKS, ALIAS_SWITCHES].concat()
         },
         from,
         seeds: options.seeds.unwrap_or(if seconds.is_some() { u64::MAX >> 1 } else { 20 }),
+        spare_seeds: SPARE_SEEDS,
         seconds,
         jobs: options.jobs,
         stops_at_first: false,
@@ -206,6 +211,7 @@ mod mutated {
             regressions: Vec::new(),
             from: options.from.unwrap_or(1),
             seeds: options.seeds.unwrap_or(60),
+            spare_seeds: 0,
             seconds: None,
             jobs: options.jobs,
             stops_at_first: false,
