@@ -27,7 +27,7 @@ pub use search::Query;
 /// With 14, a node of that level takes 126 bytes. usearch pads nodes to multiples of 64, so one with 15 would take 192.
 pub const CONNECTIVITY: usize = 14;
 /// The number of candidates for a new node's links, called efConstruction in the paper.
-const EXPANSION_ADD: usize = 100;
+const EXPANSION_ADD: usize = 72;
 /// Nodes that are inserted at the same time may not see each other. In a smaller graph, that could split it.
 const MIN_NODES_FOR_THREADS: usize = 256;
 /// In usearch's file, the distance from the end of the vectors to the number of dimensions.
