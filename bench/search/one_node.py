@@ -41,8 +41,8 @@ class OneNode:
         with running_one_node(options.bin_dir, options.work_dir / name) as cluster:
             yield cls(cluster, options.bin_dir, report)
 
-    def create(self, dimensions: int, **config: str) -> None:
-        self._cluster.client.create_collection(_COLLECTION, {"dimensions": dimensions, "metric": "cosine", **config})
+    def create(self, dimensions: int, shards: int | None = None, **config: str) -> None:
+        self._cluster.client.create_collection(_COLLECTION, {"dimensions": dimensions, "metric": "cosine", **config}, num_shards=shards)
         self._cluster.client.refresh()
         info = self.info()
         for field, value in config.items():

@@ -33,9 +33,9 @@ def memory(options: Options, report: Report, data: Dataset) -> Iterator[Finding]
             resident <= _MAX_MEMORY_RATIO * raw,
         )
     if options.wants("i8-recall"):
-        with _loaded(options, report, data, "memory", "none") as node:
+        # Each shard keeps `ef` candidates, so more shards have a higher recall. Starting with as many saves the time for splits.
+        with _loaded(options, report, data, "memory", "none", shards) as node:
             unquantized = [node.search(query) for query in queries]
-            # Each shard keeps `ef` candidates, so more shards have a higher recall.
             layout = f"{usage.resident_bytes(node.pid) / raw:.2f} x raw in memory, shards: {node.num_shards()}"
         model = Model(data.vectors)
         truth = model.truth(queries)
@@ -65,10 +65,12 @@ def disk(options: Options, report: Report, data: Dataset) -> Iterator[Finding]:
 
 
 @contextmanager
-def _loaded(options: Options, report: Report, data: Dataset, purpose: str, quantization: str) -> Iterator[OneNode]:
+def _loaded(
+    options: Options, report: Report, data: Dataset, purpose: str, quantization: str, shards: int | None = None
+) -> Iterator[OneNode]:
     size = len(data.vectors)
     with OneNode.running(options, report, f"{purpose}-{size}-{data.dimensions}-{quantization}") as node:
-        node.create(data.dimensions, quantization=quantization)
+        node.create(data.dimensions, shards, quantization=quantization)
         progress(f"loading {size:,} vectors of {data.dimensions:,} dimensions")
         node.write(data.vectors)
         node.settle()
