@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn key() -> impl Strategy<Value = Key> {
-        (0..600).prop_map(|number: u32| number.to_string().into())
+        (0..600_u32).prop_map(|number| number.to_string().into())
     }
 
     fn bound() -> impl Strategy<Value = Bound<Key>> {

@@ -67,7 +67,7 @@ prop_compose! {
                     copies.push(Copy { node, in_sync: true });
                 }
             }
-            ShardSpec { usage: ShardUse::Open, copies, has_primary: true, ..unassigned() }
+            ShardSpec { usage: ShardUse::Open, copies, has_primary: true, ..super::unassigned() }
         }).collect();
         let classes = vec![Class::unrestricted(replication_factor)];
         Problem { nodes, zone_of_rack: (0..4).map(|rack| rack % zones).collect(), zones, shards, collections: vec![0], classes }
