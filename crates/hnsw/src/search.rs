@@ -8,6 +8,14 @@ use std::collections::BinaryHeap;
 
 use crate::{Label, Links};
 
+/// Distances that differ by at most this fraction count as equal.
+///
+/// Many nearly equal vectors can fill the list of results. A better node may then be linked only from one that is not on the list.
+/// So a search also follows the links of the nodes that tie with its farthest result.
+const TIE: f32 = 1e-3;
+/// Bounds the time for those ties.
+const MAX_TIES: usize = 1_024;
+
 /// What a search needs to know about the nodes.
 pub trait Query {
     /// Announces that the distance of this node is needed soon.
@@ -75,19 +83,28 @@ impl Links {
                 }
             }
         }
-        let mut visited = Visited(vec![0; self.index.size().div_ceil(64)]);
+        self.search_lowest_level(start, count, query)
+    }
+
+    fn search_lowest_level(&self, start: Candidate, count: usize, query: &impl Query) -> Vec<(Label, f32)> {
+        let (mut visited, mut neighbours) = (Visited(vec![0; self.index.size().div_ceil(64)]), Vec::new());
         visited.insert(start.1);
-        let mut pending = BinaryHeap::from([Reverse(start)]);
+        let (mut pending, mut ties) = (BinaryHeap::from([Reverse(start)]), 0);
         let mut found: BinaryHeap<Candidate> = query.allows(start.1).then_some(start).into_iter().collect();
-        // Only a full list of results limits how far the search goes.
-        let radius =
-            |found: &BinaryHeap<Candidate>| found.peek().filter(|_| found.len() >= count).map(|last| last.0);
-        while let Some(Reverse(next)) = pending.pop()
-            && radius(&found).is_none_or(|radius| next.0 <= radius)
-        {
+        while let Some(Reverse(next)) = pending.pop() {
+            // Only a full list of results limits how far the search goes.
+            let radius = |found: &BinaryHeap<Candidate>| match found.peek() {
+                Some(farthest) if found.len() >= count => farthest.0,
+                Some(_) | None => f32::INFINITY,
+            };
+            let is_within = |distance: f32, radius: f32| distance <= radius + TIE * radius.abs();
+            ties += usize::from(next.0 >= radius(&found));
+            if !is_within(next.0, radius(&found)) || ties > MAX_TIES {
+                break;
+            }
             self.neighbours(next.1, 0, &mut neighbours, |label| visited.insert(label));
             for candidate in compare(&neighbours, query) {
-                if radius(&found).is_none_or(|radius| candidate.0 < radius) {
+                if is_within(candidate.0, radius(&found)) {
                     pending.push(Reverse(candidate));
                     found.extend(query.allows(candidate.1).then_some(candidate));
                     if found.len() > count {

@@ -49,7 +49,7 @@ fn nodes_from_several_threads_are_found_after_a_save() {
 }
 
 #[test]
-fn search_returns_what_usearch_returns() {
+fn search_is_at_least_as_good_as_that_of_usearch() {
     let scattered = |one: Label, other: Label| distance(one, other) + (one ^ other) as f32 / 64.0;
     let mut links = Links::new().unwrap();
     links.reserve(NODES as usize).unwrap();
@@ -57,7 +57,8 @@ fn search_returns_what_usearch_returns() {
     for query in NODES..NODES + 50 {
         let search = || links.index.search(&[f32::from_bits(query)], 5).unwrap();
         let ours = links.search(5, &|other| scattered(query, other));
-        assert!(ours.iter().map(|hit| hit.1).eq(distance::lend(&scattered, search).distances));
+        let theirs = distance::lend(&scattered, search).distances;
+        assert!(ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(hit, other)| hit.1 <= other));
     }
 }
 
