@@ -30,6 +30,11 @@ pub const CONNECTIVITY: usize = 14;
 const EXPANSION_ADD: usize = 72;
 /// Nodes that are inserted at the same time may not see each other. In a smaller graph, that could split it.
 const MIN_NODES_FOR_THREADS: usize = 256;
+/// Threads that insert similar vectors in lockstep link them into separate chains. So they wait for each other after a *round* of
+/// this many nodes, which keeps such chains short enough for a search to cover them.
+const MIN_ROUND: usize = 32;
+/// With many threads, a round is longer, so that they spend little of it waiting.
+const MIN_ROUND_PER_THREAD: usize = 8;
 /// In usearch's file, the distance from the end of the vectors to the number of dimensions.
 const DIMENSIONS_OFFSET: usize = 33;
 
@@ -118,6 +123,20 @@ impl Links {
     /// Inserts new nodes on up to `threads` threads, which inherit the caller's priority. Room must be [reserved](Links::reserve).
     /// Returns the labels that could not be inserted, each with its error.
     pub fn insert(
+        &mut self,
+        labels: Range<Label>,
+        threads: usize,
+        distance: &(dyn Fn(Label, Label) -> f32 + Sync),
+    ) -> Vec<(Label, Error)> {
+        let round = MIN_ROUND.max(self.usable_threads(threads) * MIN_ROUND_PER_THREAD);
+        let rounds = labels
+            .clone()
+            .step_by(round)
+            .map(|start| start..labels.end.min(start.saturating_add(round as Label)));
+        rounds.flat_map(|labels| self.insert_round(labels, threads, distance)).collect()
+    }
+
+    fn insert_round(
         &mut self,
         labels: Range<Label>,
         threads: usize,
