@@ -15,6 +15,8 @@ from .report import MIB, Finding, Report, progress
 _MAX_MEMORY_RATIO = 0.5
 _MAX_RECALL_LOSS = 0.01
 _MAX_DISK_RATIO = 1.6
+#: The default of `split_bytes` for a named collection.
+_SPLIT_BYTES = 1 << 30
 
 
 def memory(options: Options, report: Report, data: Dataset) -> Iterator[Finding]:
@@ -33,9 +35,9 @@ def memory(options: Options, report: Report, data: Dataset) -> Iterator[Finding]
             resident <= _MAX_MEMORY_RATIO * raw,
         )
     if options.wants("i8-recall"):
-        # Each shard keeps `ef` candidates, so more shards have a higher recall. Starting with as many saves the time for splits.
-        with _loaded(options, report, data, "memory", "none", shards) as node:
+        with _loaded(options, report, data, "memory", "none") as node:
             unquantized = [node.search(query) for query in queries]
+            # Each shard keeps `ef` candidates, so more shards have a higher recall.
             layout = f"{usage.resident_bytes(node.pid) / raw:.2f} x raw in memory, shards: {node.num_shards()}"
         model = Model(data.vectors)
         truth = model.truth(queries)
@@ -65,10 +67,9 @@ def disk(options: Options, report: Report, data: Dataset) -> Iterator[Finding]:
 
 
 @contextmanager
-def _loaded(
-    options: Options, report: Report, data: Dataset, purpose: str, quantization: str, shards: int | None = None
-) -> Iterator[OneNode]:
-    size = len(data.vectors)
+def _loaded(options: Options, report: Report, data: Dataset, purpose: str, quantization: str) -> Iterator[OneNode]:
+    """The collection starts with as many shards as splits would give it, since those would index most vectors twice."""
+    size, shards = len(data.vectors), 1 << (data.vectors.nbytes // _SPLIT_BYTES).bit_length()
     with OneNode.running(options, report, f"{purpose}-{size}-{data.dimensions}-{quantization}") as node:
         node.create(data.dimensions, shards, quantization=quantization)
         progress(f"loading {size:,} vectors of {data.dimensions:,} dimensions")
