@@ -94,8 +94,10 @@ fn copies_count_with_the_memory_that_their_nodes_report() {
         let shard = world.metadata.shard(ShardId(0)).unwrap();
         assert_eq!(world.leader_view.node_without_memory(&world.metadata, shard).is_none(), copies > 0);
 
+        world.set_policy(|policy| policy.enabled = false);
         world.join("d3", "d3");
-        world.tick_until(|world| world.leader_view.memory_use(&world.metadata, &id("d3")).is_some());
+        world.run_ms(10_000);
+        world.set_policy(|policy| policy.enabled = true);
         let policy = world.metadata.policy();
         let options = PlanOptions::for_operator(world.now_ms, policy);
         let moves = planned(&world.metadata, &world.leader_view, policy, &options).plan.moves;
