@@ -183,8 +183,8 @@ impl Graph {
         self.lengths.iter_mut().for_each(|lengths| lengths.remove(label));
     }
 
-    /// Returns candidates for the `k` nearest vectors whose owners are in `allowed`, if that is given: approximately the `count` nearest, and any
-    /// long ones that may be nearer. Returns fewer than `k` only if it can't reach more.
+    /// Returns candidates for the `k` nearest vectors whose owners are in `allowed`, if that is given: approximately the `count`
+    /// nearest, and any long ones that may be nearer. Returns fewer than `k` only if it can't reach more.
     pub(super) fn search(
         &self,
         query: &[f32],
