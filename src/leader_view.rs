@@ -6,6 +6,7 @@
 
 mod compat;
 mod fitness;
+mod indexes;
 mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};

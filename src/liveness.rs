@@ -28,6 +28,7 @@
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
 //! no lease depends on those reports.
 
+mod indexes;
 mod limits;
 mod reach;
 mod splits;
@@ -100,6 +101,9 @@ struct NodeLease {
     disk_total_bytes: Option<u64>,
     #[serde(default)]
     limits: limits::ReportedLimits,
+    /// Present once the incarnation has reported that its searches need an index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    indexes: Option<indexes::Backlogs>,
     /// Whether any heartbeat of the incarnation had the field `shards`. `None` before the first one.
     #[serde(default)]
     lists_copies: Option<bool>,
@@ -160,6 +164,7 @@ impl NodeLease {
             has_stopped: false,
             disk_total_bytes: None,
             limits: limits::ReportedLimits::default(),
+            indexes: None,
             lists_copies: None,
             splits: None,
             poll_broke_ms: None,

@@ -4,6 +4,7 @@
 //!
 //! - The leader starts a queued migration when a *slot* is free, that is, when the limits on concurrent migrations allow another
 //!   one.
+//! - A planned promotion also waits until its target's index is ready (`leader_view/indexes.rs`).
 //! - The leader completes a handover once the old primary can no longer serve: every lease that was granted to its node before
 //!   the handover has expired.
 //! - The leader rolls back a handover whose target is down or out of sync.
@@ -21,35 +22,20 @@
 mod budget;
 mod memory;
 pub(crate) mod removal;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{CopyFault, Intent, MigrationKind, Phase};
 
 use budget::Budget;
 use removal::Hold;
+pub use waits::{Cooling, cooling, retry_waits};
 
 use crate::leader_view::{Fault, Fitness, LeaderView, Now};
 use crate::metadata::view::awaited;
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
-
-/// The backoff after a shard's first failed migration. Each further failure doubles it.
-const FIRST_RETRY_MS: u64 = 1_000;
-
-/// The maximum backoff.
-const LAST_RETRY_MS: u64 = 300_000;
-
-/// After a migration, a shard is not moved for balancing for this long, so that the sizes and rates from many heartbeats reflect
-/// the move. Moves that restore a placement rule never wait for it.
-const COOL_DOWN_MS: u64 = 60_000;
-
-/// The shards that are in their balancing cool-down.
-#[derive(Clone, Debug, Default)]
-pub struct Cooling {
-    copies: BTreeMap<ShardId, u64>,
-    primaries: BTreeMap<ShardId, u64>,
-}
 
 /// Node liveness as it will be once the pending verdicts are committed.
 #[derive(Clone, Copy, Debug)]
@@ -319,6 +305,9 @@ fn start(
         Some(Hold::Unconfirmed) => return give_up(answering, row, leader_view, now),
         None => {}
     }
+    if leader_view.awaited_index(row).is_some() {
+        return give_up(answering, row, leader_view, now);
+    }
     let is_unfit = |primary: &NodeId| leader_view.fitness(primary, shard.id) == Fitness::Unfit;
     if row.kind == MigrationKind::Promote && shard.primary.as_ref().is_some_and(is_unfit) {
         // This promotion is a repair. It transfers nothing, so it does not wait for a slot.
@@ -335,7 +324,11 @@ fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> 
         leader_view.unreached(to).filter(|unreached| unreached.is_certain()).map(Fault::Unreached);
     let failing =
         || leader_view.fault(to, row.shard).filter(|_| leader_view.fitness(to, row.shard) == Fitness::Unfit);
-    let fault = unreached.or_else(|| failing().filter(|_| row.phase == Phase::Queued))?;
+    // A promotion waits for an index instead.
+    let is_index =
+        |fault: &Fault<'_>| matches!(fault, Fault::Failing(copy) if copy.cause == CopyFault::Index);
+    let fault =
+        unreached.or_else(|| failing().filter(|fault| row.phase == Phase::Queued && !is_index(fault)))?;
     Some(format!("{to} {}", fault.sentence()))
 }
 
@@ -402,7 +395,8 @@ fn give_up(
     if idle_ms < timeout_ms {
         return None;
     }
-    let awaited = awaited::joined(&awaited::by_migration(answering.metadata, row));
+    let reports = || awaited::joined(&awaited::by_migration(answering.metadata, row));
+    let awaited = leader_view.awaited_index(row).unwrap_or_else(reports);
     abort(format!("no progress for {idle_ms} ms: {awaited}"))
 }
 
@@ -435,62 +429,4 @@ fn hand_over(
     }
     let taken = row.taken_revision?;
     leader_view.liveness.is_lease_over_below(primary, taken, now.boot_ms).then_some(Step::CutOver)
-}
-
-/// Returns the recently migrated shards, with the end of their cool-down (milliseconds since 1970) for copies and for primaries.
-/// Only 10,000 ended migrations are retained, so if more end within `COOL_DOWN_MS`, the earliest lose their cool-down.
-pub fn cooling(metadata: &Metadata) -> Cooling {
-    let mut cooling = Cooling::default();
-    for row in metadata.migrations().filter(|row| row.phase == Phase::Done) {
-        let of_kind = match row.kind {
-            MigrationKind::Move | MigrationKind::Add => &mut cooling.copies,
-            MigrationKind::Promote => &mut cooling.primaries,
-            MigrationKind::Remove => continue,
-        };
-        let until_ms = metadata.timeout_start_ms(row.updated_ms).saturating_add(COOL_DOWN_MS);
-        let entry = of_kind.entry(row.shard).or_default();
-        *entry = until_ms.max(*entry);
-    }
-    cooling
-}
-
-impl Cooling {
-    /// Returns the end of the shard's cool-down for this kind of migration, or `None` if it is not cooling down at `now_ms`.
-    pub fn until_ms(&self, shard: ShardId, kind: MigrationKind, now_ms: u64) -> Option<u64> {
-        let of_kind = match kind {
-            MigrationKind::Move | MigrationKind::Add | MigrationKind::Remove => &self.copies,
-            MigrationKind::Promote => &self.primaries,
-        };
-        of_kind.get(&shard).copied().filter(|until_ms| now_ms < *until_ms)
-    }
-
-    /// Returns whether the shard is still in its cool-down for this kind of migration.
-    pub fn is_cooling(&self, shard: ShardId, kind: MigrationKind, now_ms: u64) -> bool {
-        self.until_ms(shard, kind, now_ms).is_some()
-    }
-}
-
-/// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
-pub fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
-    let mut failures: BTreeMap<ShardId, (u32, u64)> = BTreeMap::new();
-    for row in metadata.migrations().filter(|row| !row.by_operator) {
-        match row.phase {
-            Phase::Aborted => {
-                let entry = failures.entry(row.shard).or_default();
-                *entry = (entry.0 + 1, metadata.timeout_start_ms(row.updated_ms));
-            }
-            Phase::Done => {
-                failures.remove(&row.shard);
-            }
-            Phase::Queued | Phase::Preparing | Phase::Copying | Phase::Admitting | Phase::HandingOver => {}
-        }
-    }
-    let wait_ms = |failures: u32| {
-        let doubled = FIRST_RETRY_MS.checked_shl(failures.saturating_sub(1).min(20)).unwrap_or(LAST_RETRY_MS);
-        doubled.min(LAST_RETRY_MS)
-    };
-    failures
-        .into_iter()
-        .map(|(shard, (count, at_ms))| (shard, at_ms.saturating_add(wait_ms(count))))
-        .collect()
 }

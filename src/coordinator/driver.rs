@@ -411,6 +411,7 @@ pub fn record_heartbeat(
     let grant = leader_view.liveness.observe_heartbeat(&beat, committed);
     leader_view.liveness.observe_splits(node, request, received.boot_ms);
     leader_view.liveness.observe_limits(node, request);
+    leader_view.observe_indexes(metadata, node, request, received.boot_ms);
     let lease_ms = match grant {
         // After a restore the primaries are not chosen yet. The lease timer runs as if granted, which errs on the safe side.
         Grant::Granted(_) if metadata.is_suspended() => 0,

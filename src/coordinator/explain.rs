@@ -92,7 +92,10 @@ impl Case<'_> {
                 "automatic migrations are paused: `rebalance resume` lets them start",
             ));
         }
-        let reports = self.pending.map(|row| awaited::by_migration(self.metadata, row)).unwrap_or_default();
+        let index = self.pending.and_then(|row| self.view.awaited_index(row));
+        let reporting = self.pending.filter(|_| index.is_none());
+        waits.extend(index.map(|detail| reason("index_not_ready", detail)));
+        let reports = reporting.map(|row| awaited::by_migration(self.metadata, row)).unwrap_or_default();
         let reports = awaited::in_sync_set(self.metadata, self.row).into_iter().chain(reports);
         waits.extend(reports.map(|report| reason("report_awaited", report.detail)));
         if let Some(row) = self.pending.filter(|row| row.phase == Phase::Queued) {

@@ -147,6 +147,9 @@ fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
                 "that are out of file descriptors",
                 "raise their limit (`ulimit -n`, `LimitNOFILE=`) and restart them",
             ),
+            CopyFault::Index => {
+                ("whose index can't answer queries", "their rows are intact, and their logs have the details")
+            }
             _ => ("that can't read or write copies", "see their logs"),
         };
         let shards = || all_shards.get(&cause).into_iter().flatten().copied();

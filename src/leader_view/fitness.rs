@@ -1,8 +1,8 @@
 //! Determines whether a copy on a live data node can serve requests (the copy's *fitness*). If the copy can't serve, this module
 //! gives the reason.
 //!
-//! A copy can't serve if its storage fails, or if other nodes can't reach its node. All code that chooses a primary consults this
-//! module. A copy is:
+//! A copy can't serve if its storage or its index fails, or if other nodes can't reach its node. All code that chooses a primary
+//! consults this module. A copy is:
 //! - *unfit* while such a fault is confirmed. If an unfit copy is the primary, the leader at once hands the primary role over to
 //!   a fit in-sync copy, if there is one.
 //! - *doubtful* while a fault is unconfirmed or has just ended. A copy is also doubtful while the leader suspects that its node
@@ -82,6 +82,8 @@ impl Fault<'_> {
                     (CopyFault::DiskFull, false) => "recently had a full disk",
                     (CopyFault::OpenFiles, true) => "has run out of file descriptors",
                     (CopyFault::OpenFiles, false) => "recently ran out of file descriptors",
+                    (CopyFault::Index, true) => "has an index that can't answer queries",
+                    (CopyFault::Index, false) => "recently had an index that couldn't answer queries",
                     (_, true) => "can't read or write its copy",
                     (_, false) => "recently failed to read or write its copy",
                 };

@@ -49,7 +49,7 @@ use ruvector_cluster_protocol::control::{Backoff, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::{
-    AssignedSplits, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
+    AssignedSplits, IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
 };
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble,
@@ -188,6 +188,11 @@ pub trait ShardHost: Send + Sync + 'static {
     /// Returns the node's memory. If it is known, the setting `memory_watermark` applies to the node. `held` is the result of
     /// [`held`](ShardHost::held).
     fn memory(&self, _held: &[HeldShard]) -> Option<MemoryReport> {
+        None
+    }
+
+    /// If searches need an index, returns the full copies whose index is not ready. Planned promotions of those copies wait.
+    fn index_backlogs(&self) -> Option<Vec<IndexBacklog>> {
         None
     }
 

@@ -3,7 +3,7 @@
 
 use ruvector_cluster_protocol::wire::Split;
 use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
-use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails};
+use ruvector_cluster_protocol::wire::{AwaitedReport, HeldShard, MigrationDetails, ShardDetails};
 
 use crate::api::app::App;
 use crate::api::local::read_queue::NodeView;
@@ -33,6 +33,10 @@ pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDet
 /// Returns a shard with all soft fields.
 pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> ShardDetails {
     let mut shard = shard(state, row, of_shard(row, leader_view));
+    if let Some(awaited) = row.migration.and_then(|id| awaited_index(state.migration(id)?, leader_view)) {
+        shard.waiting_for.retain(|report| report.report != "done");
+        shard.waiting_for.extend(awaited);
+    }
     if newest_copy::may_be_forced(state, row) {
         shard.candidates = newest_copy::candidates(state, leader_view, row);
         shard.unreported = newest_copy::unreported(state, leader_view, row);
@@ -123,6 +127,14 @@ pub(crate) fn migration(
     });
     MigrationDetails::new(
         view::migration_in(state, row, soft_fields.unwrap_or_default()),
-        awaited::by_migration(state, row),
+        leader_view
+            .and_then(|view| awaited_index(row, view))
+            .unwrap_or_else(|| awaited::by_migration(state, row)),
     )
+}
+
+/// Returns the heartbeat that a migration waits for, while its target's index is not ready.
+fn awaited_index(row: &MigrationRow, leader_view: &LeaderView) -> Option<Vec<AwaitedReport>> {
+    let detail = leader_view.awaited_index(row)?;
+    Some(vec![AwaitedReport::new(row.to.clone()?, "heartbeat", detail)])
 }

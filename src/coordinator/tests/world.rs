@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MemoryReport, MigrationKind, PatchNodeRequest,
-    Phase, RebalancePolicy, Report, Role, Trouble,
+    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport, MigrationKind,
+    PatchNodeRequest, Phase, RebalancePolicy, Report, Role, Trouble,
 };
 
 use super::super::decide::{Lane, decide};
@@ -61,6 +61,8 @@ pub(crate) struct World {
     pub(crate) vectors: u64,
     pub(crate) splits: BTreeMap<NodeId, SplitReport>,
     pub(crate) memory: BTreeMap<NodeId, MemoryReport>,
+    /// The backlogs of the nodes whose searches need an index.
+    pub(crate) indexes: BTreeMap<NodeId, Vec<IndexBacklog>>,
 }
 
 pub(crate) fn id(name: &str) -> NodeId {
@@ -84,6 +86,7 @@ impl World {
             vectors: 0,
             splits: BTreeMap::new(),
             memory: BTreeMap::new(),
+            indexes: BTreeMap::new(),
         };
         let settings = Settings {
             num_shards,
@@ -313,6 +316,7 @@ impl World {
         let installed = data.installed.unwrap_or(self.metadata.revision());
         let mut request = FullHeartbeat::new(data.incarnation, installed, held.collect());
         request.memory = self.memory.get(node).cloned();
+        request.index_backlogs = self.indexes.get(node).cloned();
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
         let now = self.now();
@@ -361,7 +365,11 @@ impl World {
         let (takes, leads) = (row.to.as_ref() == Some(node), shard.primary.as_ref() == Some(node));
         let is_mine = match row.phase {
             Phase::Preparing => (takes && !row.target_ready) || (leads && !row.primary_ready),
-            Phase::Copying => takes,
+            Phase::Copying => {
+                let is_indexing =
+                    self.indexes.get(node).into_iter().flatten().any(|one| one.shard == shard.id);
+                takes && !(is_indexing && row.kind == MigrationKind::Move)
+            }
             Phase::HandingOver => leads,
             Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
         };

@@ -241,6 +241,7 @@ impl Session<'_> {
         request.splits = self.agent.host.split_report();
         request.collections = self.agent.collections.as_ref().map(|host| host.report());
         request.integrity = self.agent.host.integrity_report();
+        request.index_backlogs = self.agent.host.index_backlogs();
         request
     }
 

@@ -40,6 +40,11 @@ pub trait BlockingStore: ReplicaStore + 'static {
         None
     }
 
+    /// See [`CopyStore::search_backlog`].
+    fn search_backlog(&self) -> Option<u64> {
+        None
+    }
+
     /// See [`CopyStore::failing`].
     fn failing(&self) -> Option<Failing> {
         None
@@ -158,6 +163,10 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
 
     fn compaction_bytes(&self) -> Option<u64> {
         self.0.compaction_bytes()
+    }
+
+    fn search_backlog(&self) -> Option<u64> {
+        self.0.search_backlog()
     }
 
     fn failing(&self) -> Option<Failing> {

@@ -167,6 +167,12 @@ pub trait CopyStore: Send + Sync + 'static {
         None
     }
 
+    /// Returns the rows that the copy's index lacks, if searches wait for it. A move doesn't report the end of its copying while
+    /// this is positive. Must be fast.
+    fn search_backlog(&self) -> Option<u64> {
+        None
+    }
+
     /// Closes the store on a graceful shutdown. Later calls may fail. Correctness must not depend on this call, since nodes can
     /// also be killed.
     async fn close(&self) {}

@@ -7,13 +7,16 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
-use ruvector_cluster_protocol::wire::{IntegrityReport, MemoryReport, SplitReport, VerifyRequest};
+use ruvector_cluster_protocol::wire::{
+    IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
+};
 
 use super::dir::DataDir;
 use super::integrity::Integrity;
 use super::node_store::NodeCopies;
 use super::peers::Peers;
 use super::reachability::Reachability;
+use super::search_fault;
 use super::shutdown::{self, ServerState};
 use super::store::ShardStore;
 use crate::agent::SplitsByShard;
@@ -116,12 +119,17 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         Some(memory)
     }
 
+    fn index_backlogs(&self) -> Option<Vec<IndexBacklog>> {
+        search_fault::backlogs(&self.copies)
+    }
+
     fn enforces_min_in_sync(&self) -> bool {
         self.copies.enforces_min_in_sync()
     }
 
     fn trouble(&self) -> Trouble {
         let mut trouble = self.copies.trouble();
+        search_fault::add_failing(&self.copies, &mut trouble.failing);
         trouble.unreachable = self.reachability.unreachable();
         trouble
     }

@@ -431,6 +431,10 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         self.space_wanted()
     }
 
+    fn search_backlog(&self) -> Option<u64> {
+        self.with_database(S::search_backlog)?
+    }
+
     fn failing(&self) -> Option<Failing> {
         self.current_fault()
     }
@@ -468,17 +472,6 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
             database.before_shutdown();
         }
         Ok(())
-    }
-}
-
-// Defined here because the replica, which declares the error, must not know about I/O.
-impl From<io::Error> for StoreError {
-    fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::StorageFull {
-            Self::Full
-        } else {
-            Self::Unreachable(Box::new(error))
-        }
     }
 }
 

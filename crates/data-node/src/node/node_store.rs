@@ -217,7 +217,7 @@ fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, Sto
             }
             Some(found)
         }
-        // The copy is moving away or has other cuts than the request, or the node stops.
+        // The copy is moving away, has other cuts than the request, or reports a search fault; or the node stops.
         Err(StoreError::Missing) => None,
         Err(error) => {
             // Requests are retried many times a second, so this is logged at a limited rate.

@@ -125,7 +125,9 @@ impl<S: ShardStore> Inner<S> {
     fn check_throttle(&self, shard: ShardId, writes: &[ClientWrite]) -> Result<(), BadRequest> {
         let values = writes.iter().filter(|write| write.value.is_some()).count();
         let admits = |options: &S::Options| S::admit_forwarded(options, values);
-        if values == 0 || self.gateway.collections().with_options(shard, admits) != Some(false) {
+        let is_admitted =
+            values == 0 || self.gateway.collections().with_options(shard, admits) != Some(false);
+        if is_admitted && !self.gateway.throttles(shard, writes) {
             return Ok(());
         }
         let why = "this node throttles writes until its background work has caught up".to_owned();

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use super::content::{Content, Held};
 use super::damage::{Damage, Guarded};
 use super::row::{Row, Space, Stamp, StoreFault};
+use super::search_fault::SearchFault;
 use crate::copies::CopySize;
 use crate::replica::{Key, Value};
 
@@ -172,6 +173,24 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// so that searches are as fast after it as before.
     fn backlog(&self) -> u64 {
         0
+    }
+
+    /// Returns why searches fail now, although the rows are intact. Health then names the copy, and a copy without such a fault
+    /// becomes the primary. Writes, reads and replication continue. This method must not block.
+    fn search_fault(&self) -> Option<SearchFault> {
+        None
+    }
+
+    /// If searches wait for an index, returns the number of rows that the index lacks, or 0 once a search would wait only briefly.
+    /// Moves, planned promotions and compactions wait for 0, but failovers and repairs don't. This method must not block.
+    fn search_backlog(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether clients' writes of values have to wait while this copy is the primary. Unlike
+    /// [`admit_forwarded`](ShardStore::admit_forwarded), this applies to one copy, and to the node's own clients too. It must not block.
+    fn throttles_writes(&self) -> bool {
+        false
     }
 
     /// Called with true once this database is created as a half of a split, and with false at the cut. Meanwhile, it only repeats

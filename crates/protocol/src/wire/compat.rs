@@ -77,6 +77,7 @@ impl From<Heartbeat> for FullHeartbeat {
         Self {
             splits: None,
             collections: None,
+            index_backlogs: None,
             integrity: None,
             memory: None,
             enforces_min_in_sync: false,

@@ -52,6 +52,9 @@ pub struct FullHeartbeat {
     /// Present if the node verifies and repairs its copies.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub integrity: Option<super::IntegrityReport>,
+    /// Present if the node's searches need an index. Lists the full copies whose index is not ready, sorted by shard id.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub index_backlogs: Option<Vec<IndexBacklog>>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -75,6 +78,7 @@ impl FullHeartbeat {
             splits: None,
             collections: None,
             integrity: None,
+            index_backlogs: None,
             trouble: Trouble::default(),
         }
     }
@@ -171,7 +175,27 @@ impl Trouble {
     }
 }
 
-/// A copy with a storage error.
+/// A copy whose index is not ready for searches. A planned handover to that copy waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct IndexBacklog {
+    /// The shard's id.
+    pub shard: ShardId,
+    /// The rows that the index lacks. A new minimum counts as progress of a migration to this copy.
+    #[serde(default, deserialize_with = "lenient::count")]
+    pub rows: u64,
+}
+
+impl IndexBacklog {
+    /// Creates an entry.
+    #[must_use]
+    pub fn new(shard: ShardId, rows: u64) -> Self {
+        Self { shard, rows }
+    }
+}
+
+/// A copy with a storage error, or whose index can't answer searches.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FailingCopy {
@@ -184,7 +208,7 @@ pub struct FailingCopy {
     pub detail: String,
 }
 
-/// Why a copy can't be written or read.
+/// Why a copy can't be written, read or searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
@@ -194,9 +218,12 @@ pub enum CopyFault {
     DiskFull,
     /// The process has reached its limit of open files.
     OpenFiles,
+    /// The copy's rows are intact, but its index can't answer searches.
+    Index = 3,
     /// Any other storage error, or a cause that this version does not know.
+    // Serde needs this variant last. Its discriminant is released.
     #[serde(other)]
-    Store,
+    Store = 2,
 }
 
 /// A data node that does not respond at its address, or whose address is served by another node.

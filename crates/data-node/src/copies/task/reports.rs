@@ -2,14 +2,16 @@
 
 use ruvector_cluster_protocol::fail_point::{self, Go};
 use ruvector_cluster_protocol::ids::Incarnation;
-use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};
+use ruvector_cluster_protocol::wire::{MigrationKind, PEER_AHEAD, Phase, Report, SET_BACK};
 
 use super::{CopyTask, TaskInput};
 use crate::replica::ReportId;
 use crate::replica::event::ReportOutcome;
 
 impl CopyTask {
-    pub(super) fn report(&mut self, report: ReportId, body: Report) {
+    pub(super) fn report(&mut self, report: ReportId, mut body: Report) {
+        // The replica repeats the report until the phase ends.
+        body.done &= !self.awaits_index(&body);
         let incarnation = self.parts.lease.incarnation();
         self.reports.insert(report);
         self.log_age(&body);
@@ -19,6 +21,14 @@ impl CopyTask {
         if !is_queued && self.completions.send(TaskInput::Reported(report, ReportOutcome::Unknown)).is_err() {
             tracing::trace!(shard = %self.shard, "the shard's task has exited");
         }
+    }
+
+    /// Whether `report` would end the copying of a move before this copy can be searched. A repair doesn't wait.
+    fn awaits_index(&self, report: &Report) -> bool {
+        let migration = self.assigned.as_ref().and_then(|(assignment, _)| assignment.migration.as_ref());
+        report.phase == Some(Phase::Copying)
+            && migration.is_some_and(|migration| migration.kind == MigrationKind::Move)
+            && self.store.search_backlog().is_some_and(|rows| rows > 0)
     }
 
     /// Logs once for each epoch that the copy is older than it should be.

@@ -9,6 +9,7 @@ use super::{Gateway, HOLD_MS};
 use crate::node::content::{Content, Stage};
 use crate::node::peers::Consistency;
 use crate::node::request_error::GatewayError;
+use crate::node::search_fault;
 use crate::node::store::ShardStore;
 use crate::replica::Key;
 
@@ -39,6 +40,9 @@ impl<S: ShardStore> Gateway<S> {
             .is_some_and(|store| store.inner().inspect(Content::has_damage) == Some(true))
         {
             text += "; the shard has damaged rows, which the cluster's health lists";
+        }
+        if let Some(fault) = search_fault::of(&self.copies, shard) {
+            text += &format!("; this node's index of the shard can't answer: {fault}");
         }
         if self.lease.runs() {
             let copies = self.router.in_sync_copies(shard);

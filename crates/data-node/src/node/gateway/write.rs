@@ -38,7 +38,7 @@ const SETTLE_MS: u64 = 2_500;
 /// How many characters of a key an error shows.
 const SHOWN_CHARS: usize = 64;
 
-/// A primary that rejected writes with status 429.
+/// A primary that rejected writes because of its background work.
 #[derive(Clone)]
 struct Throttling(NodeId);
 
@@ -117,6 +117,12 @@ impl<S: ShardStore> Gateway<S> {
             return Ok(vec![Outcome::Unavailable; writes.len()]);
         }
         self.collections().fenced(fence.as_ref(), || self.copies.submit_writes(shard, epoch, writes)).await
+    }
+
+    /// Whether this node's copy of `shard` makes `writes` wait. Deletes never do.
+    pub(in crate::node) fn throttles(&self, shard: ShardId, writes: &[ClientWrite]) -> bool {
+        let throttles = || self.copies.store(shard)?.inner().with_database(S::throttles_writes);
+        writes.iter().any(|write| write.value.is_some()) && throttles() == Some(true)
     }
 
     /// Takes the `pending` writes and routes them again, if their shard has split since it had `cut_count` cuts. Fails if the
@@ -238,6 +244,9 @@ impl<S: ShardStore> Gateway<S> {
         let Some(target) = target else { return Ok(none_done()) };
         let (timeout_ms, fence) = (attempts.left_ms() + SETTLE_MS, attempts.scope.fence());
         if target.at.node == self.node {
+            if self.throttles(shard, writes) {
+                return Ok(Err(Throttling(self.node.clone())));
+            }
             let write = || self.copies.submit_writes(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             let written = timeout_at(until, self.collections().fenced(fence, write)).await;

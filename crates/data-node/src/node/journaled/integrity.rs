@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::copy::{Copy, STEP_BYTES, findings_of_file, unpoison};
 use super::{Kept, Slot, evidence};
 use crate::node::content::{Content, Entry, Held, Record, Stage, UNCHECKED, Version};
-use crate::node::{Damage, ShardStore, StoreFault, View};
+use crate::node::{Damage, SearchFault, ShardStore, StoreFault, View};
 use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError};
 use crate::replica::wire::Write;
@@ -68,6 +68,11 @@ impl<S: ShardStore> Kept<S> {
         content.state.full.then(|| look(&content))
     }
 
+    /// Runs a nonblocking call of the database, if that is open.
+    pub(in crate::node) fn with_database<T>(&self, call: impl FnOnce(&S) -> T) -> Option<T> {
+        Some(call(&*self.copy().ok()?.database().ok()?))
+    }
+
     /// Has the damaged ones of `keys` repaired first, since a client waits for them.
     pub(super) fn prioritize(&self, copy: &Copy<S>, keys: &[Key]) {
         let content = unpoison(copy.content.read());
@@ -86,6 +91,9 @@ impl<S: ShardStore> Kept<S> {
         let search = |view: &View<'_, S>| if view.lacks(keys) { refused() } else { S::search(view, query) };
         let found = if lacks { Ok(refused()) } else { copy.view(search) };
         let failed = |error: StoreFault| {
+            if error.is::<SearchFault>() {
+                return StoreError::Missing;
+            }
             let error = match error.downcast_ref() {
                 // Reading the row marks it, unless it has been repaired or overwritten since.
                 Some(Damage::Row { key, .. }) => {

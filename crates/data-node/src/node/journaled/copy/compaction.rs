@@ -28,6 +28,8 @@ const LOCK_ATTEMPTS: u32 = 4;
 /// A failed or aborted compaction is retried after this multiple of its duration, and no sooner than [`MIN_BACKOFF_MS`].
 const BACKOFF_FACTOR: u64 = 10;
 const MIN_BACKOFF_MS: u64 = 5_000;
+/// A compaction is aborted once the new database's index has made no progress for this long.
+const INDEX_TIMEOUT_MS: u64 = 30_000;
 
 /// Fewer deleted rows than this are not worth a compaction.
 const MIN_DELETED: u64 = 256;
@@ -156,9 +158,34 @@ impl<S: ShardStore> Copy<S> {
                 return Ok(None);
             }
         }
+        if !self.wait_for_index(&old, &new) {
+            return Ok(None);
+        }
         // The database must be durable before a journal refers to it.
         sync_parent(path)?;
         Ok(Some((new, gone)))
+    }
+
+    /// Waits until `new` can be searched, if `old` can. Returns false if the compaction has to abort instead.
+    fn wait_for_index(&self, old: &S, new: &S) -> bool {
+        let (mut lowest, mut lowest_at_ms) = (u64::MAX, 0);
+        while let Some(rows @ 1..) = new.search_backlog()
+            && old.search_fault().is_none()
+            && !self.needs_rewrite.load(Ordering::SeqCst)
+        {
+            let now_ms = SystemClock.boot_ms();
+            if rows < lowest {
+                (lowest, lowest_at_ms) = (rows, now_ms);
+            }
+            if now_ms.saturating_sub(lowest_at_ms) >= INDEX_TIMEOUT_MS
+                || self.is_journal_long()
+                || self.is_awaited()
+            {
+                return false;
+            }
+            std::thread::sleep(READERS_WAIT);
+        }
+        true
     }
 
     /// Starts a new journal that refers to the new database. No flush or action may be in progress.

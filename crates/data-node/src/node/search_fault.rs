@@ -1,0 +1,58 @@
+//! Reports the copies whose rows are intact, but whose index can't answer searches.
+//!
+//! Such a fault reaches only heartbeats, so that the leader moves the primary role. The copy's replica never learns of it. It
+//! would leave the in-sync set, and a row that breaks every copy's index could then not be deleted.
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, IndexBacklog, Role};
+
+use super::node_store::NodeCopies;
+use super::store::ShardStore;
+use crate::copies::{CopyStore as _, Failing};
+
+/// Why a database can't answer searches now. The text is for operators.
+///
+/// [`ShardStore::search`] may return this as its error. The request is then retried, and the database is not blamed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SearchFault {
+    /// The index doesn't work.
+    #[error("{0}")]
+    Failed(String),
+    /// The index is catching up. That is expected of a new copy, so it is reported only for primaries and replicas.
+    #[error("{0}")]
+    Behind(String),
+}
+
+/// Returns the fault of this node's copy of `shard`.
+pub(super) fn of<S: ShardStore>(copies: &NodeCopies<S>, shard: ShardId) -> Option<SearchFault> {
+    copies.store(shard)?.inner().with_database(S::search_fault)?
+}
+
+/// Adds the assigned copies with a search fault to `failing`, unless they have a storage error too.
+pub(super) fn add_failing<S: ShardStore>(copies: &NodeCopies<S>, failing: &mut Vec<FailingCopy>) {
+    let with_storage_error = failing.len();
+    for (shard, status) in copies.statuses() {
+        let detail = match (status.role, of(copies, shard)) {
+            (Some(Role::Primary | Role::Replica | Role::Learner), Some(SearchFault::Failed(why)))
+            | (Some(Role::Primary | Role::Replica), Some(SearchFault::Behind(why))) => why,
+            _ => continue,
+        };
+        if failing[..with_storage_error].binary_search_by_key(&shard, |copy| copy.shard).is_err() {
+            failing.push(Failing::new(CopyFault::Index, detail).of(shard));
+        }
+    }
+    failing.sort_by_key(|copy| copy.shard);
+}
+
+/// Lists the full copies whose index is not ready. Returns `None` if no copy needs an index.
+pub(super) fn backlogs<S: ShardStore>(copies: &NodeCopies<S>) -> Option<Vec<IndexBacklog>> {
+    let mut backlogs = None;
+    for (shard, status) in copies.statuses() {
+        let Some(rows) = copies.store(shard).and_then(|store| store.search_backlog()) else { continue };
+        // The backlog of a copy that is being filled still grows, so it says nothing about progress.
+        let entry = (rows > 0 && !status.filling).then(|| IndexBacklog::new(shard, rows));
+        backlogs.get_or_insert_with(Vec::new).extend(entry);
+    }
+    backlogs
+}
