@@ -2,6 +2,7 @@
 //! options of later versions.
 
 use clap::Parser;
+use ruvector_cluster_server::flags::label;
 
 use crate::options::Options;
 use crate::store::{Metric, Quantization};
@@ -37,12 +38,6 @@ pub struct CommandLine {
     /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,
-}
-
-fn label(text: &str) -> Result<(String, String), String> {
-    let parts = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let (key, value) = parts.ok_or("expected KEY=VALUE, such as disk=ssd")?;
-    Ok((key.to_owned(), value.to_owned()))
 }
 
 /// How a node searches its shards.

@@ -6,16 +6,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use axum::Router;
-use axum::extract::rejection::JsonRejection;
+use axum::extract::rejection::{JsonRejection, PathRejection};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use ruvector_cluster_data_node::node::{
     Damage, DataNode, GatewayError, RequestError, Row, ShardStore, Space, Stamp, StoreFault, View,
 };
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_server::http;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, ApiError, Store};
+use crate::api::{self, Store};
 use crate::node::{NodeError, run_with};
 use crate::options::Options;
 use crate::query::{Query, Reply};
@@ -123,18 +125,39 @@ pub fn router(app: App) -> Router {
     api::routes_for(app.node, StoreOptions::new(app.dimensions, Metric::Euclidean))
 }
 
+/// An error response, for programs that add handlers of their own.
+#[derive(Debug)]
+pub struct ApiError(http::ApiError);
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        self.0.into_response()
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        Self(error.into())
+    }
+}
+
+impl From<PathRejection> for ApiError {
+    fn from(rejection: PathRejection) -> Self {
+        Self(rejection.into())
+    }
+}
+
 impl From<GatewayError> for ApiError {
     fn from(error: GatewayError) -> Self {
         RequestError::Failed(error).into()
     }
 }
 
-/// For programs that add handlers of their own with axum's `Json`.
 impl From<JsonRejection> for ApiError {
     fn from(rejection: JsonRejection) -> Self {
         match rejection.status() {
-            StatusCode::PAYLOAD_TOO_LARGE => Self::too_large(rejection.body_text()),
-            _ => Self::malformed(rejection.body_text()),
+            StatusCode::PAYLOAD_TOO_LARGE => Self(http::ApiError::too_large(rejection.body_text())),
+            _ => Self(http::ApiError::malformed(rejection.body_text())),
         }
     }
 }

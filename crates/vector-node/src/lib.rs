@@ -2,7 +2,7 @@
 //! rows, and searches it exactly or with an HNSW index.
 //!
 //! The data node library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal,
-//! and routing between nodes. This crate adds the parts that are specific to the vector database: [`store`] (one shard's
+//! and routing between nodes. The crates `row-file` and `server` have what it shares with the sidecar. This crate adds the parts that are specific to the vector database: [`store`] (one shard's
 //! database), [`value`] (the encoding of values), [`api`] (HTTP), [`options`] and [`node`] (startup and shutdown).
 
 pub mod api;
@@ -10,12 +10,10 @@ mod command_line;
 mod compat;
 mod filter;
 mod json;
-mod metadata;
 mod metric;
 pub mod node;
 pub mod options;
 mod query;
-mod startup;
 pub mod store;
 pub mod value;
 

@@ -3,19 +3,16 @@
 
 use std::net::SocketAddr;
 
-use ruvector_cluster_data_node::agent::AgentError;
-use ruvector_cluster_data_node::node::{self, DataDirError, NodeConfig, NodeGossip, SecurityConfig};
-use ruvector_cluster_process::data_node::{StartingListener, serve_started};
-use ruvector_cluster_protocol::control::ControlError;
-use ruvector_cluster_security::OwnCertificate;
-use tokio::net::{TcpListener, TcpSocket};
+use ruvector_cluster_data_node::node::{self, DataDir, DataDirError, NodeConfig, ShardStore as _};
+use ruvector_cluster_server::startup::{self, ServerError};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 #[expect(deprecated, reason = "the released path")]
 pub use crate::compat::run;
-use crate::options::{Gossip, Options};
-use crate::store::StoreOptions;
-use crate::{CommandLine, Index, api, startup};
+use crate::options::Options;
+use crate::store::{Metric, Points, StoreOptions};
+use crate::{CommandLine, Index, api};
 
 /// Why a node ended.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +35,14 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    fn of(error: ServerError) -> Self {
+        match error {
+            ServerError::Options(why) => Self::Options(why),
+            ServerError::Listen(addr, error) => Self::Listen { addr, error },
+            ServerError::Node(error) => Self::Node(error),
+        }
+    }
+
     /// Returns whether the error needs a change of options or files, so that a restart won't help.
     #[must_use]
     pub fn is_misconfiguration(&self) -> bool {
@@ -45,15 +50,7 @@ impl NodeError {
             Self::Options(_) => true,
             // The address may be free, or configured, a moment later.
             Self::Listen { .. } => false,
-            Self::Node(node::NodeError::DataDir(error)) => matches!(
-                error,
-                DataDirError::OtherNode { .. } | DataDirError::OtherLayout { .. } | DataDirError::Newer(..)
-            ),
-            Self::Node(node::NodeError::Control(error)) => matches!(error, ControlError::NoCoordinators),
-            Self::Node(node::NodeError::Agent(AgentError::Refused(error))) => {
-                matches!(error.status(), Some(400 | 413 | 422))
-            }
-            Self::Node(_) => false,
+            Self::Node(error) => startup::is_misconfigured(error),
         }
     }
 }
@@ -63,18 +60,8 @@ impl NodeError {
 /// # Errors
 /// [`NodeError`].
 pub async fn run_with(line: CommandLine, shutdown: CancellationToken) -> Result<(), NodeError> {
-    let addr = line.options.listen;
-    let listener = listen(addr).map_err(|error| NodeError::Listen { addr, error })?;
+    let listener = startup::listen(line.options.listen).map_err(NodeError::of)?;
     serve(listener, line, shutdown).await
-}
-
-fn listen(addr: SocketAddr) -> std::io::Result<TcpListener> {
-    // A burst of clients overflows the default of 128, and peers would take that for packet loss.
-    const BACKLOG: u32 = 1_024;
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(addr)?;
-    socket.listen(BACKLOG)
 }
 
 /// Like [`serve`], but takes only the options of version 0.1.0.
@@ -100,16 +87,9 @@ pub async fn serve(
 ) -> Result<(), NodeError> {
     let CommandLine { options, accept_data_loss, metric, index, index_threshold, quantization, labels } =
         line;
-    let addr = options.advertised().map_err(NodeError::Options)?;
-    let mut config = NodeConfig::new(options.node_id, addr, options.coordinators, options.data_dir);
-    for (key, value) in labels {
-        if config.labels.insert(key.clone(), value).is_some() {
-            return Err(NodeError::Options(format!(
-                "--label {key} is given twice, but a label has one value"
-            )));
-        }
-    }
-    let store = startup::check_directory(&config, StoreOptions::new(options.dimensions as usize, metric))?;
+    let given = StoreOptions::new(options.dimensions as usize, metric);
+    let settings = options.settings(labels, accept_data_loss).map_err(NodeError::Options)?;
+    let store = check_directory(&settings.config, given)?;
     if store.is_named_only() && (metric, index, index_threshold, quantization) != Default::default() {
         tracing::warn!(
             "--metric, --index, --index-threshold and --quantization configure only the collection `default`, which needs --dimensions"
@@ -120,40 +100,26 @@ pub async fn serve(
         Index::Flat => store,
         Index::Hnsw => store.with_hnsw(index_threshold).map_err(node::NodeError::Serving)?,
     };
-    config.zone = options.zone;
-    config.rack = options.rack;
-    config.capacity = options.capacity;
-    config.accept_data_loss = accept_data_loss;
-    config.gossip = match options.gossip {
-        Gossip::On => Some(NodeGossip::at(options.listen)),
-        Gossip::Off => None,
-    };
-    let mut security = options.access.map(SecurityConfig::new).unwrap_or_default();
-    let own = options.tls_cert.zip(options.tls_key);
-    security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
-    let mut listener = StartingListener::new(listener);
-    let opening = listener.answer_probes_during(startup::open(config, security, store.clone()));
-    let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
-    let (node, task) = opened?;
-    let credentials = node.credentials();
-    let server = serve_started(listener, api::routes(node, store), credentials, task.closing());
-    Ok(task.run(shutdown, server).await.map_err(with_option_names)?)
+    let routes = |node| api::routes(node, store.clone());
+    startup::serve(listener, settings, async { store.clone() }, routes, shutdown).await.map_err(NodeError::of)
 }
 
-/// Rewrites a rejected registration to name this program's options instead of the API's fields.
-fn with_option_names(mut error: node::NodeError) -> node::NodeError {
-    const OPTIONS: [(&str, &str); 6] = [
-        ("set accept_data_loss", "start vector-node once with --accept-data-loss"),
-        ("field `addr`", "--advertise"),
-        ("field `labels`", "--label"),
-        ("field `zone`", "--zone"),
-        ("field `rack`", "--rack"),
-        ("field `capacity`", "--capacity"),
-    ];
-    if let node::NodeError::Agent(AgentError::Refused(ControlError::Refused(problem))) = &mut error {
-        for (field, option) in OPTIONS {
-            problem.detail = problem.detail.replace(field, option);
-        }
+/// Checks the data directory against the `given` options of `default`. If those have no dimensions, but the directory has, returns
+/// the directory's.
+fn check_directory(config: &NodeConfig, given: StoreOptions) -> Result<StoreOptions, node::NodeError> {
+    let Err(error) = DataDir::open(&config.data_dir, &config.node_id, &Points::layout(&given)) else {
+        return Ok(given);
+    };
+    if let DataDirError::OtherLayout { held, .. } = &error
+        && given.is_named_only()
+        && let Some(stored) = StoreOptions::of_layout(held)
+        && [stored.metric, Metric::default()].contains(&given.metric)
+    {
+        tracing::info!(
+            settings = held,
+            "--dimensions is absent, so the collection `default` keeps the data directory's settings"
+        );
+        return Ok(stored);
     }
-    error
+    Err(error.into())
 }

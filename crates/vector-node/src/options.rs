@@ -1,12 +1,5 @@
 //! The command-line options that `vector-node` has had since version 0.1.0. The module `command_line` adds the newer ones.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-
-use clap::Parser;
-use ruvector_cluster_process::arguments::{host_port, listen_address, switch};
-use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
-
 /// The maximum number of components of a vector.
 pub(crate) const MAX_DIMENSIONS: u32 = 65_536;
 
@@ -19,88 +12,16 @@ The RUST_LOG environment variable sets the filter for the log on stderr, such as
 Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
 running, 2 a bad flag or environment value. SIGHUP is ignored, so the process keeps running when its terminal closes.";
 
-/// A data node that stores and searches vectors.
-#[derive(Clone, Debug, Parser)]
-#[command(name = "vector-node", version, after_help = AFTER_HELP)]
-pub struct Options {
-    /// The node's unique name: 1 to 64 characters from A-Z a-z 0-9 . _ -
-    #[arg(long)]
-    pub node_id: NodeId,
-    /// The address to listen on for clients and other data nodes. Without --access there is no TLS, so use a trusted network.
-    #[arg(long, default_value = "127.0.0.1:7100", value_parser = listen_address)]
-    pub listen: SocketAddr,
-    /// The host:port that clients and other nodes connect to. Defaults to --listen; required if that is a wildcard (0.0.0.0).
-    #[arg(long, value_parser = advertised_address)]
-    pub advertise: Option<String>,
-    /// Comma-separated host:port addresses of control nodes. With gossip, the address of any one node of the cluster is enough.
-    #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
-    pub coordinators: Vec<String>,
-    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
-    /// needs no token, and stays secure without this flag.
-    #[arg(long, value_name = "FILE")]
-    pub access: Option<PathBuf>,
-    /// Your own TLS certificate (PEM), presented to clients that request a server name other than the cluster's.
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    pub tls_cert: Option<PathBuf>,
-    /// The private key (PEM) of --tls-cert.
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    pub tls_key: Option<PathBuf>,
-    /// The directory that stores this node's shards. No other node may use it.
-    #[arg(long)]
-    pub data_dir: PathBuf,
-    /// The number of components of each vector in the collection `default`. Must be the same on all data nodes that hold it.
-    /// Without this flag, a new node holds only named collections, and any other keeps the settings of its data directory.
-    // The field is released, so 0 stands for an absent flag.
-    #[arg(long, default_value = "none", hide_default_value = true, value_parser = dimensions)]
-    pub dimensions: u32,
-    /// The node's zone: a failure domain that contains racks.
-    #[arg(long)]
-    pub zone: Option<String>,
-    /// The node's rack: a failure domain that contains nodes.
-    #[arg(long)]
-    pub rack: Option<String>,
-    /// The node's weight: its share of shard copies relative to other nodes.
-    #[arg(long, value_parser = Thousandths::parse)]
-    pub capacity: Option<Thousandths>,
-    /// Gossip over UDP on the port of --listen. With gossip, the node finds the control nodes from any node's address, and the
-    /// leader learns that the node is alive even if its heartbeats don't arrive.
-    #[arg(long, value_name = "on|off", default_value = "on", value_parser = gossip)]
-    pub gossip: Gossip,
-}
-
-/// Whether a node gossips.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Gossip {
-    /// Gossip is enabled.
-    On,
-    /// Gossip is disabled.
-    Off,
-}
-
-impl Options {
-    /// Returns the address that the node advertises.
-    ///
-    /// # Errors
-    /// A message if it can't be determined.
-    pub fn advertised(&self) -> Result<String, String> {
-        match &self.advertise {
-            Some(addr) => Ok(addr.clone()),
-            None if self.listen.ip().is_unspecified() => Err(format!(
-                "--listen {} is not an address that other nodes can connect to: set --advertise",
-                self.listen
-            )),
-            None => {
-                let addr = self.listen.to_string();
-                check_host_port(&addr).map_err(|why| format!("--listen {why}, as --advertise"))?;
-                Ok(addr)
-            }
-        }
+ruvector_cluster_server::node_options! {
+    /// A data node that stores and searches vectors.
+    #[command(name = "vector-node", version, after_help = AFTER_HELP)]
+    pub struct Options {
+        /// The number of components of each vector in the collection `default`. Must be the same on all data nodes that hold it.
+        /// Without this flag, a new node holds only named collections, and any other keeps the settings of its data directory.
+        // The field is released, so 0 stands for an absent flag.
+        #[arg(long, default_value = "none", hide_default_value = true, value_parser = dimensions)]
+        pub dimensions: u32,
     }
-}
-
-fn advertised_address(addr: &str) -> Result<String, String> {
-    let addr = host_port(addr);
-    check_host_port(addr).map(|()| addr.to_owned())
 }
 
 fn dimensions(text: &str) -> Result<u32, String> {
@@ -111,22 +32,11 @@ fn dimensions(text: &str) -> Result<u32, String> {
     }
 }
 
-fn gossip(text: &str) -> Result<Gossip, String> {
-    switch(text).map(|is_on| if is_on { Gossip::On } else { Gossip::Off })
-}
-
-/// Parses a control node's address. Host names and URLs are accepted as given. An IP address must be one that can be connected
-/// to.
-fn coordinator(addr: &str) -> Result<String, String> {
-    let addr = addr.trim().trim_end_matches("/ui/").trim_end_matches("/ui");
-    if host_port(addr).parse::<SocketAddr>().is_ok() {
-        check_host_port(host_port(addr))?;
-    }
-    Ok(addr.to_owned())
-}
-
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+    use ruvector_cluster_protocol::ids::Thousandths;
+
     use super::*;
 
     #[test]

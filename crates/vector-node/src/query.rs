@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_data_node::replica::Key;
-use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_server::http::Page;
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
@@ -76,19 +76,6 @@ pub(crate) enum Reply {
     Hits(Vec<Vec<Found>>),
     Count(u64),
     Page(Page),
-}
-
-/// Points in ascending order of their ids.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Page {
-    /// Each value has only the requested parts, and is `None` if the row can't be read. The position is the row's
-    /// stamp, or the default if the row has just changed.
-    pub(crate) points: Vec<Write>,
-    /// The ids and approximate sizes of the points that follow. All but the first may not match the filter.
-    #[serde(default)]
-    pub(crate) deferred: Vec<(Key, usize)>,
-    /// The page has reached its limit, so the shard may have more points after the last one.
-    pub(crate) is_full: bool,
 }
 
 impl From<Nearest> for Search {

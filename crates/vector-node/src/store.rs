@@ -1,6 +1,6 @@
 //! Stores and searches the points of one shard's copy. A *point* is a vector with its id and its metadata.
 //!
-//! Each point is stored as one row of an append-only file (module `row_file`). When the copy is opened, its rows are loaded
+//! Each point is stored as one row of an append-only file (crate `row-file`). When the copy is opened, its rows are loaded
 //! into a table in memory (`table`). The table has the vectors, an inverted index of the metadata (`postings`), and optionally an
 //! HNSW index (`graph`). Its vectors may be quantized; a search then reads its best candidates from the file. A write changes the file first, and then the table.
 //!
@@ -19,7 +19,6 @@ mod indexer;
 mod memory;
 mod postings;
 mod quantization;
-mod row_file;
 mod slab;
 mod table;
 #[cfg(test)]
@@ -39,6 +38,7 @@ use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_matrix::Precision;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::CollectionConfig;
+use ruvector_cluster_row_file::RowFile;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command_line::Index;
@@ -56,7 +56,6 @@ pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};
 use postings::PointTerms;
 pub use quantization::Quantization;
-use row_file::RowFile;
 use table::Table;
 use vector::Encoded;
 

@@ -1,33 +1,17 @@
-//! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
+//! Parses the bodies of requests.
 //!
 //! An unknown field is usually not an error, because newer clients may send more fields. The response lists the unknown fields,
 //! so that the client can notice typos. There are two exceptions, where ignoring a field could return or
 //! change the wrong points: a field that narrows the request in other databases ([`narrowing`]), and any
-//! unknown field of a count, a scroll or a delete by filter ([`reject_unknown`]).
+//! unknown field of a count, a scroll or a delete by filter.
 
-use axum::body::{Body, Bytes};
-use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, header};
-use axum::middleware::Next;
-use axum::response::Response;
-use ruvector_cluster_data_node::node::PEER_PATH;
-use ruvector_cluster_protocol::causes::in_json_terms;
-use ruvector_cluster_security::Need;
+use axum::body::Bytes;
+use axum::http::HeaderMap;
+use ruvector_cluster_server::http::{ApiError, check_content_type, parse_with};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_ignored::Path;
-use serde_path_to_error::Track;
 
-use super::batch::id_at;
-use super::narrowing::{self, Effect, Rule};
-use super::{ApiError, Service, Store, collections, parsing};
-
-/// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
-const SHORT_BYTES: usize = 64 << 10;
-/// Maximum number of unknown fields listed in a response.
-const MAX_NAMED: usize = 16;
-/// Maximum length of a listed field name.
-const MAX_NAME_BYTES: usize = 128;
+use super::narrowing::{self, Effect, Narrowing};
 
 /// A response, with the fields of the request that were ignored.
 #[derive(Serialize)]
@@ -53,39 +37,6 @@ impl<T> Changed<T> {
     }
 }
 
-/// Middleware that reads the body before the handler runs, and counts it against the node's limits until the response.
-pub(super) async fn receive<S: Store>(
-    State(Service { node, queries, forwarded_queries, .. }): State<Service<S>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, ApiError> {
-    let (parts, body) = request.into_parts();
-    let path = parts.uri.path();
-    let operation = collections::operation_of(path);
-    let is_read = matches!(operation, Some("search" | "search/batch" | "get" | "count" | "scroll"));
-    let received = match path {
-        // Probes are unauthenticated, so they get no memory for a body.
-        "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
-        _ if is_read => node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
-        // Like the map, it is open to a token that is limited to other collections.
-        "/v1/coordinators" => node.receive_from(Need::Routing, &parts, body.into_data_stream()).await?,
-        "/v1/debug" => node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
-        _ => node.receive(&parts, body.into_data_stream()).await?,
-    };
-    // Other nodes send plain JSON.
-    let has_json = parts.method == Method::POST || (parts.method == Method::DELETE && !received.is_empty());
-    let is_from_client = has_json && !path.starts_with(PEER_PATH);
-    let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
-    let is_forwarded_query = path.starts_with(PEER_PATH) && path.ends_with("/search");
-    let _parsed = if is_read || matches!(operation, Some("delete" | "update")) || is_forwarded_query {
-        let (budget, json) = (if is_forwarded_query { forwarded_queries } else { queries }, received.clone());
-        Some(off_runtime(json.len(), move || Ok(budget.reserve(&json)?)).await?)
-    } else {
-        None
-    };
-    Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
-}
-
 /// Parses the JSON body of a read, and passes it to `take`. Returns the result and the ignored fields.
 ///
 /// # Errors
@@ -100,7 +51,7 @@ where
     U: Send + 'static,
 {
     check_content_type(headers)?;
-    parse_with(narrowing::of_read, body, take).await
+    parse_with(Narrowing::by(narrowing::of_read), body, take).await
 }
 
 /// Like [`parse_request`], for a request that changes data.
@@ -110,112 +61,5 @@ pub(super) async fn parse_change<T: DeserializeOwned, U: Send + 'static>(
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
 ) -> Result<(U, Vec<String>), ApiError> {
     check_content_type(headers)?;
-    parse_with(narrowing::of_change, body, take).await
-}
-
-fn check_content_type(headers: &HeaderMap) -> Result<(), ApiError> {
-    if !is_json(headers) {
-        let given = headers.get(header::CONTENT_TYPE).map_or("none".to_owned(), |given| format!("{given:?}"));
-        let detail =
-            format!("the request needs `Content-Type: application/json`, but has {given}; nothing was done");
-        return Err(ApiError::malformed(detail));
-    }
-    Ok(())
-}
-
-/// Parses a body as JSON, whatever its content type.
-pub(super) async fn parse_with<T: DeserializeOwned, U: Send + 'static>(
-    rule: Rule,
-    body: Bytes,
-    take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
-) -> Result<(U, Vec<String>), ApiError> {
-    let permit = if body.len() > SHORT_BYTES { parsing::permit(body.len()).await } else { None };
-    off_runtime(body.len(), move || {
-        // The thread keeps the permit, since it continues if the client disconnects.
-        let _permit = permit;
-        let (request, ignored) = parse(&body, rule)?;
-        Ok((take(request)?, ignored))
-    })
-    .await
-}
-
-/// Rejects a request that has unknown fields. `known` lists the fields that it may have.
-pub(super) fn reject_unknown(ignored: &[String], known: &str) -> Result<(), ApiError> {
-    let Some(name) = ignored.first() else { return Ok(()) };
-    Err(ApiError::invalid(format!(
-        "unknown field `{name}`: this request takes only {known}; nothing was done"
-    )))
-}
-
-/// Runs `work`, on a blocking thread if it processes many bytes.
-pub(super) async fn off_runtime<T: Send + 'static>(
-    bytes: usize,
-    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
-) -> Result<T, ApiError> {
-    if bytes <= SHORT_BYTES {
-        return work();
-    }
-    let worked = tokio::task::spawn_blocking(work).await;
-    worked.map_err(|error| ApiError::damaged(error.to_string()))?
-}
-
-fn is_json(headers: &HeaderMap) -> bool {
-    let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let kind = given.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    kind == "application/json" || (kind.starts_with("application/") && kind.ends_with("+json"))
-}
-
-fn parse<T: DeserializeOwned>(body: &[u8], rule: Rule) -> Result<(T, Vec<String>), ApiError> {
-    let (mut ignored, mut refusal, mut has_wrapper) = (Vec::new(), None, false);
-    let name = |path: Path<'_>| {
-        has_wrapper |= narrowing::is_wrapper(&path);
-        if refusal.is_none() {
-            refusal =
-                rule(&path).map(|hint| narrowing::unsupported(&format!("field `{}`", name_of(&path)), hint));
-        }
-        if ignored.len() < MAX_NAMED {
-            ignored.push(name_of(&path));
-        }
-    };
-    let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
-    let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
-    let parsed = serde_ignored::deserialize(tracked, name);
-    let request = parsed.and_then(|request| json.end().map(|()| request)).map_err(|error| {
-        let path = track.path().to_string();
-        let id = id_at(body, &path).map(|id| format!(" {id}")).unwrap_or_default();
-        let why = match (error.is_data(), path == ".") {
-            (true, true) => "the body does not have the expected structure".to_owned(),
-            (true, false) => format!("field `{path}`{id}"),
-            (false, true) => "the body is not JSON".to_owned(),
-            (false, false) => format!("the body is not JSON, in field `{path}`{id}"),
-        };
-        let hint = if is_at_non_finite(body, &error) { " (JSON has no NaN or Infinity)" } else { "" };
-        ApiError::malformed(format!("{why}: {}{hint}; nothing was done", in_json_terms(&error)))
-    })?;
-    let refusal = refusal.or_else(|| has_wrapper.then(|| narrowing::of_wrapped(rule, body))?);
-    refusal.map_or(Ok((request, ignored)), Err)
-}
-
-/// Whether the error is at `NaN` or `Infinity`, which Python's `json` module writes by default.
-fn is_at_non_finite(body: &[u8], error: &serde_json::Error) -> bool {
-    let line = body.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
-    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..)).unwrap_or_default();
-    error.is_syntax() && (rest.starts_with(b"NaN") || rest.starts_with(b"Infinity"))
-}
-
-/// Formats a path as `points[0].metdata`.
-fn name_of(path: &Path<'_>) -> String {
-    let mut name = match path {
-        Path::Root => String::new(),
-        Path::Seq { parent, index } => format!("{}[{index}]", name_of(parent)),
-        Path::Map { parent, key } => match name_of(parent) {
-            parent if parent.is_empty() => key.clone(),
-            parent => format!("{parent}.{key}"),
-        },
-        Path::Some { parent } | Path::NewtypeStruct { parent } | Path::NewtypeVariant { parent } => {
-            name_of(parent)
-        }
-    };
-    name.truncate(name.floor_char_boundary(MAX_NAME_BYTES));
-    name
+    parse_with(Narrowing::by(narrowing::of_change), body, take).await
 }

@@ -11,20 +11,22 @@ use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use ruvector_cluster_data_node::node::{DataNode, GatewayError, RequestError};
+use ruvector_cluster_data_node::node::{GatewayError, RequestError};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
-use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_server::http::{
+    ApiError, Batch, List, delete_keys, parse_with, reject_unknown, requested_epoch, with_epoch,
+};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::batch::Batch;
-use super::body::{Changed, parse_change, parse_with, reject_unknown};
-use super::list::List;
-use super::narrowing::{self, Effect};
+use super::batch::{self, ID};
+use super::body::{Changed, parse_change};
+use super::narrowing::{self, Effect, Narrowing};
 use super::selection::{Selection, next_page, reject_mistaken_paths};
 use super::shards::{Shards, Store};
-use super::{ApiError, DeleteResponse, PointPath, Service, check_id, requested_epoch, with_epoch};
+use super::vectors::PointPath;
+use super::{DeleteResponse, Service};
 use crate::filter::Filter;
 use crate::query::With;
 
@@ -60,17 +62,17 @@ pub(super) async fn one<S: Store>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let Path(PointPath { id }) = path?;
-    check_id(&id)?;
+    ID.check(&id)?;
     // The route needs no body, but a client may put its options there.
     if body.trim_ascii_start().starts_with(b"{") {
         let take = move |DeleteOptions { dry_run }| Ok(effect.and(dry_run));
-        (effect, _) = parse_with(narrowing::of_change, body, take).await?;
+        (effect, _) = parse_with(Narrowing::by(narrowing::of_change), body, take).await?;
     } else {
         effect = effect.and_form(&body)?;
     }
     let epoch = requested_epoch(&headers)?;
     let epoch = match effect {
-        Effect::Real => delete_ids(&service.node, vec![Key::from(id)], epoch).await?,
+        Effect::Real => delete_keys(&service.node, vec![Key::from(id)], epoch).await?,
         Effect::DryRun => None,
     };
     Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
@@ -83,11 +85,14 @@ pub(super) async fn many<S: Store>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let take = move |DeleteBody { ids, filter, all, dry_run }| {
-        Ok((effect.and(dry_run), Selection::parse(ids, filter, all, "delete", Batch::of_ids)?))
+        Ok((
+            effect.and(dry_run),
+            Selection::parse(ids, filter, all, "delete", |ids| Batch::of_keys("ids", ID, "deleted", ids))?,
+        ))
     };
     let ((effect, selection), ignored) = parse_change(&headers, body, take).await?;
     let (deleted, epoch) = match selection {
-        Selection::Ids(batch) => batch.write(&service.node, requested_epoch(&headers)?, effect).await?,
+        Selection::Ids(ids) => batch::write(ids, &service.node, requested_epoch(&headers)?, effect).await?,
         Selection::Matching(filter) => {
             reject_unknown(&ignored, "`filter` or `all`, and `dry_run`")?;
             let mut deleted = 0;
@@ -114,18 +119,6 @@ async fn by_filter<S: Store>(
         return Ok(());
     }
     delete_matching(&mut shards, filter, deleted).await
-}
-
-/// Deletes without a condition. If an outcome is unknown for a known reason, the error names that.
-async fn delete_ids<S: Store>(
-    node: &DataNode<S>,
-    ids: Vec<Key>,
-    epoch: Option<Epoch>,
-) -> Result<Option<Epoch>, ApiError> {
-    node.try_write_batch(ids.into_iter().map(|id| (id, None)).collect(), epoch).await.map_err(|failed| {
-        let reason = failed.why_unknown.map(|why| format!("; {why}")).unwrap_or_default();
-        ApiError::from(failed.error).reworded(|error| format!("{error}{reason}"))
-    })
 }
 
 /// Counts what a delete would remove. Unlike a count, that includes lost points.
@@ -157,7 +150,7 @@ async fn delete_matching<S: Store>(
         for points in page.chunks(DELETES_PER_SHARD * shards.count_of_shards()) {
             let ids: Vec<Key> = points.iter().map(|point| point.key.clone()).collect();
             if filter.is_none() {
-                delete_ids(shards.node, ids, None).await?;
+                delete_keys(shards.node, ids, None).await?;
                 *deleted += points.len();
                 continue;
             }

@@ -8,11 +8,12 @@ use axum::extract::{FromRequestParts, Query};
 use axum::http::Uri;
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
+use ruvector_cluster_server::http::{ApiError, Checks, name_of};
 use serde::Deserialize;
 use serde_ignored::Path;
 use serde_json::value::RawValue;
 
-use super::ApiError;
+use super::batch::id_at;
 
 /// What a name means in other databases.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,6 +134,37 @@ pub(super) fn reject_collection_parameter(uri: &Uri) -> Result<(), ApiError> {
 /// Returns what to send instead of an unknown field, if the field must not be ignored.
 pub(super) type Rule = fn(&Path<'_>) -> Option<&'static str>;
 
+/// Applies a [`Rule`] to the unknown fields of a body.
+pub(super) struct Narrowing {
+    rule: Rule,
+    refusal: Option<ApiError>,
+    has_wrapper: bool,
+}
+
+impl Narrowing {
+    pub(super) fn by(rule: Rule) -> Self {
+        Self { rule, refusal: None, has_wrapper: false }
+    }
+}
+
+impl Checks for Narrowing {
+    fn on_unknown(&mut self, field: &Path<'_>) {
+        self.has_wrapper |= is_wrapper(field);
+        if self.refusal.is_none() {
+            self.refusal =
+                (self.rule)(field).map(|hint| unsupported(&format!("field `{}`", name_of(field)), hint));
+        }
+    }
+
+    fn finish(self, body: &[u8]) -> Result<(), ApiError> {
+        self.refusal.or_else(|| self.has_wrapper.then(|| of_wrapped(self.rule, body))?).map_or(Ok(()), Err)
+    }
+
+    fn row_at(body: &[u8], path: &str) -> Option<String> {
+        id_at(body, path)
+    }
+}
+
 /// The [`Rule`] for requests that only read.
 pub(super) fn of_read(field: &Path<'_>) -> Option<&'static str> {
     let Path::Map { key, .. } = field else { return None };
@@ -158,12 +190,12 @@ pub(super) fn of_change(field: &Path<'_>) -> Option<&'static str> {
 const WRAPPERS: [&str; 4] = ["options", "opts", "params", "parameters"];
 
 /// Whether `field` is such a wrapper at the top of a body.
-pub(super) fn is_wrapper(field: &Path<'_>) -> bool {
+fn is_wrapper(field: &Path<'_>) -> bool {
     matches!(field, Path::Map { parent: Path::Root, key } if WRAPPERS.contains(&key.as_str()))
 }
 
 /// Applies `rule` to the options inside the wrappers of `body`.
-pub(super) fn of_wrapped(rule: Rule, body: &[u8]) -> Option<ApiError> {
+fn of_wrapped(rule: Rule, body: &[u8]) -> Option<ApiError> {
     #[derive(Deserialize)]
     struct Wrappers<'a> {
         #[serde(borrow, alias = "opts")]
@@ -188,6 +220,6 @@ pub(super) fn of_wrapped(rule: Rule, body: &[u8]) -> Option<ApiError> {
 #[derive(Deserialize)]
 struct NoFields {}
 
-pub(super) fn unsupported(what: &str, hint: &str) -> ApiError {
+fn unsupported(what: &str, hint: &str) -> ApiError {
     ApiError::invalid(format!("{what} is not supported here: {hint}; nothing was done"))
 }

@@ -7,28 +7,21 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_server::http::{ApiError, List, Scroll, cursor_of, reject_unknown};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::batch::{Batch, MAX_POINTS};
-use super::body::{Answer, parse_request, reject_unknown};
-use super::list::List;
+use super::Service;
+use super::batch::checked_ids;
+use super::body::{Answer, parse_request};
 use super::shards::Store;
-use super::{ApiError, Service};
 use crate::filter::{Condition, Filter};
 use crate::query::With;
 use crate::store::DamagedRow;
 use crate::value;
 
-/// The number of points in a page, unless the request sets `limit`.
-const DEFAULT_LIMIT: usize = 100;
-/// Starts each cursor of `default`, so that an id given as a cursor is noticed.
-const CURSOR_PREFIX: &str = "c1.";
-/// Starts each cursor of a named collection. The collection's id and a dot follow.
-const NAMED_CURSOR_PREFIX: &str = "c2.";
 pub(super) const WHOLE: With = With { vector: true, metadata: true };
 
 /// An element of `with`.
@@ -131,7 +124,8 @@ pub(super) async fn get<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let take = |GetBody { ids, with }| Ok((Batch::ids_to_read(ids)?, with.as_deref().map_or(WHOLE, with_of)));
+    let take =
+        |GetBody { ids, with }| Ok((checked_ids(ids, "read")?, with.as_deref().map_or(WHOLE, with_of)));
     let ((mut ids, with), ignored) = parse_request(&headers, body, take).await?;
     let mut distinct = BTreeSet::new();
     ids.retain(|id| distinct.insert(id.clone()));
@@ -199,22 +193,17 @@ pub(super) async fn scroll<S: Store>(
 ) -> Result<Response, ApiError> {
     let collection = service.node.collection_id();
     let take = move |ScrollBody { cursor, limit, filter, with, encoding }| {
-        let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_POINTS).contains(limit));
-        let limit =
-            limit.ok_or_else(|| ApiError::invalid(format!("field `limit` must be 1 to {MAX_POINTS}")))?;
-        let after = cursor.as_deref().map(|cursor| id_of_cursor(cursor, collection)).transpose()?;
         Ok((
-            after,
-            limit,
+            Scroll::requested(cursor.as_deref(), limit, collection)?,
             parse_filter(filter)?,
             with.as_deref().map_or(WHOLE, with_of),
             encoding.unwrap_or_default(),
         ))
     };
-    let ((after, limit, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
+    let ((scroll, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
     reject_unknown(&ignored, "`cursor`, `limit`, `filter`, `with` and `encoding`")?;
     let mut shards = service.shards(&uri)?;
-    let (values, last) = shards.scroll(after, limit, filter.as_ref(), with).await?;
+    let (values, last) = shards.scroll(scroll, filter.as_ref(), with).await?;
     shards
         .reservation
         .respond(move || {
@@ -228,51 +217,4 @@ pub(super) async fn scroll<S: Store>(
             Ok(ScrollResponse { points: points.collect::<Result<_, _>>()?, next_cursor, lost })
         })
         .await
-}
-
-fn cursor_of(id: &str, collection: CollectionId) -> String {
-    let encoded = URL_SAFE_NO_PAD.encode(id);
-    match collection.is_default() {
-        true => format!("{CURSOR_PREFIX}{encoded}"),
-        false => format!("{NAMED_CURSOR_PREFIX}{collection}.{encoded}"),
-    }
-}
-
-/// Returns the id that a cursor continues after, if the cursor belongs to `collection`.
-fn id_of_cursor(cursor: &str, collection: CollectionId) -> Result<Key, ApiError> {
-    let decode = || {
-        let (owner, encoded) = match cursor.strip_prefix(NAMED_CURSOR_PREFIX) {
-            Some(rest) => rest.split_once('.')?,
-            None => ("0", cursor.strip_prefix(CURSOR_PREFIX)?),
-        };
-        Some((
-            CollectionId(owner.parse().ok()?),
-            String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?,
-        ))
-    };
-    match decode() {
-        Some((owner, id)) if owner == collection => Ok(Key::from(id)),
-        Some((owner, _)) => Err(ApiError::foreign_cursor(owner, collection)),
-        None => Err(ApiError::invalid(
-            "field `cursor` must be the `next_cursor` of the previous page; omit it for the first page"
-                .to_owned(),
-        )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursor_is_bound_to_its_collection() {
-        let (default, named) = (CollectionId::DEFAULT, CollectionId(8));
-        assert_eq!(cursor_of("a", default), "c1.YQ", "released nodes continue it");
-        for (own, other) in [(default, named), (named, default), (named, CollectionId(9))] {
-            let cursor = cursor_of("a.b", own);
-            assert_eq!(id_of_cursor(&cursor, own).unwrap(), "a.b".into());
-            assert_eq!(id_of_cursor(&cursor, other).unwrap_err().into_response().status(), 409);
-        }
-        assert_eq!(id_of_cursor("c2.YQ", named).unwrap_err().into_response().status(), 422);
-    }
 }

@@ -10,18 +10,17 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use ruvector_cluster_data_node::node::{GatewayError, RequestError};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_server::http::{ApiError, List, Values, off_runtime};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::body::{Answer, off_runtime, parse_request};
-use super::list::List;
+use super::Service;
+use super::body::{Answer, parse_request};
 use super::points::{Part, PointJson, parse_filter, with_of};
-use super::shards::{Hits, Shards, Store, Values};
+use super::shards::{Hits, Shards, Store};
 use super::vector::Components;
-use super::{ApiError, Service};
 use crate::query::{Search, With};
 use crate::store::{Found, Metric, StoreOptions};
 use crate::value;
@@ -215,9 +214,7 @@ async fn run<S: Store, T: Serialize>(
     let (hits, values) = loop {
         let mut hits = shards.search(&searches.queries).await?;
         if hits.shards_searched == 0 {
-            return Err(
-                RequestError::from(GatewayError::Unavailable("no shard can be searched".to_owned())).into()
-            );
+            return Err(ApiError::unavailable("no shard can be searched".to_owned()));
         }
         searches.apply_max_scores(&mut hits);
         let (ids, parts) = searches.to_read(&hits);

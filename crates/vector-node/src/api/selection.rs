@@ -2,10 +2,9 @@
 
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_server::http::{ApiError, List, Scroll};
 use serde_json::value::RawValue;
 
-use super::ApiError;
-use super::list::List;
 use super::points::parse_filter;
 use super::shards::{Shards, Store};
 use crate::filter::Filter;
@@ -73,7 +72,7 @@ pub(super) async fn next_page<S: Store>(
     after: Option<Key>,
     filter: Option<&Filter>,
 ) -> Result<(Vec<Write>, Option<Key>), ApiError> {
-    let (page, last) = shards.scroll(after, PAGE_POINTS, filter, With::default()).await?;
+    let (page, last) = shards.scroll(Scroll::new(after, PAGE_POINTS), filter, With::default()).await?;
     // Only its id can show that a lost point matches.
     let matches = |point: &Write| {
         point.value.is_some() || filter.is_none_or(|filter| filter.matches_id(&point.key) == Some(true))

@@ -1,23 +1,19 @@
 //! Sends queries to the shards, and merges their replies.
-//!
-//! Points are read in rounds of a bounded size (module `round`). A client's paging cursor is just an id, which stays valid
-//! whichever copies or shards hold the points.
+//! Points are read in rounds of a bounded size ([`Round`]).
 
-mod round;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ruvector_cluster_data_node::node::{DataNode, SearchOptions, Searched, ShardStore};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_server::http::{
+    ApiError, Reservation, Round, Scroll, Share, Values, Window, count_shards,
+};
 
-use super::ApiError;
-use super::response::Reservation;
 use crate::filter::Filter;
-use crate::query::{Query, Reply, Request, Search, With};
+use crate::query::{Payload, Query, Reply, Request, Search, With};
 use crate::store::{Found, Points, StoreOptions, nearest_of};
-use round::{ROUND_BYTES, Round};
 
 /// A store that the API can query.
 pub(crate) trait Store: ShardStore {
@@ -41,9 +37,6 @@ impl Store for Points {
     }
 }
 
-/// Points by id, as in a [`Page`](crate::query::Page).
-pub(super) type Values = BTreeMap<Key, Write>;
-
 /// The shards of a collection, as one request queries them.
 pub(super) struct Shards<'a, S: Store> {
     pub(super) node: &'a DataNode<S>,
@@ -65,16 +58,13 @@ impl<S: Store> Shards<'_, S> {
         request: Request,
         options: &SearchOptions,
     ) -> Result<(Vec<Reply>, Vec<ShardId>), ApiError> {
-        let query = S::query(Query(request)).ok_or_else(ApiError::unsupported_by_store)?;
+        let query = S::query(Query(request)).ok_or_else(unsupported_by_store)?;
         let Searched { found, missing, .. } = self.node.try_search_with(query, options).await?;
         Ok((found.into_iter().map(S::reply).collect(), missing))
     }
 
     pub(super) fn count_of_shards(&self) -> usize {
-        let map = self.node.router().cache().load();
-        map.and_then(|map| Some(map.collection_by_id(self.node.collection_id())?.shard_count()))
-            .unwrap_or(1)
-            .max(1)
+        count_shards(self.node)
     }
 
     pub(super) async fn search(&self, searches: &[Search]) -> Result<Hits, ApiError> {
@@ -100,7 +90,8 @@ impl<S: Store> Shards<'_, S> {
     /// Reads those of `ids` that exist.
     pub(super) async fn get(&mut self, ids: BTreeSet<Key>, with: With) -> Result<Values, ApiError> {
         let (mut values, mut bytes) = (Values::new(), 0);
-        let mut groups = vec![(round::shared(with, self.count_of_shards().min(ids.len())), ids)];
+        let mut groups =
+            vec![(payload_of(with, Share::of_unknown_sizes(self.count_of_shards().min(ids.len()))), ids)];
         while let Some((payload, mut ids)) = groups.pop() {
             if ids.is_empty() {
                 continue;
@@ -110,7 +101,12 @@ impl<S: Store> Shards<'_, S> {
             let mut round = self.round(Request::Get { ids: ids.clone(), payload }, &options).await?;
             ids.retain(|id| round.may_lack(id));
             groups.push((payload, ids));
-            groups.extend(round.deferred_groups().into_iter().map(|ids| (round::sized(with, 1), ids)));
+            groups.extend(
+                round
+                    .deferred_groups()
+                    .into_iter()
+                    .map(|ids| (payload_of(with, Share::of_known_sizes(1)), ids)),
+            );
             bytes += round.read.values().map(Write::size_bytes).sum::<usize>();
             self.reservation.grow_to(bytes)?;
             values.append(&mut round.read);
@@ -118,49 +114,25 @@ impl<S: Store> Shards<'_, S> {
         Ok(values)
     }
 
-    /// Reads the first `limit` matching points after the id `after`. Also returns the id to continue after, unless all are read.
+    /// Reads a page of the matching points. Also returns the id to continue after, unless all are read.
     pub(super) async fn scroll(
         &mut self,
-        mut after: Option<Key>,
-        limit: usize,
+        mut scroll: Scroll,
         filter: Option<&Filter>,
         with: With,
     ) -> Result<(Values, Option<Key>), ApiError> {
-        let (mut page, mut bytes, mut upto, shards) = (Values::new(), 0, None, self.count_of_shards());
-        loop {
-            // Ids are spread evenly. With four standard deviations more than its share, a shard rarely cuts a round short.
-            let (wanted, share) = (limit - page.len(), (limit - page.len()).div_ceil(shards));
+        while let Some(Window { after, upto, limit, share }) = scroll.window(self.count_of_shards()) {
             let request = Request::Scroll {
-                after: after.clone(),
-                upto: upto.clone(),
-                limit: wanted.min(share + 4 * share.isqrt() + 4),
+                after,
+                upto,
+                limit,
                 filter: filter.cloned(),
-                payload: if upto.is_some() {
-                    round::sized(with, shards)
-                } else {
-                    round::shared(with, shards)
-                },
+                payload: payload_of(with, share),
             };
-            let mut round = self.round(request, &self.options).await?;
-            round.end_at(upto);
-            while page.len() < limit
-                && bytes < ROUND_BYTES
-                && let Some(point) = round.pop_first()
-            {
-                bytes += point.size_bytes();
-                self.reservation.grow_to(bytes)?;
-                after = Some(point.key.clone());
-                page.insert(point.key.clone(), point);
-            }
-            upto = round.end_of_first(limit - page.len(), ROUND_BYTES.saturating_sub(bytes));
-            if upto.is_none() {
-                let Some(end) = round.complete_until else { return Ok((page, None)) };
-                after = Some(end);
-            }
-            if page.len() == limit || bytes >= ROUND_BYTES {
-                return Ok((page, after));
-            }
+            let round = self.round(request, &self.options).await?;
+            scroll.add(round, &mut self.reservation)?;
         }
+        Ok(scroll.finish())
     }
 
     async fn round(&self, request: Request, options: &SearchOptions) -> Result<Round, ApiError> {
@@ -171,6 +143,17 @@ impl<S: Store> Shards<'_, S> {
         }
         Ok(round)
     }
+}
+
+fn payload_of(with: With, Share { max_bytes, defers }: Share) -> Payload {
+    Payload { with, max_bytes, defers }
+}
+
+/// The program that embeds this API uses the store of version 0.1.0.
+fn unsupported_by_store() -> ApiError {
+    let detail =
+        "this node supports only single searches without a filter or `with`: build it on `store::Points`";
+    ApiError::unsupported(detail.to_owned())
 }
 
 fn mismatch() -> ApiError {

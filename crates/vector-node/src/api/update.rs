@@ -15,19 +15,19 @@ use axum::http::HeaderMap;
 use ruvector_cluster_data_node::node::{GatewayError, MAX_VALUE_BYTES, RequestError};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_server::http::{ApiError, List, Scroll, Values, off_runtime, reject_unknown};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
-use super::batch::{Batch, id_in_parentheses};
-use super::body::{Changed, off_runtime, parse_change, reject_unknown};
-use super::list::List;
+use super::Service;
+use super::batch::{ID, checked_ids};
+use super::body::{Changed, parse_change};
 use super::narrowing::Effect;
 use super::points::{WHOLE, parse_filter};
 use super::selection::{Selection, next_page, reject_mistaken_paths};
-use super::shards::{Store, Values};
-use super::{ApiError, Service};
+use super::shards::Store;
 use crate::filter::Filter;
 use crate::value;
 use change::Change;
@@ -69,7 +69,7 @@ pub(super) async fn update<S: Store>(
     body: Bytes,
 ) -> Result<Json<Changed<UpdateResponse>>, ApiError> {
     let take = move |UpdateBody { ids, filter, all, set, unset, replace, dry_run }| {
-        let selection = Selection::parse(ids, filter, all, "update", Batch::ids_to_update)?;
+        let selection = Selection::parse(ids, filter, all, "update", |ids| checked_ids(ids, "updated"))?;
         // An unknown field such as `metadata` explains a missing change better, so it is reported first.
         Ok((effect.and(dry_run), selection, Change::parse(set.as_deref(), unset, replace.as_deref())))
     };
@@ -134,7 +134,7 @@ impl<S: Store> Update<'_, S> {
             pending = self.attempt(pending, &mut updated).await?;
             let Some(first) = pending.first() else { return Ok(updated) };
             if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR) {
-                let why = format!("other writes keep changing a point {}", id_in_parentheses(first));
+                let why = format!("other writes keep changing a point {}", ID.in_parentheses(first));
                 return Err(RequestError::from(GatewayError::Unavailable(why)).into());
             }
         }
@@ -148,7 +148,7 @@ impl<S: Store> Update<'_, S> {
         let (limit, mut after, mut outdated) = (ids.len() + 1, None, Vec::new());
         shards.options.keys = Some(ids);
         loop {
-            let (page, last) = shards.scroll(after, limit, by_id.as_ref(), WHOLE).await?;
+            let (page, last) = shards.scroll(Scroll::new(after, limit), by_id.as_ref(), WHOLE).await?;
             let (change, filter) = (self.change.clone(), self.filter.clone());
             let bytes =
                 page.values().map(Write::size_bytes).sum::<usize>() + page.len() * change.size_bytes();
@@ -178,7 +178,7 @@ fn plan(page: Values, change: &Change, filter: Option<&Filter>) -> Result<(Vec<K
         let Some(old) = &point.value else { continue };
         let new = new_value(&id, old, change, filter);
         let new =
-            new.map_err(|error| error.reworded(|why| format!("a point {}: {why}", id_in_parentheses(&id))))?;
+            new.map_err(|error| error.reworded(|why| format!("a point {}: {why}", ID.in_parentheses(&id))))?;
         let Some(new) = new else { continue };
         matching.push(id);
         if new != old {

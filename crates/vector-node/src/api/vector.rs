@@ -4,9 +4,9 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ruvector_cluster_server::http::ApiError;
 use serde::de::{self, Deserialize, Deserializer, SeqAccess, Visitor};
 
-use super::ApiError;
 use crate::store::{Metric, StoreOptions};
 use crate::value;
 

@@ -16,12 +16,13 @@ use ruvector_cluster_data_node::node::{ShardStore, StoreFault, View};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_server::http::Page;
 
 use super::table::{Candidates, Table};
 use super::top::Top;
 use super::{DamagedRow, Found, Points};
 use crate::filter::Filter;
-use crate::query::{Page, Payload, Reply, Request, Search, With};
+use crate::query::{Payload, Reply, Request, Search, With};
 use crate::value;
 
 /// A shard as one query sees it.
@@ -176,7 +177,7 @@ impl<S: ShardStore> Content<'_, S> {
         for key in ids.into_iter().take_while(|_| self.view.keep_searching()) {
             let listed = points.len() + deferred.len();
             if (bytes >= max_bytes || listed >= limit) && listed > 0 {
-                return Ok(Page { points, deferred, is_full: true });
+                return Ok(Page { rows: points, deferred, is_full: true });
             }
             let size = self.size_bytes(&key, payload.with);
             if defers && (bytes + size >= max_bytes || !deferred.is_empty()) {
@@ -208,7 +209,7 @@ impl<S: ShardStore> Content<'_, S> {
             bytes += point.size_bytes();
             points.push(point);
         }
-        Ok(Page { points, deferred, is_full: false })
+        Ok(Page { rows: points, deferred, is_full: false })
     }
 
     /// Returns the size that a point would have in a page, without reading it.

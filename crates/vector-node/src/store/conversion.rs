@@ -24,8 +24,8 @@ use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::metrics::DiskSpace;
 
-use super::row_file::{Kind, Record, RowFile, remove_if_present, sync_parent};
 use pages::Pages;
+use ruvector_cluster_row_file::{Kind, Record, RowFile, remove_if_present, sync_parent};
 use tables::{Commit, Condition, OldRow, OldRows};
 
 /// The old file is consumed while less space than this is free, so that the node's other copies keep working.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ruvector_cluster_server::http::{ApiError, List};
 use serde_json::value::RawValue;
 
-use crate::api::ApiError;
-use crate::api::list::List;
-use crate::{json, metadata};
+use crate::api::batch::compact_metadata;
+use crate::json;
 
 /// The node holds a change once for each point that it writes at a time.
 const MAX_BYTES: usize = 128 << 10;
@@ -109,7 +109,7 @@ impl Edit {
 }
 
 fn compact(json: &RawValue, field: &str) -> Result<String, String> {
-    metadata::compact(json).map_err(|error| error.to_string().replace("`metadata`", &format!("`{field}`")))
+    compact_metadata(json, field)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Stores rows in one append-only file, and finds them through an index in memory. A *row* is a key, a stamp
-//! and an opaque value: this module knows nothing of vectors.
+//! and an opaque value: this crate never interprets a value.
 //!
 //! The file is empty, or has a header and then records (`record`). The last record of a key decides its state.
 //! A write appends records and syncs them, and only then stores the new *committed length* in the header. So
@@ -34,7 +34,7 @@ use ruvector_cluster_protocol::ids::Position;
 
 use index::{Index, Location};
 use record::{HEADER_BYTES, Head, Header, Salt};
-pub(super) use record::{Kind, Record};
+pub use record::{Kind, Record};
 use rewrite::Rewrite;
 use window::Window;
 
@@ -42,7 +42,7 @@ use window::Window;
 const PART_BYTES: usize = 1 << 20;
 
 /// An open file of rows. Reads run concurrently with each other and with a write.
-pub(super) struct RowFile {
+pub struct RowFile {
     path: PathBuf,
     /// What was found damaged when the file was opened.
     damage: Option<String>,
@@ -125,7 +125,10 @@ impl Committed {
 
 impl RowFile {
     /// Opens or creates the file, and verifies all of it. Damaged records are skipped.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// If the file can't be read or written.
+    pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
         // The last process may have ended before it synced a write, or the rename of a rewrite.
         file.sync_all()?;
@@ -139,17 +142,17 @@ impl RowFile {
     }
 
     /// Returns the first damage that [`RowFile::open`] has found.
-    pub(super) fn damage(&self) -> Option<Damage> {
+    pub fn damage(&self) -> Option<Damage> {
         self.damage.as_ref().map(Damage::file)
     }
 
     /// Returns the number of rows.
-    pub(super) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.state.read().index.len()
     }
 
     /// Returns the stamps of all rows, in the order of their keys.
-    pub(super) fn stamps(&self) -> Vec<Stamp> {
+    pub fn stamps(&self) -> Vec<Stamp> {
         let stamp = |(key, at): (&Key, &Location)| Stamp {
             key: key.clone(),
             position: at.position,
@@ -164,12 +167,32 @@ impl RowFile {
     }
 
     /// Reads a row's value, with one system call.
-    pub(super) fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
+    ///
+    /// # Errors
+    /// [`Damage`], or an error of the system.
+    pub fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
         self.locate(key).map(|(committed, at)| committed.read(key, at)).transpose()
     }
 
+    /// Like [`RowFile::get`], with the stamp of that value.
+    ///
+    /// # Errors
+    /// Those of [`RowFile::get`].
+    pub fn row(&self, key: &Key) -> Result<Option<Row>, StoreFault> {
+        let Some((committed, at)) = self.locate(key) else { return Ok(None) };
+        Ok(Some(Row { value: committed.read(key, at)?, key: key.clone(), position: at.position }))
+    }
+
+    /// Returns the lowest key that is greater than `after`.
+    pub fn key_after(&self, after: Option<&Key>) -> Option<Key> {
+        self.state.read().index.key_after(after).cloned()
+    }
+
     /// Calls `visit` with the key and the value of each row that is not lost, in the order of the file.
-    pub(super) fn scan(
+    ///
+    /// # Errors
+    /// Those of [`RowFile::get`], and of `visit`.
+    pub fn scan(
         &self,
         mut visit: impl FnMut(Key, &[u8]) -> Result<(), StoreFault>,
     ) -> Result<(), StoreFault> {
@@ -186,7 +209,10 @@ impl RowFile {
     }
 
     /// Durably stores the rows of `put`, and removes those of `remove`.
-    pub(super) fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
+    ///
+    /// # Errors
+    /// Those of [`RowFile::append`].
+    pub fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         let puts = put.iter().map(|row| Record {
             kind: Kind::Put,
             key: &row.key,
@@ -203,7 +229,10 @@ impl RowFile {
     }
 
     /// Durably appends records. After a crash, the file has a prefix of them.
-    pub(super) fn append(&self, records: &[Record<'_>]) -> Result<(), StoreFault> {
+    ///
+    /// # Errors
+    /// If a record is too large, or the write fails. After a failed write, the file must be opened again.
+    pub fn append(&self, records: &[Record<'_>]) -> Result<(), StoreFault> {
         records.iter().try_for_each(Record::check_size)?;
         let mut writer = self.writer.lock();
         let old = self.writable(&writer)?;
@@ -244,7 +273,10 @@ impl RowFile {
     }
 
     /// Verifies a part of the file on disk. `cursor` is 0, or the previous result. Returns `None` at the end.
-    pub(super) fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {
+    ///
+    /// # Errors
+    /// Those of [`RowFile::get`].
+    pub fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {
         // The header changes with each write.
         let writer = self.writer.lock();
         let (committed, replaced_bytes) = (self.writable(&writer)?, self.state.read().replaced_bytes);
@@ -271,11 +303,19 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
+/// Makes the creation or renaming of `path` durable.
+///
+/// # Errors
+/// If its directory can't be synced.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
-pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
+/// Removes a file that need not exist.
+///
+/// # Errors
+/// If it exists, and can't be removed.
+pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,

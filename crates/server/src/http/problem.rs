@@ -48,12 +48,12 @@ impl ApiError {
     }
 
     /// The request can't be parsed.
-    pub(crate) fn malformed(detail: String) -> Self {
+    pub fn malformed(detail: String) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "malformed", detail)
     }
 
     /// The request is well-formed but invalid.
-    pub(crate) fn invalid(detail: String) -> Self {
+    pub fn invalid(detail: String) -> Self {
         Self {
             repeat: Some(Repeat::IfMoved),
             ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
@@ -73,47 +73,54 @@ impl ApiError {
     }
 
     /// Keeps the request from being repeated in another collection.
-    pub(super) fn without_repeat(self) -> Self {
+    pub fn without_repeat(self) -> Self {
         Self { repeat: self.repeat.filter(|_| is_on(Mutant::DeleteFollowsAlias)), ..self }
     }
 
     /// A value is over the limit.
-    pub(crate) fn too_large(detail: String) -> Self {
+    pub fn too_large(detail: String) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail)
     }
 
-    /// There is no such vector, or path.
-    pub(crate) fn not_found(what: &str) -> Self {
+    /// There is no such row, or path.
+    pub fn not_found(what: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", format!("there is no {what}"))
     }
 
     /// The path exists, but does not support this method.
-    pub(crate) fn method_not_allowed() -> Self {
+    pub(super) fn method_not_allowed() -> Self {
         let detail = "this path does not support the method; see the `Allow` header".to_owned();
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
     }
 
     /// A stored value can't be read.
-    pub(crate) fn damaged(detail: String) -> Self {
+    pub fn damaged(detail: String) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "damaged", detail)
     }
 
-    /// The node indexes vectors more slowly than clients write them.
-    pub(super) fn index_behind(backlog: u64) -> Self {
-        let detail = format!("{backlog} vectors are waiting to be indexed on this node; nothing was written");
+    /// The node is at a limit, and has done nothing.
+    pub fn overloaded(detail: String) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "overloaded", detail)
     }
 
-    /// The program that embeds this API uses the store of version 0.1.0.
-    pub(super) fn unsupported_by_store() -> Self {
-        let detail =
-            "this node supports only single searches without a filter or `with`: build it on `store::Points`";
-        Self::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail.to_owned())
+    /// The node's store doesn't support the request.
+    pub fn unsupported(detail: String) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, "unsupported", detail)
+    }
+
+    /// The request may succeed later.
+    pub fn unavailable(detail: String) -> Self {
+        RequestError::from(GatewayError::Unavailable(detail)).into()
+    }
+
+    /// A sidecar's program failed while it handled the request. A retry could make the next program fail too.
+    pub fn program_failed(detail: String) -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, "program_failed", detail)
     }
 
     /// Adds the progress of a request that works in pages. Once it has changed points, it can't fail with 429, which promises
     /// no effect. `verb` is "deleted" or "updated".
-    pub(super) fn after_changing(self, points: usize, verb: &str) -> Self {
+    pub fn after_changing(self, points: usize, verb: &str) -> Self {
         if points == 0 {
             return self;
         }
@@ -132,7 +139,7 @@ impl ApiError {
     }
 
     /// Rewrites the error's text with `reword`.
-    pub(super) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
+    pub fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
         self.detail = reword(&self.detail);
         self
     }
@@ -144,7 +151,7 @@ impl ApiError {
     }
 
     /// Attaches the shard's epoch.
-    pub(crate) fn with_epoch(mut self, epoch: Epoch) -> Self {
+    pub(super) fn with_epoch(mut self, epoch: Epoch) -> Self {
         self.epoch = Some(epoch);
         self
     }

@@ -1,13 +1,12 @@
-//! Validates the metadata that a client attaches to a vector, and prepares it for storage. The metadata is stored as JSON text,
-//! never as a parsed tree, so numbers keep every digit and object keys keep their order.
+//! Validates a client's JSON value, and prepares it for storage. The value is stored as text, never as a parsed tree, so numbers
+//! keep every digit and object keys keep their order.
 //!
-//! Data nodes of version 0.1.0 do parse the text. If such a node can't parse the metadata of one vector, every search of that
-//! vector's shard fails. Nodes of version 0.1.0 may still hold copies during an upgrade, so this module rejects metadata that
-//! those nodes couldn't parse.
+//! Others do parse the text: a sidecar's program, and `vector-node` 0.1.0. One value that they can't parse would fail every
+//! search of its shard. So this module rejects the JSON that common parsers reject.
 
 use serde_json::value::RawValue;
 
-/// Maximum nesting depth, including the metadata object itself. serde_json reads 127 levels, and a request uses three of them.
+/// Maximum nesting depth, including the value itself. serde_json reads 127 levels, and a request uses three of them.
 const MAX_DEPTH: usize = 124;
 /// serde_json treats an object with this key as its internal raw value.
 const RESERVED_KEY: &str = "\"$serde_json::private::RawValue\"";
@@ -16,32 +15,34 @@ const SAFE_NUMBER_CHARS: usize = 300;
 /// Characters of a number that an error shows.
 const SHOWN_CHARS: usize = 32;
 
-/// Why metadata are refused.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MetadataError {
-    #[error("`metadata` must be a JSON object or null")]
-    NotAnObject,
-    #[error("`metadata` is nested more than {MAX_DEPTH} levels deep")]
+/// Why a value is refused.
+#[derive(Debug, PartialEq, Eq)]
+enum Refusal {
     TooDeep,
-    #[error(
-        "a string in `metadata` has an unpaired surrogate (\\ud800 to \\udfff), which is not Unicode text"
-    )]
     LoneSurrogate,
-    #[error("the number {0} in `metadata` is beyond the range of a 64-bit float: send it as a string")]
     OutOfRange(String),
-    #[error("the key {RESERVED_KEY} in `metadata` is reserved")]
     ReservedKey,
 }
 
 /// Returns the text to store: `json` without whitespace between tokens, and without needless `\u` escapes.
 ///
 /// # Errors
-/// [`MetadataError`].
-pub(crate) fn compact(json: &RawValue) -> Result<String, MetadataError> {
-    let mut rest = json.get();
-    if !rest.starts_with('{') {
-        return Err(MetadataError::NotAnObject);
-    }
+/// A message that names the request's `field`.
+pub fn compact(json: &RawValue, field: &str) -> Result<String, String> {
+    compact_text(json.get()).map_err(|refusal| match refusal {
+        Refusal::TooDeep => format!("`{field}` is nested more than {MAX_DEPTH} levels deep"),
+        Refusal::LoneSurrogate => format!(
+            "a string in `{field}` has an unpaired surrogate (\\ud800 to \\udfff), which is not Unicode text"
+        ),
+        Refusal::OutOfRange(number) => format!(
+            "the number {number} in `{field}` is beyond the range of a 64-bit float: send it as a string"
+        ),
+        Refusal::ReservedKey => format!("the key {RESERVED_KEY} in `{field}` is reserved"),
+    })
+}
+
+/// `rest` must be valid JSON.
+fn compact_text(mut rest: &str) -> Result<String, Refusal> {
     let (mut out, mut depth) = (String::with_capacity(rest.len()), 0);
     while let Some(first) = rest.bytes().next() {
         let token;
@@ -49,17 +50,17 @@ pub(crate) fn compact(json: &RawValue) -> Result<String, MetadataError> {
         match first {
             b' ' | b'\t' | b'\r' | b'\n' => continue,
             b'"' if token.contains("\\u") => {
-                let text: String = serde_json::from_str(token).map_err(|_| MetadataError::LoneSurrogate)?;
+                let text: String = serde_json::from_str(token).map_err(|_| Refusal::LoneSurrogate)?;
                 out.push_str(&serde_json::Value::String(text).to_string());
                 continue;
             }
-            b'{' | b'[' if depth == MAX_DEPTH => return Err(MetadataError::TooDeep),
+            b'{' | b'[' if depth == MAX_DEPTH => return Err(Refusal::TooDeep),
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            b':' if depth > 1 && ends_with_reserved_key(&out) => return Err(MetadataError::ReservedKey),
+            b':' if depth > 1 && ends_with_reserved_key(&out) => return Err(Refusal::ReservedKey),
             b'-' | b'0'..=b'9' if !is_in_range(token) => {
                 let more = if token.len() > SHOWN_CHARS { "..." } else { "" };
-                return Err(MetadataError::OutOfRange(format!("{token:.SHOWN_CHARS$}{more}")));
+                return Err(Refusal::OutOfRange(format!("{token:.SHOWN_CHARS$}{more}")));
             }
             _ => {}
         }
@@ -99,8 +100,8 @@ fn is_in_range(number: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn stored(json: &str) -> Result<String, MetadataError> {
-        compact(serde_json::from_str(json).unwrap())
+    fn stored(json: &str) -> Result<String, Refusal> {
+        compact_text(serde_json::from_str::<&RawValue>(json).unwrap().get())
     }
 
     fn nested(depth: usize) -> String {
@@ -128,18 +129,14 @@ mod tests {
     #[test]
     fn text_that_released_nodes_cannot_parse_is_refused() {
         for (json, error) in [
-            ("[]", MetadataError::NotAnObject),
-            (&nested(MAX_DEPTH + 1), MetadataError::TooDeep),
-            (&nested(100_000), MetadataError::TooDeep),
-            (r#"{"a":"\ud800"}"#, MetadataError::LoneSurrogate),
-            (r#"{"\udc00":1}"#, MetadataError::LoneSurrogate),
-            (r#"{"a":-1e999}"#, MetadataError::OutOfRange("-1e999".to_owned())),
-            (
-                &format!("{{\"a\":{}}}", "9".repeat(400)),
-                MetadataError::OutOfRange("9".repeat(SHOWN_CHARS) + "..."),
-            ),
-            (r#"{"a":{"t":1,"$serde_json::private::RawValue":"x"}}"#, MetadataError::ReservedKey),
-            (r#"{"a":[{"\u0024serde_json::private::RawValue" :1}]}"#, MetadataError::ReservedKey),
+            (&*nested(MAX_DEPTH + 1), Refusal::TooDeep),
+            (&nested(100_000), Refusal::TooDeep),
+            (r#"{"a":"\ud800"}"#, Refusal::LoneSurrogate),
+            (r#"{"\udc00":1}"#, Refusal::LoneSurrogate),
+            (r#"{"a":-1e999}"#, Refusal::OutOfRange("-1e999".to_owned())),
+            (&format!("{{\"a\":{}}}", "9".repeat(400)), Refusal::OutOfRange("9".repeat(SHOWN_CHARS) + "...")),
+            (r#"{"a":{"t":1,"$serde_json::private::RawValue":"x"}}"#, Refusal::ReservedKey),
+            (r#"{"a":[{"\u0024serde_json::private::RawValue" :1}]}"#, Refusal::ReservedKey),
         ] {
             assert_eq!(stored(json), Err(error));
         }

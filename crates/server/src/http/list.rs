@@ -6,13 +6,14 @@ use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
 
-use super::batch::MAX_POINTS;
+use super::batch::MAX_ROWS;
 
-/// The first [`MAX_POINTS`] elements of a list. The caller must reject a longer list.
-pub(super) struct List<T> {
-    pub(super) items: Vec<T>,
+/// The first [`MAX_ROWS`] elements of a list. The caller must reject a longer list.
+pub struct List<T> {
+    /// The elements that were kept.
+    pub items: Vec<T>,
     /// The number of elements in the request.
-    pub(super) count: usize,
+    pub count: usize,
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
@@ -32,9 +33,9 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
         let parsed = std::iter::from_fn(|| elements.next_element().transpose());
-        let items: Vec<T> = parsed.take(MAX_POINTS).collect::<Result<_, _>>()?;
+        let items: Vec<T> = parsed.take(MAX_ROWS).collect::<Result<_, _>>()?;
         let mut count = items.len();
-        while count >= MAX_POINTS && elements.next_element::<IgnoredAny>()?.is_some() {
+        while count >= MAX_ROWS && elements.next_element::<IgnoredAny>()?.is_some() {
             count += 1;
         }
         Ok(List { items, count })
@@ -47,9 +48,9 @@ mod tests {
 
     #[test]
     fn elements_beyond_the_limit_are_counted_but_not_kept() {
-        for count in [0, MAX_POINTS, MAX_POINTS + 7] {
+        for count in [0, MAX_ROWS, MAX_ROWS + 7] {
             let list: List<String> = serde_json::from_value(vec!["a"; count].into()).unwrap();
-            assert_eq!((list.items.len(), list.count), (count.min(MAX_POINTS), count));
+            assert_eq!((list.items.len(), list.count), (count.min(MAX_ROWS), count));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Limits the memory of the responses that contain points. Each response has a size limit, and all of them share a budget.
+//! Limits the memory of the responses that contain rows. Each response has a size limit, and all of them share a budget.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::ApiError;
 use super::body::off_runtime;
 
-/// The maximum size of the points in one response, as they are stored. Their JSON is about three times as large.
+/// The maximum size of the rows in one response, as they are stored. The JSON of vectors is about three times as large.
 const MAX_BYTES: usize = 64 << 20;
 /// The same for all responses of a node.
 const BUDGET_BYTES: usize = 2 * MAX_BYTES;
@@ -21,11 +21,11 @@ const FREE_BYTES: usize = 256 << 10;
 
 /// A node's budget.
 #[derive(Clone)]
-pub(super) struct Budget(Arc<Semaphore>);
+pub struct ResponseBudget(Arc<Semaphore>);
 
 /// One response's part of the budget. It is released when the response has been sent.
-pub(super) struct Reservation {
-    budget: Budget,
+pub struct Reservation {
+    budget: ResponseBudget,
     bytes: usize,
     held: Vec<OwnedSemaphorePermit>,
 }
@@ -36,27 +36,28 @@ struct Reserved {
     _reservation: Reservation,
 }
 
-impl Default for Budget {
+impl Default for ResponseBudget {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(BUDGET_BYTES)))
     }
 }
 
-impl Budget {
-    pub(super) fn reservation(&self) -> Reservation {
+impl ResponseBudget {
+    /// Starts an empty reservation.
+    pub fn reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0, held: Vec::new() }
     }
 }
 
 impl Reservation {
-    /// Extends the reservation to `bytes` of points.
+    /// Extends the reservation to `bytes` of rows.
     ///
     /// # Errors
     /// 413 above the limit of a response, and 429 if the budget is used up.
-    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), ApiError> {
+    pub fn grow_to(&mut self, bytes: usize) -> Result<(), ApiError> {
         if bytes > MAX_BYTES {
             return Err(ApiError::too_large(format!(
-                "the requested points total more than {MAX_BYTES} bytes: send fewer `ids` or a lower `k`"
+                "the response would have more than {MAX_BYTES} bytes: ask for fewer results"
             )));
         }
         if let Ok(more @ 1..) = u32::try_from(bytes.saturating_sub(self.bytes.max(FREE_BYTES))) {
@@ -71,7 +72,7 @@ impl Reservation {
     ///
     /// # Errors
     /// Those of `build`.
-    pub(super) async fn respond<T: Serialize>(
+    pub async fn respond<T: Serialize>(
         self,
         build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<Response, ApiError> {
@@ -96,7 +97,7 @@ mod tests {
 
     #[tokio::test]
     async fn unsent_responses_use_up_the_budget_of_large_ones() {
-        let (budget, mut unsent) = (Budget::default(), Vec::new());
+        let (budget, mut unsent) = (ResponseBudget::default(), Vec::new());
         let status = |bytes| {
             budget.reservation().grow_to(bytes).map_err(|error| error.into_response().status().as_u16())
         };

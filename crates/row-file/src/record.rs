@@ -74,8 +74,10 @@ impl Header {
 
 /// What a record says. The codes never occur in UTF-8, which speeds up the search for a record.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::store) enum Kind {
+pub enum Kind {
+    /// The key has this value.
     Put = 0xF8,
+    /// The key has no row.
     Remove = 0xF9,
     /// The key has a row, whose value was already unreadable in the source of this file.
     Lost = 0xFA,
@@ -90,15 +92,20 @@ impl Kind {
 }
 
 /// A record to write.
-pub(in crate::store) struct Record<'a> {
-    pub(in crate::store) kind: Kind,
-    pub(in crate::store) key: &'a Key,
-    pub(in crate::store) position: Position,
-    pub(in crate::store) value: &'a [u8],
+pub struct Record<'a> {
+    /// What it says.
+    pub kind: Kind,
+    /// The row's key.
+    pub key: &'a Key,
+    /// The row's stamp.
+    pub position: Position,
+    /// Empty unless the kind is [`Kind::Put`].
+    pub value: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    pub(in crate::store) fn size_bytes(&self) -> u64 {
+    /// Returns its size in the file.
+    pub fn size_bytes(&self) -> u64 {
         (FIXED_BYTES + self.key.len() + self.value.len()) as u64
     }
 

@@ -69,7 +69,7 @@ impl Rewrite {
 
 impl RowFile {
     /// Returns how the file's space is used.
-    pub(in crate::store) fn space(&self) -> Space {
+    pub fn space(&self) -> Space {
         let state = self.state.read();
         let live_bytes = HEADER_BYTES + state.index.live_bytes();
         let garbage_bytes =
@@ -78,12 +78,16 @@ impl RowFile {
     }
 
     /// Starts or continues a rewrite. Returns whether it has more steps. An error cancels it.
-    pub(in crate::store) fn reclaim(&self) -> Result<bool, StoreFault> {
+    ///
+    /// # Errors
+    /// If the file is damaged, or the new one can't be written.
+    pub fn reclaim(&self) -> Result<bool, StoreFault> {
         let stepped = self.step(&mut self.writer.lock());
         stepped.inspect_err(|_| self.cancel_reclaim())
     }
 
-    pub(in crate::store) fn cancel_reclaim(&self) {
+    /// Abandons a rewrite, and frees its space.
+    pub fn cancel_reclaim(&self) {
         let mut writer = self.writer.lock();
         writer.rewrite = None;
         self.state.write().moved_bytes = 0;

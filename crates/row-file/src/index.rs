@@ -1,5 +1,7 @@
 //! Maps each key to its current record. An entry has 48 bytes, and shares the key's text with the caller.
 
+use std::ops::Bound;
+
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::unstable::KeyMap;
 use ruvector_cluster_protocol::ids::Position;
@@ -59,6 +61,11 @@ impl Index {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &Location)> {
         self.rows.iter()
+    }
+
+    pub(super) fn key_after(&self, after: Option<&Key>) -> Option<&Key> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.rows.range((start, Bound::Unbounded)).next().map(|(key, _)| key)
     }
 
     /// Returns all rows in the order of the file.

@@ -1,0 +1,98 @@
+//! The HTTP layer of a data node: admission, limits, errors, collections, and the routes that don't depend on what it stores.
+
+mod batch;
+mod body;
+mod collections;
+mod cursor;
+mod list;
+mod parsing;
+mod problem;
+mod request;
+mod response;
+mod round;
+mod scroll;
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use ruvector_cluster_data_node::node::{DataNode, HeldCopy, ShardStore};
+use ruvector_cluster_process::log::last_lines;
+use serde_json::json;
+
+pub use batch::{Batch, KeyName, MAX_KEY_BYTES, MAX_ROWS, delete_keys};
+pub use body::{Checks, Operation, check_content_type, name_of, off_runtime, parse_with, reject_unknown};
+pub use collections::{named_collection, operation_of};
+pub use cursor::cursor_of;
+pub use list::List;
+pub use problem::ApiError;
+pub use request::{SERVED_BY, SHARD_EPOCH, read_row, requested_epoch, requested_options, with_epoch};
+pub use response::{Reservation, ResponseBudget};
+pub use round::{Page, Round, Share, Values};
+pub use scroll::{Scroll, Window, count_shards};
+
+/// Builds a node's router.
+///
+/// - `operations` returns the routes of one collection under a prefix, such as `/v1`. `classify` gets the rest of their paths.
+/// - `monitoring` has `/metrics` and `/readyz`.
+pub fn router<S: ShardStore>(
+    node: DataNode<S>,
+    operations: impl Fn(&str) -> Router,
+    classify: fn(&str) -> Operation,
+    monitoring: Router,
+    openapi: &'static str,
+) -> Router {
+    let in_collection = from_fn_with_state(node.clone(), collections::in_collection::<S>);
+    let (queries, forwarded_queries) = Default::default();
+    let receiver = Arc::new(body::Receiver { node: node.clone(), classify, queries, forwarded_queries });
+    Router::new()
+        .route("/v1/coordinators", get(coordinators))
+        .route("/v1/stats", get(stats))
+        .route("/v1/debug", get(debug))
+        .route("/v1/openapi.json", get(async move || ([(header::CONTENT_TYPE, "application/json")], openapi)))
+        .route("/livez", get(|| async { "ok" }))
+        .route("/peer/v1/{*path}", post(answer_peer))
+        .with_state(node)
+        .merge(monitoring)
+        .merge(operations("/v1"))
+        .merge(operations("/v1/collections/{collection}").route_layer(in_collection))
+        .fallback(async || ApiError::not_found("such path"))
+        .method_not_allowed_fallback(async || ApiError::method_not_allowed())
+        .layer(DefaultBodyLimit::disable())
+        .layer(from_fn_with_state(receiver, body::receive::<S>))
+}
+
+/// Returns the response to `/readyz`. `fault` is the program's own reason not to be ready.
+pub fn readiness<S: ShardStore>(node: &DataNode<S>, fault: Option<&str>) -> Response {
+    let unready =
+        "not serving without a lease, cut off from other data nodes, or a copy is catching up or failing";
+    // The CLI recognizes a data node by the text.
+    match fault.or_else(|| (!node.is_ready()).then_some(unready)) {
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("data node: {why}")).into_response(),
+        None => "data node: ready".into_response(),
+    }
+}
+
+/// Lets a client that was given this node's address find the control nodes.
+async fn coordinators<S: ShardStore>(State(node): State<DataNode<S>>) -> Response {
+    Json(json!({"coordinators": node.coordinators()})).into_response()
+}
+
+async fn debug<S: ShardStore>(State(node): State<DataNode<S>>) -> Response {
+    Json(node.debug_report(last_lines())).into_response()
+}
+
+async fn stats<S: ShardStore>(State(node): State<DataNode<S>>) -> Response {
+    let entry = |HeldCopy { shard, status, size }| json!({"id": shard, "role": status.role, "epoch": status.epoch, "vectors": size.vectors, "size_bytes": size.bytes});
+    Json(json!({"shards": node.held().into_iter().map(entry).collect::<Vec<_>>()})).into_response()
+}
+
+async fn answer_peer<S: ShardStore>(State(node): State<DataNode<S>>, head: Parts, body: Bytes) -> Response {
+    node.answer_peer(&head, &body).await.map(Body::from)
+}

@@ -1,0 +1,113 @@
+//! Assembles one page of a scroll from rounds of the shards' pages. This module does no I/O.
+
+use ruvector_cluster_data_node::node::{DataNode, ShardStore};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_protocol::ids::CollectionId;
+use serde::{Deserialize, Serialize};
+
+use super::cursor::key_of_cursor;
+use super::round::ROUND_BYTES;
+use super::{ApiError, MAX_ROWS, Reservation, Round, Share, Values};
+
+/// The number of rows in a page, unless the request sets `limit`.
+const DEFAULT_LIMIT: usize = 100;
+
+/// What a round asks of each shard: its first `limit` rows whose key is greater than `after`, and not greater than `upto`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Window {
+    /// `None` for the first page.
+    pub after: Option<Key>,
+    /// `None` for no bound.
+    pub upto: Option<Key>,
+    /// The maximum number of rows.
+    pub limit: usize,
+    /// Their maximum size.
+    pub share: Share,
+}
+
+/// A page in progress. Send each [`window`](Scroll::window) to all shards, and [`add`](Scroll::add) their pages.
+pub struct Scroll {
+    after: Option<Key>,
+    upto: Option<Key>,
+    limit: usize,
+    page: Values,
+    bytes: usize,
+    /// No row follows the page.
+    is_last: bool,
+}
+
+impl Scroll {
+    /// Starts a page of at most `limit` rows after the key `after`.
+    #[must_use]
+    pub fn new(after: Option<Key>, limit: usize) -> Self {
+        Self { after, upto: None, limit, page: Values::new(), bytes: 0, is_last: false }
+    }
+
+    /// Starts the page that a client's fields ask for.
+    ///
+    /// # Errors
+    /// 422 for an invalid field, and 409 for another collection's cursor.
+    pub fn requested(
+        cursor: Option<&str>,
+        limit: Option<usize>,
+        collection: CollectionId,
+    ) -> Result<Self, ApiError> {
+        let limit = Some(limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=MAX_ROWS).contains(limit));
+        let limit =
+            limit.ok_or_else(|| ApiError::invalid(format!("field `limit` must be 1 to {MAX_ROWS}")))?;
+        Ok(Self::new(cursor.map(|cursor| key_of_cursor(cursor, collection)).transpose()?, limit))
+    }
+
+    /// Returns the next request to `shards` shards, or `None` once the page is complete.
+    #[must_use]
+    pub fn window(&self, shards: usize) -> Option<Window> {
+        let wanted = self.limit - self.page.len();
+        // Keys are spread evenly. With four standard deviations more than its share, a shard rarely cuts a round short.
+        let share = wanted.div_ceil(shards);
+        (!self.is_last && wanted > 0 && self.bytes < ROUND_BYTES).then(|| Window {
+            after: self.after.clone(),
+            upto: self.upto.clone(),
+            limit: wanted.min(share + 4 * share.isqrt() + 4),
+            share: if self.upto.is_some() {
+                Share::of_known_sizes(shards)
+            } else {
+                Share::of_unknown_sizes(shards)
+            },
+        })
+    }
+
+    /// Adds the shards' responses to the last window.
+    ///
+    /// # Errors
+    /// Those of [`Reservation::grow_to`].
+    pub fn add(&mut self, mut round: Round, reservation: &mut Reservation) -> Result<(), ApiError> {
+        round.end_at(self.upto.take());
+        while self.page.len() < self.limit
+            && self.bytes < ROUND_BYTES
+            && let Some(row) = round.pop_first()
+        {
+            self.bytes += row.size_bytes();
+            reservation.grow_to(self.bytes)?;
+            self.after = Some(row.key.clone());
+            self.page.insert(row.key.clone(), row);
+        }
+        self.upto = round.end_of_first(self.limit - self.page.len(), ROUND_BYTES.saturating_sub(self.bytes));
+        if self.upto.is_none() {
+            self.is_last = round.complete_until.is_none();
+            self.after = round.complete_until;
+        }
+        Ok(())
+    }
+
+    /// Returns the rows, and the key to continue after unless all are read.
+    #[must_use]
+    pub fn finish(self) -> (Values, Option<Key>) {
+        (self.page, self.after)
+    }
+}
+
+/// Returns the number of shards in the handle's collection, and at least 1.
+pub fn count_shards<S: ShardStore>(node: &DataNode<S>) -> usize {
+    let map = node.router().cache().load();
+    map.and_then(|map| Some(map.collection_by_id(node.collection_id())?.shard_count())).unwrap_or(1).max(1)
+}

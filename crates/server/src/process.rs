@@ -1,0 +1,82 @@
+//! Runs a data node as a process: sets up logging and signal handling, and chooses the exit code.
+
+use std::ffi::OsString;
+use std::pin::pin;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use ruvector_cluster_process::arguments::not_utf8;
+use ruvector_cluster_process::{Format, Log, filter, signals};
+use tokio_util::sync::CancellationToken;
+
+/// The log filter if RUST_LOG is not set.
+const DEFAULT_FILTER: &str = "info,chitchat=warn";
+/// The exit code for a bad option or environment value. The systemd unit does not restart after it.
+pub const EXIT_USAGE: u8 = 2;
+
+/// Disables transparent huge pages, with which each thread's heap would start with several 2 MiB pages.
+pub fn use_small_pages() {
+    // If this fails, the node only uses more memory.
+    #[cfg(target_os = "linux")]
+    rustix::thread::disable_transparent_huge_pages(true).ok();
+}
+
+/// Parses `args`, or exits with a usage error.
+#[must_use]
+pub fn parse<P: clap::Parser>(args: Vec<OsString>) -> P {
+    if let Some(name) = not_utf8(&args, &["--data-dir"]) {
+        clap::Error::raw(clap::error::ErrorKind::InvalidUtf8, format!("{name}: is not UTF-8\n")).exit();
+    }
+    P::parse_from(args)
+}
+
+/// Runs `node` until it ends. The first SIGTERM or SIGINT cancels its token. `is_usage` recognizes the errors that a restart
+/// won't fix.
+pub fn run<F, E>(node: impl FnOnce(CancellationToken) -> F, is_usage: fn(&E) -> bool) -> ExitCode
+where
+    F: Future<Output = Result<(), E>>,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    // If the log can't get a thread or a file, nothing else would work either, and there is nowhere to report it.
+    let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
+    let code = match filter::from_environment(DEFAULT_FILTER) {
+        Ok(filter) => {
+            log.install(filter, Format::Text);
+            match until_stopped(node) {
+                Ok(()) => ExitCode::SUCCESS,
+                Err(error) => {
+                    tracing::error!("{error:#}");
+                    if error.downcast_ref().is_some_and(is_usage) {
+                        ExitCode::from(EXIT_USAGE)
+                    } else {
+                        ExitCode::FAILURE
+                    }
+                }
+            }
+        }
+        Err(why) => {
+            log.line(&format!("error: {why}"));
+            ExitCode::from(EXIT_USAGE)
+        }
+    };
+    log.drain();
+    code
+}
+
+#[tokio::main]
+async fn until_stopped<F, E>(node: impl FnOnce(CancellationToken) -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = Result<(), E>>,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let shutdown = CancellationToken::new();
+    signals::watch(shutdown.clone()).context("cannot install the signal handlers")?;
+    let mut served = pin!(node(shutdown.clone()));
+    // Log here rather than in a separate task, which might not run before the process exits.
+    tokio::select! {
+        biased;
+        () = shutdown.cancelled() => tracing::info!("stopping"),
+        ended = &mut served => return Ok(ended?),
+    }
+    Ok(served.await?)
+}

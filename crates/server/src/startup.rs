@@ -1,0 +1,209 @@
+//! Runs a data node. The node checks its data directory and security files against its options, and sends the readiness
+//! notification to systemd. The node then joins the cluster and opens its copies.
+//!
+//! systemd is notified after the check, so that `systemctl start` fails if the check finds a wrong option. systemd is notified
+//! before the node joins, so that `systemctl start` does not hang while the control nodes are unreachable.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::Router;
+use ruvector_cluster_data_node::agent::AgentError;
+use ruvector_cluster_data_node::node::{
+    self, DataDirError, DataNode, NodeConfig, NodeTask, OpenError, SecurityConfig, ShardStore,
+};
+use ruvector_cluster_data_node::security::NodeSecurity;
+use ruvector_cluster_process::data_node::{StartingListener, serve_started};
+use ruvector_cluster_process::supervisor;
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_security::OwnCertificate;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio_util::sync::CancellationToken;
+
+/// How long a node tries to join with a systemd credential before it exits. systemd copies credentials only when a unit starts, so
+/// the node would never see a new join token.
+const JOIN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Why a node ended.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// The options don't fit together, or name a file that can't be used.
+    #[error("{0}")]
+    Options(String),
+    /// The address can't be listened on.
+    #[error("cannot listen on {0}")]
+    Listen(SocketAddr, #[source] std::io::Error),
+    /// The node can't start or continue.
+    #[error(transparent)]
+    Node(#[from] node::NodeError),
+}
+
+impl ServerError {
+    /// Returns whether the error needs a change of options or files, so that a restart won't help.
+    #[must_use]
+    pub fn is_misconfiguration(&self) -> bool {
+        matches!(self, Self::Options(_)) || matches!(self, Self::Node(error) if is_misconfigured(error))
+    }
+}
+
+/// Like [`ServerError::is_misconfiguration`].
+#[must_use]
+pub fn is_misconfigured(error: &node::NodeError) -> bool {
+    match error {
+        node::NodeError::DataDir(error) => matches!(
+            error,
+            DataDirError::OtherNode { .. } | DataDirError::OtherLayout { .. } | DataDirError::Newer(..)
+        ),
+        node::NodeError::Control(error) => matches!(error, ControlError::NoCoordinators),
+        node::NodeError::Agent(AgentError::Refused(error)) => matches!(error.status(), Some(400 | 413 | 422)),
+        _ => false,
+    }
+}
+
+/// What a node's flags say.
+pub struct Settings {
+    /// Its identity and location.
+    pub config: NodeConfig,
+    security: SecurityConfig,
+}
+
+impl Settings {
+    /// Completes `config`. `own` has the paths of the operator's certificate and its key.
+    ///
+    /// # Errors
+    /// If a label is repeated.
+    pub fn new(
+        mut config: NodeConfig,
+        labels: Vec<(String, String)>,
+        access: Option<PathBuf>,
+        own: Option<(PathBuf, PathBuf)>,
+    ) -> Result<Self, String> {
+        for (key, value) in labels {
+            if config.labels.insert(key.clone(), value).is_some() {
+                return Err(format!("--label {key} is given twice, but a label has one value"));
+            }
+        }
+        let mut security = access.map(SecurityConfig::new).unwrap_or_default();
+        security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
+        Ok(Self { config, security })
+    }
+}
+
+/// Opens the node's port.
+///
+/// # Errors
+/// [`ServerError::Listen`].
+pub fn listen(addr: SocketAddr) -> Result<TcpListener, ServerError> {
+    bind(addr).map_err(|error| ServerError::Listen(addr, error))
+}
+
+fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
+    // A burst of clients overflows the default of 128, and peers would take that for packet loss.
+    const BACKLOG: u32 = 1_024;
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+/// Runs a node until `shutdown` or a fatal error. It answers probes while it waits for `store`, and while it opens its copies.
+///
+/// # Errors
+/// [`ServerError`].
+pub async fn serve<S: ShardStore>(
+    listener: TcpListener,
+    Settings { config, security }: Settings,
+    store: impl Future<Output = S::Options>,
+    routes: impl FnOnce(DataNode<S>) -> Router,
+    shutdown: CancellationToken,
+) -> Result<(), ServerError> {
+    let mut listener = StartingListener::new(listener);
+    let opening = listener.answer_probes_during(async { open(config, security, store.await).await });
+    let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
+    let (node, task) = opened?;
+    let credentials = node.credentials();
+    let server = serve_started(listener, routes(node), credentials, task.closing());
+    Ok(task.run(shutdown, server).await.map_err(with_option_names)?)
+}
+
+/// Rewrites a rejected registration to name this program's options instead of the API's fields.
+fn with_option_names(mut error: node::NodeError) -> node::NodeError {
+    const OPTIONS: [(&str, &str); 6] = [
+        ("set accept_data_loss", "start the node once with --accept-data-loss"),
+        ("field `addr`", "--advertise"),
+        ("field `labels`", "--label"),
+        ("field `zone`", "--zone"),
+        ("field `rack`", "--rack"),
+        ("field `capacity`", "--capacity"),
+    ];
+    if let node::NodeError::Agent(AgentError::Refused(ControlError::Refused(problem))) = &mut error {
+        for (field, option) in OPTIONS {
+            problem.detail = problem.detail.replace(field, option);
+        }
+    }
+    error
+}
+
+/// Opens the node. At its first start in a secure cluster, that waits for a certificate.
+async fn open<S: ShardStore>(
+    config: NodeConfig,
+    security: SecurityConfig,
+    store: S::Options,
+) -> Result<(DataNode<S>, NodeTask<S>), ServerError> {
+    has_to_join(&config, &security)?;
+    supervisor::notify_ready();
+
+    let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
+    let is_credential =
+        |access: &&Path| credentials.as_ref().is_some_and(|folder| access.starts_with(folder));
+    let credential = security.access.as_deref().filter(is_credential);
+    if let Some(access) = credential {
+        let access = access.display();
+        tracing::info!(%access, "systemd copied the access file at this start: restart the unit after changing it");
+    }
+    let opening = DataNode::open_secure(config.clone(), security.clone(), store);
+    let is_stuck = || credential.is_some() && has_to_join(&config, &security).unwrap_or(false);
+    match unless_stuck(opening, is_stuck).await {
+        Some(Ok(opened)) => Ok(opened),
+        Some(Err(OpenError::Node(error))) => Err(error.into()),
+        Some(Err(error)) => Err(ServerError::Options(error.to_string())),
+        None => {
+            let why = format!(
+                "the node has not joined within {} s, and exits so that systemd restarts it with a new copy of its access file",
+                JOIN_WITHIN.as_secs()
+            );
+            Err(node::NodeError::Serving(std::io::Error::other(why)).into())
+        }
+    }
+}
+
+/// Reads the security files, and returns whether the node is secure and has no certificate yet.
+fn has_to_join(config: &NodeConfig, security: &SecurityConfig) -> Result<bool, ServerError> {
+    let opened =
+        NodeSecurity::open(security.clone(), &config.node_id, &config.data_dir, &config.coordinators);
+    let opened = opened.map_err(|error| ServerError::Options(error.to_string()))?;
+    Ok(opened.is_some_and(|security| security.credentials().validity().is_none()))
+}
+
+/// Runs `opening` to its end, unless `is_stuck` holds after [`JOIN_WITHIN`].
+async fn unless_stuck<T>(opening: impl Future<Output = T>, is_stuck: impl FnOnce() -> bool) -> Option<T> {
+    let mut opening = Box::pin(opening);
+    match tokio::time::timeout(JOIN_WITHIN, &mut opening).await {
+        Ok(opened) => Some(opened),
+        Err(_) if is_stuck() => None,
+        Err(_) => Some(opening.await),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_node_that_cannot_join_gives_up_a_long_start() {
+        assert_eq!(unless_stuck(tokio::time::sleep(JOIN_WITHIN / 2), || true).await, Some(()));
+        assert_eq!(unless_stuck(tokio::time::sleep(JOIN_WITHIN * 9), || false).await, Some(()));
+        assert_eq!(unless_stuck(tokio::time::sleep(JOIN_WITHIN * 9), || true).await, None);
+    }
+}

@@ -1,0 +1,65 @@
+//! Holds the state that the handlers share.
+
+use axum::extract::FromRequestParts;
+use axum::http::Uri;
+use axum::http::request::Parts;
+use ruvector_cluster_data_node::node::{DataNode, RequestError, SearchOptions};
+use ruvector_cluster_server::http::{
+    ApiError, ResponseBudget, named_collection, operation_of, requested_options,
+};
+
+use super::narrowing;
+use super::shards::{Shards, Store};
+use crate::store::StoreOptions;
+
+/// As an extractor, its `node` and `options` are those of the request's collection.
+pub(super) struct Service<S: Store> {
+    pub(super) node: DataNode<S>,
+    pub(super) options: StoreOptions,
+    pub(super) responses: ResponseBudget,
+}
+
+impl<S: Store> Clone for Service<S> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), options: self.options.clone(), responses: self.responses.clone() }
+    }
+}
+
+impl<S: Store> Service<S> {
+    /// Returns the shards, to be queried with the consistency that the request asks for.
+    pub(super) fn shards(&self, uri: &Uri) -> Result<Shards<'_, S>, ApiError> {
+        Ok(Shards { options: requested_options(uri)?, ..self.primaries() })
+    }
+
+    pub(super) fn primaries(&self) -> Shards<'_, S> {
+        Shards {
+            node: &self.node,
+            options: SearchOptions::default(),
+            reservation: self.responses.reservation(),
+        }
+    }
+}
+
+/// Extracts the service for the request's collection. That is `default`, unless the path names one.
+impl<S: Store> FromRequestParts<Self> for Service<S> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, default: &Self) -> Result<Self, ApiError> {
+        narrowing::reject_collection_parameter(&head.uri)?;
+        let service = match named_collection::<S>(head) {
+            Some(node) => {
+                Self { options: S::options(node.store_options()), node, responses: default.responses.clone() }
+            }
+            None => default.clone(),
+        };
+        if service.options.is_named_only() {
+            let operation = operation_of(head.uri.path()).unwrap_or_default();
+            return Err(RequestError::NoCollection(format!(
+                "this node runs without --dimensions, so it does not serve the collection `default`: use \
+                 /v1/collections/NAME/{operation:.64}, after `ruvector-cluster collections create NAME --dimensions N`"
+            ))
+            .into());
+        }
+        Ok(service)
+    }
+}

@@ -1,0 +1,67 @@
+//! Serves the routes under `/v1/vectors`: the write of a batch, and the read of one point.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use ruvector_cluster_data_node::node::DataNode;
+use ruvector_cluster_server::http::{ApiError, read_row, requested_epoch, with_epoch};
+use serde::Deserialize;
+
+use super::batch::{self, ID, RawWriteRequest};
+use super::body::{Changed, parse_change};
+use super::narrowing::Effect;
+use super::points::{PointJson, WHOLE};
+use super::{Service, Store, WriteResponse};
+
+/// The path parameter of a point.
+#[derive(Deserialize)]
+pub(super) struct PointPath {
+    pub(super) id: String,
+}
+
+pub(super) async fn write_points<S: Store>(
+    service: Service<S>,
+    effect: Effect,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let options = service.options.clone();
+    let take = move |body: RawWriteRequest| Ok((effect.and(body.dry_run), batch::of_points(body, &options)?));
+    let ((effect, batch), ignored) = parse_change(&headers, body, take).await?;
+    if let Some(indexer) = service.options.indexer().filter(|_| effect == Effect::Real) {
+        let copies = replication_factor(&service.node);
+        if !indexer.admit(batch.rows().count() as u64 * u64::from(copies)).await {
+            let backlog = indexer.backlog();
+            return Err(ApiError::overloaded(format!(
+                "{backlog} vectors are waiting to be indexed on this node; nothing was written"
+            )));
+        }
+    }
+    let (written, epoch) = batch::write(batch, &service.node, requested_epoch(&headers)?, effect).await?;
+    Ok(with_epoch(epoch, Json(Changed::new(WriteResponse { written }, ignored, effect))))
+}
+
+pub(super) async fn read_point<S: Store>(
+    service: Service<S>,
+    path: Result<Path<PointPath>, PathRejection>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let Path(PointPath { id }) = path?;
+    ID.check(&id)?;
+    read_row(&service.node, &id.as_str().into(), &uri, &headers, |value| {
+        let value = value.ok_or_else(|| ApiError::not_found(&format!("vector {id}")))?;
+        PointJson::new(id, Some(&value), WHOLE)
+    })
+    .await
+}
+
+/// Returns the replication factor of the handle's collection.
+fn replication_factor<S: Store>(node: &DataNode<S>) -> u32 {
+    let (Some(map), id) = (node.router().cache().load(), node.collection_id()) else { return 1 };
+    let record = map.collection_by_id(id).filter(|_| !id.is_default()).and_then(|view| view.record);
+    record.map_or(map.replication_factor, |record| record.replication_factor)
+}
