@@ -1,0 +1,144 @@
+//! The sidecar's HTTP API (docs/reference/sidecar.md). `openapi.json` describes it.
+//!
+//! Unknown fields and query parameters are refused. The sidecar can't know what one such as `dry_run` or `filter` was meant to
+//! prevent.
+
+mod query;
+mod rows;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{FromRequestParts, Query, State};
+use axum::http::HeaderMap;
+use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
+use axum::http::request::Parts;
+use axum::response::Response;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use ruvector_cluster_data_node::node::{DataNode, MAX_VALUE_BYTES};
+use ruvector_cluster_server::http::{self, ApiError, KeyName, Operation, ResponseBudget};
+use ruvector_cluster_server::json;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::protocol::encoded_bytes;
+use crate::store::Rows;
+
+const KEY: KeyName = KeyName("key");
+const OPENAPI: &str = include_str!("../openapi.json");
+
+/// The state that the handlers share. As an extractor, its `node` is that of the request's collection.
+#[derive(Clone)]
+struct Service {
+    node: DataNode<Rows>,
+    responses: ResponseBudget,
+}
+
+pub(crate) fn routes(node: DataNode<Rows>) -> Router {
+    let service = Service { node: node.clone(), responses: ResponseBudget::default() };
+    let operations = |prefix: &str| {
+        let path = |operation: &str| format!("{prefix}/{operation}");
+        Router::new()
+            .route(&path("rows"), post(rows::write))
+            .route(&path("rows/{key}"), get(rows::read).delete(rows::delete_one))
+            .route(&path("delete"), post(rows::delete))
+            .route(&path("scroll"), post(rows::scroll))
+            .route(&path("query"), post(query::query))
+            .route(&path("info"), get(info))
+            .with_state(service.clone())
+    };
+    let monitoring =
+        Router::new().route("/metrics", get(metrics)).route("/readyz", get(ready)).with_state(node.clone());
+    let classify = |operation: &str| {
+        if matches!(operation, "query" | "scroll") { Operation::Read } else { Operation::Other }
+    };
+    http::router(node, operations, classify, monitoring, OPENAPI)
+}
+
+impl FromRequestParts<Self> for Service {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(head: &mut Parts, default: &Self) -> Result<Self, ApiError> {
+        let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(&head.uri)
+            .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
+        if let Some((name, _)) = parameters.iter().find(|(name, _)| name != "consistency") {
+            return Err(ApiError::malformed(format!(
+                "unknown query parameter `{name:.64}`: only `consistency` is supported; nothing was done"
+            )));
+        }
+        if let Some(name) = [IF_MATCH, IF_NONE_MATCH]
+            .iter()
+            .find(|name| !head.method.is_safe() && head.headers.contains_key(*name))
+        {
+            return Err(ApiError::invalid(format!(
+                "header `{name}` is not supported: rows have no ETag; nothing was done"
+            )));
+        }
+        let node = http::named_collection(head).unwrap_or_else(|| default.node.clone());
+        Ok(Self { node, responses: default.responses.clone() })
+    }
+}
+
+/// Parses a body that may have only the `known` fields, and passes it to `take`.
+async fn parse<T: DeserializeOwned, U: Send + 'static>(
+    headers: &HeaderMap,
+    body: Bytes,
+    known: &str,
+    take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
+) -> Result<U, ApiError> {
+    http::check_content_type(headers)?;
+    let (taken, unknown) = http::parse_with((), body, take).await?;
+    http::reject_unknown(&unknown, known).map(|()| taken)
+}
+
+/// Returns the text of a value or a query for the program. It shares its size limit with `key`.
+fn compact(json: &RawValue, field: &str, key: &str) -> Result<String, ApiError> {
+    let text = json::compact(json, field).map_err(ApiError::malformed)?;
+    match key.len() + encoded_bytes(&text) {
+        0..=MAX_VALUE_BYTES => Ok(text),
+        bytes => Err(ApiError::too_large(format!(
+            "`{field}` has {bytes} bytes, more than the limit of {MAX_VALUE_BYTES}"
+        ))),
+    }
+}
+
+async fn info(service: Service) -> Json<Value> {
+    let options = service.node.store_options();
+    Json(json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "layout": options.layout.strip_prefix(crate::node::LAYOUT_PREFIX),
+        "program": if options.indexes.program.link().is_ok() { "running" } else { "down" },
+        "index_backlog": options.indexes.backlog(),
+    }))
+}
+
+async fn ready(State(node): State<DataNode<Rows>>) -> Response {
+    // Probes are unauthenticated, so the response doesn't quote the program.
+    http::readiness(
+        &node,
+        node.store_options().indexes.program.link().err().map(|_| "its program is not running"),
+    )
+}
+
+async fn metrics(State(node): State<DataNode<Rows>>, headers: HeaderMap) -> Response {
+    let indexes = &node.store_options().indexes;
+    let response = node.metrics_with(&headers, |scrape| {
+        scrape.gauge("node_index_backlog", "Rows that wait to be indexed", indexes.backlog());
+        scrape.gauge(
+            "node_program_up",
+            "1 while the sidecar's program is connected",
+            indexes.program.link().is_ok().into(),
+        );
+        scrape.add(
+            "node_program_restarts",
+            "Restarts of the sidecar's program",
+            indexes.program.restarts.clone(),
+        );
+        scrape.add(
+            "node_rejected_rows",
+            "Rows that the program refused to index",
+            indexes.rejected_rows.clone(),
+        );
+    });
+    response.map(Body::from)
+}

@@ -1,0 +1,196 @@
+//! Serves the routes that write, read, delete and list rows. Only writes call the program, to validate their values.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::Response;
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_server::http::{
+    ApiError, Batch, List, Round, Scroll, count_shards, cursor_of, delete_keys, read_row, requested_epoch,
+    requested_options, with_epoch,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::{KEY, Service, compact, parse};
+use crate::program::CallError;
+use crate::protocol::{BATCH_BYTES, MAX_BATCH_KEYS, encoded_bytes};
+use crate::store::{Found, Options, Query};
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `rows`")]
+struct WriteBody {
+    rows: List<RowJson>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(expecting = "an object with `key` and `value`")]
+struct RowJson {
+    key: String,
+    value: Box<RawValue>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `keys`")]
+struct DeleteBody {
+    keys: List<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object, such as {}")]
+struct ScrollBody {
+    cursor: Option<String>,
+    limit: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct ScrollResponse {
+    rows: Vec<RowJson>,
+    next_cursor: Option<String>,
+    /// The keys in this page whose rows no copy has intact.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Key>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct RowPath {
+    key: String,
+}
+
+impl RowJson {
+    fn of(key: &str, value: &Value) -> Result<Self, ApiError> {
+        Ok(Self { key: key.to_owned(), value: json_of(key, value)?.to_owned() })
+    }
+}
+
+fn json_of<'a>(key: &str, value: &'a Value) -> Result<&'a RawValue, ApiError> {
+    serde_json::from_slice(value)
+        .map_err(|error| ApiError::damaged(format!("the stored value of {key:?} is not JSON: {error}")))
+}
+
+pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
+    let take = |WriteBody { rows }| {
+        let mut batch = Batch::new("rows", KEY, "written", rows.count)?;
+        for RowJson { key, value } in rows.items {
+            batch.push(&key, || Ok(Some(compact(&value, "value", &key)?.into())))?;
+        }
+        Ok(batch)
+    };
+    let batch = parse(&headers, body, "`rows`, each with `key` and `value`", take).await?;
+    let (epoch, options) = (requested_epoch(&headers)?, service.node.store_options().clone());
+    let permit = options.indexes.validations.clone().acquire_owned().await;
+    let validated = tokio::task::spawn_blocking(move || {
+        // The thread keeps the permit, since it continues if the client disconnects.
+        let _permit = permit;
+        validate(&options, &batch).map(|()| batch)
+    });
+    let batch = validated.await.map_err(|error| ApiError::damaged(error.to_string()))??;
+    let (written, epoch) = batch.write(&service.node, epoch).await?;
+    Ok(with_epoch(epoch, Json(json!({"written": written}))))
+}
+
+/// Has the program validate all values. If it refuses a part, that is halved until the error names one row.
+fn validate(options: &Options, batch: &Batch) -> Result<(), ApiError> {
+    let keys: Vec<&Key> = batch.rows().map(|(key, _)| key).collect();
+    let values: Vec<&RawValue> =
+        batch.rows().map(|(key, value)| json_of(key, value)).collect::<Result<_, _>>()?;
+    let (mut start, mut max_keys, mut refusal) = (0, MAX_BATCH_KEYS, None);
+    while start < values.len() {
+        let mut bytes = 0;
+        let fits = |value: &&&RawValue| {
+            let fits = bytes < BATCH_BYTES;
+            bytes += encoded_bytes(value.get());
+            fits
+        };
+        let count = values[start..].iter().take(max_keys).take_while(fits).count();
+        match options.indexes.validate(&options.config, &values[start..][..count]) {
+            Ok(()) => start += count,
+            Err(CallError::Refused(why)) if count == 1 => {
+                return Err(batch.refusal_of(keys[start], ApiError::invalid(why)));
+            }
+            Err(CallError::Refused(why)) => (max_keys, refusal) = (count / 2, Some(why)),
+            Err(CallError::Unsent(why)) => {
+                return Err(ApiError::unavailable(format!(
+                    "this node can't validate values ({why}): try another node; nothing was written"
+                )));
+            }
+            Err(CallError::Failed(why)) => {
+                return Err(ApiError::program_failed(format!(
+                    "{why}, during `validate`; nothing was written"
+                )));
+            }
+        }
+    }
+    // The program may refuse values only in combination.
+    refusal.map_or(Ok(()), |why| Err(ApiError::invalid(format!("{why}; nothing was written"))))
+}
+
+pub(super) async fn read(
+    service: Service,
+    path: Result<Path<RowPath>, PathRejection>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let Path(RowPath { key }) = path?;
+    KEY.check(&key)?;
+    let body_of = |value: Option<Value>| {
+        RowJson::of(&key, &value.ok_or_else(|| ApiError::not_found(&format!("row {key:?}")))?)
+    };
+    read_row(&service.node, &key.as_str().into(), &uri, &headers, body_of).await
+}
+
+pub(super) async fn delete_one(
+    service: Service,
+    path: Result<Path<RowPath>, PathRejection>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let Path(RowPath { key }) = path?;
+    KEY.check(&key)?;
+    if !matches!(body.trim_ascii(), b"" | b"{}") {
+        return Err(ApiError::invalid("this request takes no body; nothing was done".to_owned()));
+    }
+    let epoch = delete_keys(&service.node, vec![key.into()], requested_epoch(&headers)?).await?;
+    Ok(with_epoch(epoch, StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn delete(service: Service, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
+    let batch =
+        parse(&headers, body, "`keys`", |DeleteBody { keys }| Batch::of_keys("keys", KEY, "deleted", keys))
+            .await?;
+    let (deleted, epoch) = batch.write(&service.node, requested_epoch(&headers)?).await?;
+    Ok(with_epoch(epoch, Json(json!({"deleted": deleted}))))
+}
+
+pub(super) async fn scroll(
+    Service { node, responses }: Service,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let (collection, options, mut reservation) =
+        (node.collection_id(), requested_options(&uri)?, responses.reservation());
+    let take = move |ScrollBody { cursor, limit }| Scroll::requested(cursor.as_deref(), limit, collection);
+    let mut scroll = parse(&headers, body, "`cursor` and `limit`", take).await?;
+    while let Some(window) = scroll.window(count_shards(&node)) {
+        let mut round = Round::default();
+        for found in node.try_search_with(Query::Scroll(window), &options).await?.found {
+            let Found::Page(page) = found else {
+                return Err(ApiError::damaged("a shard did not return a page".to_owned()));
+            };
+            round.add(page);
+        }
+        scroll.add(round, &mut reservation)?;
+    }
+    let (page, last) = scroll.finish();
+    let body = move || {
+        let rows = page.values().filter_map(|row| Some(RowJson::of(&row.key, row.value.as_ref()?)));
+        let lost = page.values().filter(|row| row.value.is_none()).map(|row| row.key.clone()).collect();
+        let next_cursor = last.map(|key| cursor_of(&key, collection));
+        Ok(ScrollResponse { rows: rows.collect::<Result<_, _>>()?, next_cursor, lost })
+    };
+    reservation.respond(body).await
+}

@@ -1,0 +1,107 @@
+//! Defines the command line.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser};
+use ruvector_cluster_process::arguments::duration_ms;
+use ruvector_cluster_server::flags::label;
+
+const MAX_LAYOUT_BYTES: usize = 128;
+const MAX_TIMEOUT_MS: u64 = 24 * 3_600_000;
+
+const STORE_HELP: &str = "\
+Example:
+  ruvector-sidecar store --layout faiss-384 --node-id d1 --coordinators 127.0.0.1:7000 --data-dir d1 -- python3 index.py
+
+The RUST_LOG environment variable sets the filter for the log on stderr. The program's output goes there too.
+
+Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
+running, 2 a bad flag or environment value, or the program can't be started.";
+
+const CHECK_HELP: &str = r#"Example:
+  echo '{"values": [{"text": "red fox"}, {"text": "red hen"}], "queries": [{"match": "red"}]}' >samples.json
+  ruvector-sidecar check --samples samples.json -- python3 index.py
+
+Exit codes: 0 passed, 1 the program broke a rule, 2 a bad flag or file, or the program can't be started."#;
+
+/// Shards and replicates an index that is written in any language.
+#[derive(Debug, Parser)]
+#[command(name = "ruvector-sidecar", version)]
+pub(crate) enum Command {
+    /// Run a data node that stores rows, and has a program index them and answer queries
+    #[command(after_help = STORE_HELP)]
+    Store(Box<StoreFlags>),
+    /// Test a program against the protocol's rules, without a cluster
+    #[command(after_help = CHECK_HELP)]
+    Check(CheckFlags),
+}
+
+ruvector_cluster_server::node_options! {
+    pub(crate) struct StoreFlags {
+        /// A name for your kind of rows, such as faiss-384. Must be the same on all data nodes, and can't change once they have data.
+        #[arg(long, value_parser = layout)]
+        pub layout: String,
+        /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
+        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+        pub labels: Vec<(String, String)>,
+        /// Lets this data directory replace the node's previous one, even if that held the last copy of some shards. Their rows
+        /// are lost. Stop the previous process first, and pass this flag for one start only.
+        #[arg(long)]
+        pub accept_data_loss: bool,
+        #[command(flatten)]
+        pub program: ProgramFlags,
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CheckFlags {
+    /// A JSON file with example "values" and "queries", and optionally a collection's "config".
+    #[arg(long, value_name = "FILE")]
+    pub(crate) samples: PathBuf,
+    /// Repeats the operations of an earlier run. Random by default.
+    #[arg(long)]
+    pub(crate) seed: Option<u64>,
+    /// The number of rounds. Six rounds include each kind of fault once.
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) rounds: u32,
+    /// For an approximate index: the share of a freshly built index's hits that it must return, from 0 to 1.
+    #[arg(long, value_name = "SHARE", default_value_t = 1.0, value_parser = share)]
+    pub(crate) min_recall: f64,
+    #[command(flatten)]
+    pub(crate) program: ProgramFlags,
+}
+
+/// How to run the program.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProgramFlags {
+    /// The program is killed if it takes longer than this to respond to a request.
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
+    pub(crate) call_timeout: Duration,
+    /// The same limit for opening an index.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = timeout)]
+    pub(crate) open_timeout: Duration,
+    /// The program and its arguments. No shell interprets them.
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    pub(crate) command: Vec<OsString>,
+}
+
+fn layout(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() || text.len() > MAX_LAYOUT_BYTES || text.contains(char::is_control) {
+        return Err(format!("expected a name of 1 to {MAX_LAYOUT_BYTES} bytes, without control characters"));
+    }
+    Ok(text.to_owned())
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    match duration_ms(text)? {
+        ms @ 1..=MAX_TIMEOUT_MS => Ok(Duration::from_millis(ms)),
+        _ => Err("expected a duration from 1ms to 24h".to_owned()),
+    }
+}
+
+fn share(text: &str) -> Result<f64, String> {
+    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+    share.ok_or_else(|| "expected a number from 0 to 1, such as 0.9".to_owned())
+}

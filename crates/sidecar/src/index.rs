@@ -1,0 +1,177 @@
+//! Keeps the program's index of one copy up to date, and queries it.
+//!
+//! A write reaches the index in three steps. The data node library journals it, and acknowledges it. Later the library flushes it
+//! to the row file, which puts its key into the *backlog*. A background thread (`worker`) then sends the row to the program.
+//!
+//! A query must see every acknowledged write, so it catches up on all three:
+//! 1. It sends the keys that were in the backlog when it began.
+//! 2. It sends the rows that are only in the journal, which its view has. Those keys become *unsettled* (`session`).
+//! 3. It restores all other unsettled keys from the file, since their journaled writes may have been rolled back.
+//!
+//! It holds the index's lock from step 2 until the response. So the queries of one copy run one at a time.
+
+mod backlog;
+mod host;
+mod pace;
+mod session;
+mod suspects;
+mod worker;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ruvector_cluster_data_node::node::{HOLD_MS, SearchFault, ShardStore, StoreFault, View};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_row_file::RowFile;
+use serde_json::value::RawValue;
+
+use crate::now_ms;
+use crate::program::CallError;
+use crate::protocol::{Answer, Request};
+use backlog::Backlog;
+pub(crate) use host::Indexes;
+use session::{Caller, Change, Session};
+use suspects::Suspects;
+pub(crate) use worker::list_stamps;
+
+/// How often a waiting query checks whether its request has ended.
+const POLL: Duration = Duration::from_millis(5);
+/// Each index has a thread, so their stacks are small.
+const STACK_BYTES: usize = 512 << 10;
+
+pub(crate) struct Index {
+    pub(crate) rows: RowFile,
+    dir: PathBuf,
+    config: Arc<RawValue>,
+    host: Arc<Indexes>,
+    /// Locked during calls to the program, and before `backlog`.
+    calls: Mutex<Calls>,
+    /// Never locked during I/O.
+    backlog: Mutex<Backlog>,
+    worker: OnceLock<Thread>,
+    is_closed: AtomicBool,
+    errors: Recurring,
+}
+
+#[derive(Default)]
+struct Calls {
+    session: Option<Session>,
+    suspects: Suspects,
+}
+
+impl Calls {
+    fn caller<'a>(&'a mut self, index: &'a Index) -> Option<Caller<'a>> {
+        Some(Caller { index, session: self.session.as_mut()?, suspects: &mut self.suspects })
+    }
+}
+
+impl Index {
+    /// Opens the row file at `path`. The index is opened in the background.
+    pub(crate) fn start(path: &Path, config: Arc<RawValue>, host: Arc<Indexes>) -> io::Result<Arc<Self>> {
+        let (rows, dir) = (RowFile::open(path)?, path.with_added_extension("index"));
+        let backlog = Mutex::new(Backlog::new(host.program.flags.call_timeout, now_ms()));
+        let (calls, worker, is_closed, errors) = Default::default();
+        let index = Arc::new(Self { rows, dir, config, host, calls, backlog, worker, is_closed, errors });
+        let working = index.clone();
+        let worker = thread::Builder::new()
+            .name("index".to_owned())
+            .stack_size(STACK_BYTES)
+            .spawn(move || working.work())?;
+        index.worker.get_or_init(|| worker.thread().clone());
+        index.host.register(&index);
+        Ok(index)
+    }
+
+    /// Closes the index in the background.
+    pub(crate) fn stop(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.worker.get().into_iter().for_each(Thread::unpark);
+    }
+
+    /// Records keys that have just changed in the row file.
+    pub(crate) fn mark<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+        let rows = self.rows.count();
+        self.backlog.lock().mark(keys, rows, now_ms());
+        self.worker.get().into_iter().for_each(Thread::unpark);
+    }
+
+    pub(crate) fn fault(&self) -> Option<SearchFault> {
+        self.host
+            .program
+            .link()
+            .err()
+            .map(SearchFault::Failed)
+            .or_else(|| self.backlog.lock().fault(now_ms()))
+    }
+
+    fn lacking_keys(&self) -> u64 {
+        let rows = self.rows.count();
+        self.backlog.lock().keys(rows)
+    }
+
+    /// Returns 0 if a query would wait only briefly, and otherwise the number of keys that the index lacks, but at least 1.
+    pub(crate) fn keys_until_ready(&self) -> u64 {
+        let is_ready = self.host.program.link().is_ok() && self.backlog.lock().is_ready();
+        if is_ready { 0 } else { self.lacking_keys().max(1) }
+    }
+
+    pub(crate) fn throttles(&self) -> bool {
+        self.backlog.lock().throttles()
+    }
+
+    /// Runs a query. The inner error is the program's response to this query, which must not be retried.
+    pub(crate) fn query<S: ShardStore>(
+        &self,
+        view: &View<'_, S>,
+        query: &RawValue,
+    ) -> Result<Result<Box<RawValue>, CallError>, StoreFault> {
+        let (mark, until_ms) = (self.backlog.lock().end(), now_ms() + HOLD_MS);
+        while view.keep_searching() && now_ms() < until_ms {
+            let is_open = self.backlog.lock().is_open();
+            match self.fault() {
+                // The view may have the delete of the row that has failed.
+                Some(SearchFault::Failed(_)) if is_open => {}
+                // Another copy may serve sooner.
+                Some(fault) => return Err(fault.into()),
+                None => {}
+            }
+            if !is_open {
+                thread::sleep(POLL);
+                continue;
+            }
+            let Some(mut calls) = self.calls.try_lock_for(POLL) else { continue };
+            let Some(mut caller) = calls.caller(self) else { continue };
+            if !self.backlog.lock().has_passed(mark) {
+                caller.refresh(|| self.backlog.lock().pop())?;
+                continue;
+            }
+            let changes = changes_for(view, &mut caller)?;
+            caller.apply(changes, until_ms)?;
+            return match caller.session.connection.call(&Request::Query { query }) {
+                Err(CallError::Unsent(failure)) => Err(SearchFault::Failed(failure.to_string()).into()),
+                answer => Ok(answer.map(|Answer { result }| result)),
+            };
+        }
+        Err(SearchFault::Behind("the request has ended".to_owned()).into())
+    }
+}
+
+/// Returns the state of each key in which the index may differ from `view`, apart from the backlog.
+fn changes_for<S: ShardStore>(
+    view: &View<'_, S>,
+    caller: &mut Caller<'_>,
+) -> Result<Vec<Change>, StoreFault> {
+    let earlier: Vec<Key> =
+        caller.session.unsettled_keys().filter(|key| view.is_current(key)).cloned().collect();
+    let unflushed = view.outdated_keys().map(|key| {
+        let at = view.fresh().binary_search_by(|row| row.key.cmp(key)).ok();
+        Ok(Change { key: key.clone(), row: at.map(|at| view.fresh()[at].clone()), is_flushed: false })
+    });
+    earlier.into_iter().map(|key| caller.read(key)).chain(unflushed).collect()
+}

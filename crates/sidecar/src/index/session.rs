@@ -1,0 +1,228 @@
+//! Sends changes to an open index, and remembers where the index differs from the row file.
+//!
+//! Invariant: the index has the file's state of every key that is neither in the backlog nor *unsettled*. A key is unsettled if a
+//! query has put its unflushed state into the index, or if sending it has not succeeded.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_data_node::node::{Row, SearchFault, StoreFault};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_protocol::ids::Position;
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use super::Index;
+use super::suspects::{Harm, Suspects};
+use crate::now_ms;
+use crate::program::{CallError, Connection};
+use crate::protocol::{Applied, BATCH_BYTES, Put, Request, encoded_bytes, stamp_of};
+
+/// How long after a failed query its unflushed row is checked against the file. Until then, health shows the failure.
+const RECHECK_UNFLUSHED_MS: u64 = 3_000;
+/// How long after a failed read of a row it is read again.
+const REREAD_MS: u64 = 1_000;
+/// How much of a key health shows.
+const SHOWN_KEY_BYTES: usize = 96;
+/// How many keys a log line lists.
+const LOGGED_KEYS: usize = 16;
+
+/// The state that the index should have for a key.
+pub(super) struct Change {
+    pub(super) key: Key,
+    /// `None` to remove the key.
+    pub(super) row: Option<Row>,
+    /// The state is from the file, and not from a query's view.
+    pub(super) is_flushed: bool,
+}
+
+impl Change {
+    fn position(&self) -> Option<Position> {
+        self.row.as_ref().map(|row| row.position)
+    }
+
+    fn bytes(&self) -> usize {
+        let value = self.row.as_ref().and_then(|row| str::from_utf8(&row.value).ok());
+        self.key.len() + value.map_or(0, encoded_bytes)
+    }
+}
+
+/// What the index has for an unsettled key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Held {
+    /// This version, or no row.
+    Version(Option<Position>),
+    /// Anything. The background thread sends the file's state from this time on.
+    Unknown { retry_at_ms: u64 },
+}
+
+pub(super) struct Session {
+    pub(super) connection: Connection,
+    unsettled: BTreeMap<Key, Held>,
+}
+
+/// The right to call an index's program.
+pub(super) struct Caller<'a> {
+    pub(super) index: &'a Index,
+    pub(super) session: &'a mut Session,
+    pub(super) suspects: &'a mut Suspects,
+}
+
+impl Session {
+    pub(super) fn new(connection: Connection) -> Self {
+        Self { connection, unsettled: BTreeMap::new() }
+    }
+
+    pub(super) fn unsettled_keys(&self) -> impl Iterator<Item = &Key> {
+        self.unsettled.keys()
+    }
+
+    /// Iterates over the keys that should be sent again.
+    pub(super) fn due_keys(&self, now_ms: u64) -> impl Iterator<Item = &Key> {
+        let is_due =
+            move |held: &Held| matches!(held, Held::Unknown { retry_at_ms } if *retry_at_ms <= now_ms);
+        self.unsettled.iter().filter(move |(_, held)| is_due(held)).map(|(key, _)| key)
+    }
+
+    fn settle(&mut self, change: &Change) {
+        match change.is_flushed {
+            true => self.unsettled.remove(&change.key),
+            false => self.unsettled.insert(change.key.clone(), Held::Version(change.position())),
+        };
+    }
+}
+
+impl Caller<'_> {
+    /// Reads the file's state of `key`. After an error, the key is unsettled.
+    pub(super) fn read(&mut self, key: Key) -> Result<Change, StoreFault> {
+        let unknown = Held::Unknown { retry_at_ms: now_ms() + REREAD_MS };
+        let row = self
+            .index
+            .rows
+            .row(&key)
+            .inspect_err(|_| _ = self.session.unsettled.insert(key.clone(), unknown))?;
+        Ok(Change { key, row, is_flushed: true })
+    }
+
+    /// Sends one batch of the keys that `next` returns. Returns whether there were any. A row that can't be read fails the next
+    /// query, so that the data node library repairs it.
+    pub(super) fn refresh(&mut self, mut next: impl FnMut() -> Option<Key>) -> Result<bool, SearchFault> {
+        let (mut changes, mut bytes, mut taken) = (Vec::new(), 0, 0);
+        let limit = self.index.backlog.lock().batch_keys();
+        while taken < limit
+            && bytes < BATCH_BYTES
+            && let Some(key) = next()
+        {
+            taken += 1;
+            changes.extend(self.read(key).ok().inspect(|change| bytes += change.bytes()));
+        }
+        self.apply(changes, u64::MAX).map(|()| taken > 0)
+    }
+
+    /// Makes the changes, at most one for each key. Stops at the first failure, and at `until_ms`.
+    pub(super) fn apply(&mut self, changes: Vec<Change>, until_ms: u64) -> Result<(), SearchFault> {
+        let applied = self.apply_all(changes, until_ms);
+        let is_unknown = |key: &Key| matches!(self.session.unsettled.get(key), Some(Held::Unknown { .. }));
+        let culprit = self.suspects.culprits().find(|(key, _)| is_unknown(key));
+        let mut backlog = self.index.backlog.lock();
+        backlog.failure = culprit.map(|(key, why)| {
+            format!(
+                "the row {:?} can't be indexed, so delete or replace it: {why}",
+                &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)]
+            )
+        });
+        backlog.check_lag(now_ms());
+        applied
+    }
+
+    fn apply_all(&mut self, changes: Vec<Change>, until_ms: u64) -> Result<(), SearchFault> {
+        let (mut usual, mut alone, mut blocked) = (Vec::new(), Vec::new(), Ok(()));
+        for change in changes {
+            if self.session.unsettled.get(&change.key) == Some(&Held::Version(change.position())) {
+                if change.is_flushed {
+                    self.session.settle(&change);
+                }
+                continue;
+            }
+            let (now_ms, suspect) = (now_ms(), self.suspects.get(&change.key, change.position()));
+            let waiting = suspect.filter(|suspect| suspect.retry_at_ms > now_ms);
+            let retry_at_ms = match change.is_flushed {
+                true => waiting.map_or(0, |suspect| suspect.retry_at_ms),
+                false => now_ms + RECHECK_UNFLUSHED_MS,
+            };
+            self.session.unsettled.insert(change.key.clone(), Held::Unknown { retry_at_ms });
+            match (suspect, waiting) {
+                (None, _) => usual.push(change),
+                (Some(_), None) => alone.push(change),
+                (Some(_), Some(_)) => blocked = Err(SearchFault::Failed("a row can't be indexed".to_owned())),
+            }
+        }
+        let mut rest = &usual[..];
+        while !rest.is_empty() {
+            let (limit, mut bytes) = (self.index.backlog.lock().batch_keys(), 0);
+            let fits = |change: &&Change| {
+                let fits = bytes < BATCH_BYTES;
+                bytes += change.bytes();
+                fits
+            };
+            let batch;
+            (batch, rest) = rest.split_at(rest.iter().take(limit).take_while(fits).count());
+            self.send(batch, until_ms)?;
+        }
+        alone.chunks(1).try_for_each(|batch| self.send(batch, until_ms))?;
+        blocked
+    }
+
+    fn send(&mut self, batch: &[Change], until_ms: u64) -> Result<(), SearchFault> {
+        if now_ms() >= until_ms {
+            return Err(SearchFault::Behind("the index is catching up".to_owned()));
+        }
+        let (mut put, mut remove, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+        for Change { key, row, .. } in batch {
+            match row.as_ref().map(|row| (row.position, serde_json::from_slice::<&RawValue>(&row.value))) {
+                Some((position, Ok(value))) => put.push(Put { key, stamp: stamp_of(position), value }),
+                None => remove.push(&**key),
+                // Another kind of data node has written it.
+                Some((_, Err(_))) => {
+                    remove.push(&**key);
+                    rejected.push(key.to_string());
+                }
+            }
+        }
+        let (began, puts, removals) = (Instant::now(), put.len(), remove.len());
+        let applied: Applied = self
+            .session
+            .connection
+            .call(&Request::Apply { put, remove })
+            .map_err(|error| self.blame(batch, &error))?;
+        self.index.backlog.lock().observe_batch(puts, removals, began.elapsed(), now_ms());
+        rejected.extend(applied.rejected.into_iter().flatten().take(puts));
+        self.index.host.count_rejected(
+            &self.index.dir,
+            &rejected[..rejected.len().min(LOGGED_KEYS)],
+            rejected.len(),
+        );
+        for change in batch {
+            self.suspects.clear(&change.key, change.position());
+            self.session.settle(change);
+        }
+        Ok(())
+    }
+
+    fn blame(&mut self, batch: &[Change], error: &CallError) -> SearchFault {
+        let why = error.to_string();
+        let harm = match error {
+            CallError::Refused(_) => Harm::Error,
+            CallError::Failed(_) => Harm::Crash,
+            CallError::Unsent(_) => return SearchFault::Failed(why),
+        };
+        let versions: Vec<_> = batch.iter().map(|change| (&change.key, change.position())).collect();
+        self.suspects.blame(&versions, harm, &why, now_ms());
+        let is_logged = harm == Harm::Crash || self.index.errors.came(now_ms()).is_some();
+        if is_logged {
+            let keys: Vec<_> = versions.iter().take(LOGGED_KEYS).map(|(key, _)| key).collect();
+            let (dir, count) = (self.index.dir.display(), batch.len());
+            tracing::error!(%dir, count, ?keys, why, "`apply` failed; each of these rows is sent again on its own");
+        }
+        SearchFault::Failed(why)
+    }
+}

@@ -1,0 +1,200 @@
+//! Runs the background thread of one index. It opens the index whenever the program has started, and then sends the backlog.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::park_timeout;
+use std::time::Duration;
+
+use futures::executor::block_on;
+use ruvector_cluster_data_node::node::Stamp;
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_server::http::MAX_KEY_BYTES;
+
+use super::Index;
+use super::session::Session;
+use super::suspects::Harm;
+use crate::now_ms;
+use crate::program::{CallError, Connection, Failure, GRACE, Link};
+use crate::protocol::{Done, Request, Stamps, stamp_of};
+
+/// How often an idle thread checks its connection, and the keys that wait for a retry.
+const IDLE_TICK: Duration = Duration::from_secs(1);
+/// The initial pause after a failed `apply`. It doubles up to [`IDLE_TICK`].
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+/// After this many consecutive failures to open an index, its directory is emptied.
+const MAX_OPEN_FAILURES: u32 = 3;
+/// An index may list this many more keys than twice the rows. A longer list is taken for an endless one.
+const SURPLUS_STAMPS: usize = 1_000_000;
+
+impl Index {
+    pub(super) fn work(&self) {
+        let _claim = self.host.program.claim(&self.dir);
+        let (mut failures, mut retry_at_ms) = (0, 0);
+        while self.is_wanted() {
+            let wait = Duration::from_millis(u64::saturating_sub(retry_at_ms, now_ms()));
+            let Some(link) = self.host.program.link().ok().filter(|_| wait.is_zero()) else {
+                park_timeout(if wait.is_zero() { IDLE_TICK } else { wait });
+                continue;
+            };
+            let harm = match self.open(&link, failures) {
+                Ok(()) => {
+                    failures = 0;
+                    self.keep_up();
+                    self.close(&link);
+                    continue;
+                }
+                Err(CallError::Unsent(_)) => continue,
+                Err(error) => self.note_open_failure(&error),
+            };
+            failures = failures.saturating_add(1);
+            retry_at_ms = now_ms() + harm.wait_ms(failures);
+        }
+        // While the program closed the index, it may have created the directory of a deleted copy again.
+        if matches!(self.dir.with_extension("").try_exists(), Ok(false)) {
+            std::fs::remove_dir_all(&self.dir).ok();
+        }
+    }
+
+    fn is_wanted(&self) -> bool {
+        !self.is_closed.load(Ordering::SeqCst) && !self.host.program.is_stopping()
+    }
+
+    /// Opens the index, and queues the keys in which it differs from the rows.
+    fn open(&self, link: &Arc<Link>, failures: u32) -> Result<(), CallError> {
+        let _opening = block_on(self.host.opens.acquire());
+        if !self.is_wanted() {
+            return Err(CallError::Unsent(Failure::Closed));
+        }
+        self.prepare_dir(failures)
+            .map_err(|error| CallError::Refused(format!("cannot prepare its directory: {error}")))?;
+        let mut connection = link.connect()?;
+        let opened = connection.call::<Done>(&Request::Open { dir: &self.dir, config: &self.config });
+        let max_keys = 2 * self.rows.count() + SURPLUS_STAMPS;
+        let listed = match opened
+            .and_then(|_| list_stamps(&mut connection, max_keys, self.host.program.flags.open_timeout))
+        {
+            Ok(listed) => listed,
+            Err(error) => {
+                close(connection, link);
+                return Err(error);
+            }
+        };
+        self.backlog.lock().begin_comparison();
+        let different = differences(self.rows.stamps(), listed);
+        tracing::debug!(dir = %self.dir.display(), keys = different.len(), "opened an index, and sending what it lacks");
+        let mut calls = self.calls.lock();
+        calls.session = Some(Session::new(connection));
+        self.backlog.lock().end_comparison(different, now_ms());
+        Ok(())
+    }
+
+    fn prepare_dir(&self, failures: u32) -> std::io::Result<()> {
+        if failures >= MAX_OPEN_FAILURES
+            && std::fs::read_dir(&self.dir).is_ok_and(|mut files| files.next().is_some())
+        {
+            tracing::warn!(dir = %self.dir.display(), failures, "emptying the directory of an index that can't be opened");
+            std::fs::remove_dir_all(&self.dir)?;
+        }
+        // Its parent is missing only if the copy was deleted, and must not return then.
+        match std::fs::create_dir(&self.dir) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created,
+        }
+    }
+
+    fn note_open_failure(&self, error: &CallError) -> Harm {
+        let why = error.to_string();
+        if self.is_wanted() && self.errors.came(now_ms()).is_some() {
+            tracing::error!(dir = %self.dir.display(), why, "cannot open an index, retrying");
+        }
+        self.backlog.lock().failure = Some(format!("cannot open the index: {why}"));
+        if matches!(error, CallError::Refused(_)) { Harm::Error } else { Harm::Crash }
+    }
+
+    /// Sends changes until the index has to be closed.
+    fn keep_up(&self) {
+        let mut pause = FIRST_PAUSE;
+        while self.is_wanted() && self.backlog.lock().is_open() {
+            // The permit comes first, so that no query waits for it.
+            let permit = block_on(self.host.batches.acquire());
+            let mut calls = self.calls.lock();
+            let Some(mut caller) =
+                calls.caller(self).filter(|caller| caller.session.connection.check_idle().is_ok())
+            else {
+                return;
+            };
+            let due: Vec<Key> =
+                caller.session.due_keys(now_ms()).take(crate::protocol::MAX_BATCH_KEYS).cloned().collect();
+            let mut due = due.into_iter();
+            let sent = match due.len() {
+                0 => caller.refresh(|| self.backlog.lock().pop()),
+                _ => caller.refresh(|| due.next()),
+            };
+            drop((calls, permit));
+            match sent {
+                Ok(true) => pause = FIRST_PAUSE,
+                Ok(false) => park_timeout(IDLE_TICK),
+                Err(_) => {
+                    park_timeout(pause);
+                    pause = IDLE_TICK.min(2 * pause);
+                }
+            }
+        }
+    }
+
+    fn close(&self, link: &Link) {
+        let mut calls = self.calls.lock();
+        let session = calls.session.take();
+        self.backlog.lock().close(now_ms());
+        drop(calls);
+        session.into_iter().for_each(|session| close(session.connection, link));
+    }
+}
+
+/// Closes an index. A program that keeps it open is killed, since its directory may be opened again or deleted next.
+fn close(connection: Connection, link: &Link) {
+    if link.failure().is_none() && !connection.close(GRACE) {
+        link.fail(Failure::Broke(format!(
+            "the program did not close an index's connection within {GRACE:?}"
+        )));
+    }
+}
+
+/// Reads all pages of an index's stamps.
+pub(crate) fn list_stamps(
+    connection: &mut Connection,
+    max_keys: usize,
+    timeout: Duration,
+) -> Result<BTreeMap<String, String>, CallError> {
+    let (mut listed, mut cursor, mut count) = (BTreeMap::new(), None, 0);
+    let deadline = tokio::time::Instant::now() + timeout;
+    loop {
+        let page: Stamps = connection.call(&Request::Stamps { cursor: cursor.as_deref() })?;
+        let rows = page.rows.unwrap_or_default();
+        if rows.iter().any(|(key, stamp)| key.len().max(stamp.len()) > MAX_KEY_BYTES) {
+            return Err(CallError::Refused(format!(
+                "`stamps` lists a key or a stamp of more than {MAX_KEY_BYTES} bytes"
+            )));
+        }
+        count += rows.len().max(1);
+        listed.extend(rows);
+        if page.cursor.is_none() {
+            return Ok(listed);
+        } else if count > max_keys || tokio::time::Instant::now() >= deadline {
+            return Err(CallError::Refused(
+                "`stamps` does not end: its last page must have no `cursor`".to_owned(),
+            ));
+        }
+        cursor = page.cursor;
+    }
+}
+
+/// Returns the keys whose stamps differ, or that only one side has.
+fn differences(rows: Vec<Stamp>, mut listed: BTreeMap<String, String>) -> Vec<Key> {
+    let differs = |row: &Stamp| listed.remove(&*row.key).is_none_or(|stamp| stamp != stamp_of(row.position));
+    let mut keys: Vec<Key> = rows.into_iter().filter(differs).map(|row| row.key).collect();
+    keys.extend(listed.into_keys().map(Key::from));
+    keys
+}

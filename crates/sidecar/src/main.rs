@@ -1,0 +1,46 @@
+//! `ruvector-sidecar`, a data node for an index in any language (docs/reference/sidecar.md).
+//!
+//! The sidecar stores and replicates the rows (`store`), and serves the clients (`api`). Its child process, the *program*
+//! (`program`), keeps an *index* of each copy's rows and answers queries. An index is derived data: `index` brings it up to date
+//! before each query, and rebuilds whatever a crash has lost.
+//!
+//! Invariant: no write, read, transfer or repair of a row waits for the program. Only the node that receives a client's write
+//! calls its program, to validate the values.
+
+mod api;
+mod check;
+mod command_line;
+mod index;
+mod node;
+mod program;
+mod protocol;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::process::ExitCode;
+
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_server::process;
+use ruvector_cluster_server::startup::ServerError;
+
+use command_line::Command;
+
+/// Returns free memory to the OS, which the system allocator would retain.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    process::use_small_pages();
+    match process::parse(std::env::args_os().collect()) {
+        Command::Store(flags) => {
+            process::run(|shutdown| node::run(*flags, shutdown), ServerError::is_misconfiguration)
+        }
+        Command::Check(flags) => check::run(&flags),
+    }
+}
+
+/// Returns monotonic milliseconds.
+fn now_ms() -> u64 {
+    SystemClock.boot_ms()
+}

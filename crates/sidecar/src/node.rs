@@ -1,0 +1,52 @@
+//! Runs `ruvector-sidecar store`: starts the program, serves as a data node, and stops the program.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ruvector_cluster_data_node::node::{DataDir, NodeError};
+use ruvector_cluster_server::startup::{self, ServerError};
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+
+use crate::api;
+use crate::command_line::StoreFlags;
+use crate::index::Indexes;
+use crate::program::Program;
+use crate::store::Options;
+
+/// Keeps `--layout` from matching the layout of another kind of data node.
+pub(crate) const LAYOUT_PREFIX: &str = "the sidecar layout ";
+/// How long the node waits for its program before it joins the cluster. Otherwise each start would fail writes and alarm health.
+const FIRST_START_WAIT: Duration = Duration::from_secs(5);
+
+pub(crate) async fn run(mut flags: StoreFlags, shutdown: CancellationToken) -> Result<(), ServerError> {
+    // The program gets paths as JSON text, and may change its working directory.
+    let data_dir = std::path::absolute(&flags.data_dir).ok().filter(|path| path.to_str().is_some());
+    flags.data_dir =
+        data_dir.ok_or_else(|| ServerError::Options("--data-dir must be a path in UTF-8".to_owned()))?;
+    let (layout, launch, listen) =
+        (format!("{LAYOUT_PREFIX}{}", flags.layout), flags.program.clone(), flags.listen);
+    let (labels, accept_data_loss) = (flags.labels.clone(), flags.accept_data_loss);
+    let settings = flags.settings(labels, accept_data_loss).map_err(ServerError::Options)?;
+    let listener = startup::listen(listen)?;
+
+    // The directory's lock keeps a second sidecar away from this node's program.
+    let dir = DataDir::open(&settings.config.data_dir, &settings.config.node_id, &layout)
+        .map_err(NodeError::from)?;
+    let program =
+        Program::start(launch, &settings.config.data_dir.join("program")).map_err(ServerError::Options)?;
+    let options = Options::new(layout, Indexes::new(program.clone()));
+    let started = async {
+        on_thread(&program, |program| program.wait_for_first_start(FIRST_START_WAIT)).await;
+        drop(dir);
+        options
+    };
+    let served = startup::serve(listener, settings, started, api::routes, shutdown).await;
+    on_thread(&program, Program::stop).await;
+    served
+}
+
+async fn on_thread(program: &Arc<Program>, call: fn(&Program)) {
+    let program = program.clone();
+    spawn_blocking(move || call(&program)).await.ok();
+}

@@ -1,0 +1,79 @@
+//! Manages the program's private directory, which has its socket, its lock and its process id.
+//!
+//! The program gets the locked file as its standard input, so the lock lasts until the program and its children have exited. It
+//! keeps a new program from writing to the indexes beside the survivor of a killed sidecar.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use ruvector_cluster_row_file::remove_if_present;
+use tempfile::TempDir;
+
+/// The kernel's limit for the path of a socket is 107 bytes on Linux, and lower elsewhere.
+const MAX_SOCKET_PATH_BYTES: usize = 100;
+
+pub(crate) struct Home {
+    dir: PathBuf,
+}
+
+/// The socket of one run. Connections of an earlier program can't arrive at it.
+pub(super) struct Socket {
+    pub(super) listener: UnixListener,
+    pub(super) path: PathBuf,
+    _short_dir: Option<TempDir>,
+}
+
+impl Home {
+    pub(crate) fn create(dir: &Path) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        File::options().create(true).append(true).open(dir.join("lock"))?;
+        Ok(Self { dir: dir.to_owned() })
+    }
+
+    /// Returns the locked file, or `None` while an earlier program holds the lock.
+    pub(crate) fn try_lock(&self) -> io::Result<Option<File>> {
+        let file = File::open(self.dir.join("lock"))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    pub(super) fn listen(&self) -> io::Result<Socket> {
+        // The temporary directory is only a fallback, since it may be missing, or be cleaned up while the node runs.
+        let is_long = self.dir.join("socket").as_os_str().len() > MAX_SOCKET_PATH_BYTES;
+        let private = || tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o700)).tempdir();
+        let short_dir = is_long.then(private).transpose()?;
+        let path = short_dir.as_ref().map_or(&*self.dir, TempDir::path).join("socket");
+        remove_if_present(&path)?;
+        Ok(Socket { listener: UnixListener::bind(&path)?, path, _short_dir: short_dir })
+    }
+
+    pub(super) fn save_pid(&self, pid: u32) {
+        // The program must start even on a full disk, and only operators read the file.
+        let new = self.dir.join("pid.new");
+        fs::write(&new, format!("{pid}\n")).and_then(|()| fs::rename(new, self.dir.join("pid"))).ok();
+    }
+
+    /// Kills the processes whose standard input is the locked file, and the groups that they lead. A saved process id would not do:
+    /// it may have been reused, and a wrapper script may have exited before its child.
+    pub(crate) fn kill_survivors(&self) {
+        let identity = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let Some(lock) = identity(self.dir.join("lock")) else { return };
+        for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+            let pid = entry.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+            // Comparing the name first avoids a `stat` of unrelated files, which could hang on a network file system.
+            let input = entry.path().join("fd/0");
+            let is_named = || fs::read_link(&input).is_ok_and(|target| target.ends_with("lock"));
+            if let Some(pid) = pid.filter(|_| is_named() && identity(input.clone()) == Some(lock)) {
+                tracing::warn!(pid = pid.as_raw_pid(), "killing an earlier program that has not exited");
+                kill_process_group(pid, Signal::KILL).or_else(|_| kill_process(pid, Signal::KILL)).ok();
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Stores the rows of one copy for the data node library, and runs queries and scrolls on them. A value is JSON text.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ruvector_cluster_data_node::node::{
+    Damage, Row, SearchFault, ShardStore, Space, Stamp, StoreFault, View,
+};
+use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::wire::CollectionConfig;
+use ruvector_cluster_server::http::{Page, Share, Window};
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use crate::index::{Index, Indexes};
+use crate::program::CallError;
+
+/// The options of one collection's copies.
+#[derive(Clone)]
+pub(crate) struct Options {
+    pub(crate) layout: Arc<str>,
+    pub(crate) indexes: Arc<Indexes>,
+    /// Null for `default`.
+    pub(crate) config: Arc<RawValue>,
+}
+
+impl Options {
+    pub(crate) fn new(layout: String, indexes: Arc<Indexes>) -> Self {
+        Self { layout: layout.into(), indexes, config: RawValue::NULL.to_owned().into() }
+    }
+}
+
+/// A request to a shard. It travels between nodes as JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Query {
+    /// The JSON text of a query for the program.
+    Program(String),
+    Scroll(Window),
+}
+
+/// A shard's response. The program's errors are responses, so that the library neither retries nor blames the copy.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Found {
+    /// The JSON text of the program's result.
+    Result(String),
+    /// The program's `error`.
+    Refused(String),
+    /// The program failed during the query.
+    Failed(String),
+    Page(Page),
+}
+
+pub(crate) struct Rows(Arc<Index>);
+
+impl ShardStore for Rows {
+    type Options = Options;
+    type Query = Query;
+    type Found = Found;
+
+    // Each write costs two syncs, so large ones cost less per row.
+    const ROWS_PER_WRITE: usize = 4_096;
+    const REMOVALS_PER_WRITE: usize = 4_096;
+    const MIN_DIRECT_BYTES: u64 = 256 << 10;
+    const VERIFIES_ROWS: bool = true;
+    const COLLECTIONS: bool = true;
+
+    fn options_for(node: &Options, config: &CollectionConfig) -> Result<Options, StoreFault> {
+        Ok(Options { config: to_raw_value(config)?.into(), ..node.clone() })
+    }
+
+    fn layout(options: &Options) -> String {
+        options.layout.to_string()
+    }
+
+    fn open(path: &Path, options: &Options) -> Result<Self, StoreFault> {
+        Ok(Self(Index::start(path, options.config.clone(), options.indexes.clone())?))
+    }
+
+    fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
+        Ok(self.0.rows.stamps())
+    }
+
+    fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
+        self.0.rows.get(key)
+    }
+
+    fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
+        self.0.rows.write(put, remove)?;
+        // In the other order, the background thread could read the old rows. Until this returns, queries find the new ones in
+        // their views.
+        self.0.mark(put.iter().map(|row| &row.key).chain(remove));
+        Ok(())
+    }
+
+    fn search(view: &View<'_, Self>, query: &Query) -> Result<Found, StoreFault> {
+        let query = match query {
+            Query::Scroll(window) => return page(view, window).map(Found::Page),
+            Query::Program(text) => match serde_json::from_str(text) {
+                Ok(query) => query,
+                Err(error) => return Ok(Found::Refused(error.to_string())),
+            },
+        };
+        Ok(match view.store().0.query(view, query)? {
+            Ok(result) => Found::Result(Box::<str>::from(result).into()),
+            Err(CallError::Refused(why)) => Found::Refused(why),
+            Err(CallError::Failed(why) | CallError::Unsent(why)) => Found::Failed(why.to_string()),
+        })
+    }
+
+    fn search_fault(&self) -> Option<SearchFault> {
+        self.0.fault()
+    }
+
+    fn search_backlog(&self) -> Option<u64> {
+        Some(self.0.keys_until_ready())
+    }
+
+    fn backlog(&self) -> u64 {
+        self.0.keys_until_ready()
+    }
+
+    fn throttles_writes(&self) -> bool {
+        self.0.throttles()
+    }
+
+    fn damage_at_open(&self) -> Option<Damage> {
+        self.0.rows.damage()
+    }
+
+    fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {
+        self.0.rows.verify(cursor)
+    }
+
+    fn space(&self) -> Option<Space> {
+        Some(self.0.rows.space())
+    }
+
+    fn reclaim(&self) -> Result<bool, StoreFault> {
+        self.0.rows.reclaim()
+    }
+
+    fn cancel_reclaim(&self) {
+        self.0.rows.cancel_reclaim();
+    }
+}
+
+impl Drop for Rows {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+/// Reads this shard's part of a scroll. A lost row is listed without a value.
+fn page(view: &View<'_, Rows>, Window { after, upto, limit, share }: &Window) -> Result<Page, StoreFault> {
+    let (mut page, mut bytes, Share { max_bytes, defers }) = (Page::default(), 0, *share);
+    let keys = std::iter::successors(key_after(view, after.as_ref()), |key| key_after(view, Some(key)));
+    for key in keys.take_while(|key| upto.as_ref().is_none_or(|upto| key <= upto) && view.keep_searching()) {
+        let fresh = view.fresh().binary_search_by(|row| row.key.cmp(&key)).ok().map(|at| &view.fresh()[at]);
+        let is_lost = view.lost_keys().binary_search(&key).is_ok();
+        if fresh.is_none() && !is_lost && !view.is_current(&key) {
+            continue;
+        }
+        let listed = page.rows.len() + page.deferred.len();
+        if listed > 0 && (bytes >= max_bytes || listed >= *limit) {
+            page.is_full = true;
+            break;
+        }
+        let size = view.size_bytes(&key) as usize;
+        if defers && (bytes + size >= max_bytes || !page.deferred.is_empty()) {
+            page.deferred.push((key, size));
+            continue;
+        }
+        let row = if is_lost || fresh.is_some() { fresh.cloned() } else { view.store().0.rows.row(&key)? };
+        if row.is_some() || is_lost {
+            let position = row.as_ref().map(|row| row.position).unwrap_or_default();
+            let write = Write { position, key, value: row.map(|row| row.value) };
+            bytes += write.size_bytes();
+            page.rows.push(write);
+        }
+    }
+    Ok(page)
+}
+
+/// Returns the lowest key above `after` that may have a row.
+fn key_after(view: &View<'_, Rows>, after: Option<&Key>) -> Option<Key> {
+    let (fresh, lost) = (view.fresh(), view.lost_keys());
+    let fresh = fresh.get(fresh.partition_point(|row| Some(&row.key) <= after)).map(|row| &row.key);
+    let lost = lost.get(lost.partition_point(|key| Some(key) <= after));
+    fresh.into_iter().chain(lost).cloned().chain(view.store().0.rows.key_after(after)).min()
+}
