@@ -305,7 +305,7 @@ fn start(
         Some(Hold::Unconfirmed) => return give_up(answering, row, leader_view, now),
         None => {}
     }
-    if leader_view.awaited_index(row).is_some() {
+    if leader_view.awaited_index(answering.metadata, row).is_some() {
         return give_up(answering, row, leader_view, now);
     }
     let is_unfit = |primary: &NodeId| leader_view.fitness(primary, shard.id) == Fitness::Unfit;
@@ -396,7 +396,7 @@ fn give_up(
         return None;
     }
     let reports = || awaited::joined(&awaited::by_migration(answering.metadata, row));
-    let awaited = leader_view.awaited_index(row).unwrap_or_else(reports);
+    let awaited = leader_view.awaited_index(answering.metadata, row).unwrap_or_else(reports);
     abort(format!("no progress for {idle_ms} ms: {awaited}"))
 }
 

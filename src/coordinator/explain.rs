@@ -92,7 +92,7 @@ impl Case<'_> {
                 "automatic migrations are paused: `rebalance resume` lets them start",
             ));
         }
-        let index = self.pending.and_then(|row| self.view.awaited_index(row));
+        let index = self.pending.and_then(|row| self.view.awaited_index(self.metadata, row));
         let reporting = self.pending.filter(|_| index.is_none());
         waits.extend(index.map(|detail| reason("index_not_ready", detail)));
         let reports = reporting.map(|row| awaited::by_migration(self.metadata, row)).unwrap_or_default();

@@ -212,7 +212,8 @@ pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now
         0 => String::new(),
         _ => format!("; also stalled: migration {}", some(stalled[1..].iter().map(|(row, ..)| row.id))),
     };
-    let (id, idle, reports) = (row.id, duration(*idle_ms), awaited::joined(reports));
+    let (id, idle) = (row.id, duration(*idle_ms));
+    let reports = leader_view.awaited_index(state, row).unwrap_or_else(|| awaited::joined(reports));
     let shard = shard_label(state, row.shard);
     let detail = format!("migration {id} of {shard} has made no progress for {idle}: {reports}{others}");
     let nodes: BTreeSet<&NodeId> =

@@ -1,9 +1,9 @@
 //! Decides whether a planned migration waits for its target's index, so that no search fails after the handover.
 //!
 //! The leader keeps a `promote` queued. For a `move`, the target itself withholds its report that it has copied everything. Both
-//! are aborted by `phase_timeout_ms`, and the index's progress counts as that of the migration.
+//! are aborted by `phase_timeout_ms`, and the index's progress counts as that of the migration. Repairs never wait.
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, MigrationKind, Phase};
 
 use super::{Fitness, LeaderView};
@@ -28,13 +28,14 @@ impl LeaderView {
     }
 
     /// Describes the index that the migration waits for, if any.
-    pub(crate) fn awaited_index(&self, row: &MigrationRow) -> Option<String> {
+    pub(crate) fn awaited_index(&self, metadata: &Metadata, row: &MigrationRow) -> Option<String> {
         let (to, shard) =
             (target_that_may_index(row).filter(|to| self.liveness.needs_indexes(to))?, row.shard);
         let is_promotion = row.kind == MigrationKind::Promote;
         let is_unfit = |from: &NodeId| self.fitness(from, shard) == Fitness::Unfit;
-        if is_promotion && row.from.as_ref().is_some_and(is_unfit) && self.works(to, shard) {
-            // This promotion is a repair.
+        let replaces_primary =
+            is_promotion && row.from.as_ref().is_some_and(is_unfit) && self.works(to, shard);
+        if replaces_primary || replaces_lost_copy(metadata, row) {
             return None;
         }
         let state = match self.liveness.index_backlog(to, shard) {
@@ -49,6 +50,20 @@ impl LeaderView {
         let fault = self.fault(to, shard).map(|fault| format!(", and {to} {}", fault.sentence()));
         Some(format!("the index of shard {shard} on {to} is not ready: {state}{}", fault.unwrap_or_default()))
     }
+}
+
+/// Returns the shards in a heartbeat's index backlogs whose move is a repair. An assignment doesn't say which copy a move replaces.
+pub(crate) fn repairing(metadata: &Metadata, beat: &FullHeartbeat) -> Vec<ShardId> {
+    let shards = beat.index_backlogs.iter().flatten().filter_map(|backlog| metadata.shard(backlog.shard));
+    let moves = shards.filter_map(|shard| metadata.migration(shard.migration?));
+    moves.filter(|row| replaces_lost_copy(metadata, row)).map(|row| row.shard).collect()
+}
+
+fn replaces_lost_copy(metadata: &Metadata, row: &MigrationRow) -> bool {
+    let counts = |from: &NodeId| {
+        metadata.is_alive(from) && metadata.shard(row.shard).is_some_and(|shard| shard.in_sync.contains(from))
+    };
+    row.kind == MigrationKind::Move && !row.from.as_ref().is_some_and(counts)
 }
 
 /// Returns the target, if the migration is in the phase in which it would wait for an index.

@@ -143,19 +143,19 @@ fn tables_cover_every_route() {
     let mut served = BTreeSet::new();
     let routers = [
         include_str!("../../crates/vector-node/src/api.rs"),
-        include_str!("../../crates/vector-node/src/api/collections.rs"),
+        include_str!("../../crates/server/src/http.rs"),
     ];
     for line in routers.into_iter().flat_map(str::lines).filter(|line| line.contains(".route(")) {
         let has = |method: &&str| line.contains(&format!("{}(", method.to_lowercase()));
         let path = line.split('"').nth(1).unwrap();
-        served.extend(
-            ["GET", "PUT", "POST", "PATCH", "DELETE", "ANY"]
-                .into_iter()
-                .filter(has)
-                .map(|method| (method, path)),
-        );
+        // The operations of a collection are served under two prefixes.
+        let prefixes: &[&str] =
+            if path.starts_with('/') { &[""] } else { &["/v1/", "/v1/collections/{collection}/"] };
+        for method in ["GET", "PUT", "POST", "PATCH", "DELETE", "ANY"].into_iter().filter(has) {
+            served.extend(prefixes.iter().map(|prefix| (method, format!("{prefix}{path}"))));
+        }
     }
-    assert_eq!(served, rows(DATA_NODE).map(|(method, path, _)| (method, path)).collect());
+    assert_eq!(served, rows(DATA_NODE).map(|(method, path, _)| (method, path.to_owned())).collect());
 }
 
 /// A write has a body that no route accepts, so it reaches its handler on the leader but has no effect.

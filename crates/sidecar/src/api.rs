@@ -87,6 +87,12 @@ async fn parse<T: DeserializeOwned, U: Send + 'static>(
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
 ) -> Result<U, ApiError> {
     http::check_content_type(headers)?;
+    // Serde would read an array as the fields in order.
+    if body.trim_ascii_start().starts_with(b"[") {
+        return Err(ApiError::malformed(format!(
+            "the body must be an object with {known}; nothing was done"
+        )));
+    }
     let (taken, unknown) = http::parse_with((), body, take).await?;
     http::reject_unknown(&unknown, known).map(|()| taken)
 }

@@ -224,6 +224,7 @@ fn saved_index_gets_only_the_differences_and_a_corrupt_one_is_rebuilt() {
     rig.fill(30, "a");
     rig.flush();
     rig.assert_indexed();
+    rig.copy().close().unwrap();
     rig.reopen();
     rig.write([("k1".to_owned(), Some(json!("b"))), ("k2".to_owned(), None)]);
     rig.assert_indexed();
@@ -324,6 +325,16 @@ fn compaction_waits_for_the_new_index_and_removes_the_old_one() {
         Some(rig.index_dirs()).filter(|dirs| dirs.len() == 1 && *dirs != before)
     });
     rig.assert_indexed();
+}
+
+#[test]
+fn index_of_a_busy_copy_gets_a_trickle_of_writes_without_a_query() {
+    let mut rig = Rig::start();
+    until("the row to reach the program", || {
+        rig.fill(1, "reject");
+        rig.copy().tend(Idle::No).unwrap();
+        (rig.options.indexes.rejected_rows.get() > 1).then_some(())
+    });
 }
 
 #[test]

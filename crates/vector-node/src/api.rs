@@ -182,6 +182,10 @@ async fn info<S: Store>(service: Service<S>) -> Json<Info> {
     Json(Info { version, dimensions, metric, index, indexed, index_backlog, quantization, instructions })
 }
 
+async fn ready<S: Store>(State(service): State<Service<S>>) -> Response {
+    http::readiness(&service.node, None)
+}
+
 async fn metrics<S: Store>(State(service): State<Service<S>>, headers: HeaderMap) -> Response {
     let (indexed, backlog) = service.options.index_counts();
     let response = service.node.metrics_with(&headers, |scrape| {

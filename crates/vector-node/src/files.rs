@@ -83,7 +83,11 @@ impl Command {
     pub(crate) fn run(self) -> ExitCode {
         let Err(error) = self.execute() else { return ExitCode::SUCCESS };
         progress::print_line(&format!("error: {error:#}"));
-        if error.is::<UsageError>() { ExitCode::from(crate::EXIT_USAGE) } else { ExitCode::FAILURE }
+        if error.is::<UsageError>() {
+            ExitCode::from(ruvector_cluster_server::process::EXIT_USAGE)
+        } else {
+            ExitCode::FAILURE
+        }
     }
 
     /// The command blocks the main thread on file I/O. The worker thread drives the connections and the signal handlers.

@@ -33,7 +33,9 @@ pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDet
 /// Returns a shard with all soft fields.
 pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &LeaderView) -> ShardDetails {
     let mut shard = shard(state, row, of_shard(row, leader_view));
-    if let Some(awaited) = row.migration.and_then(|id| awaited_index(state.migration(id)?, leader_view)) {
+    if let Some(awaited) =
+        row.migration.and_then(|id| awaited_index(state, state.migration(id)?, leader_view))
+    {
         shard.waiting_for.retain(|report| report.report != "done");
         shard.waiting_for.extend(awaited);
     }
@@ -128,13 +130,17 @@ pub(crate) fn migration(
     MigrationDetails::new(
         view::migration_in(state, row, soft_fields.unwrap_or_default()),
         leader_view
-            .and_then(|view| awaited_index(row, view))
+            .and_then(|view| awaited_index(state, row, view))
             .unwrap_or_else(|| awaited::by_migration(state, row)),
     )
 }
 
 /// Returns the heartbeat that a migration waits for, while its target's index is not ready.
-fn awaited_index(row: &MigrationRow, leader_view: &LeaderView) -> Option<Vec<AwaitedReport>> {
-    let detail = leader_view.awaited_index(row)?;
+fn awaited_index(
+    state: &Metadata,
+    row: &MigrationRow,
+    leader_view: &LeaderView,
+) -> Option<Vec<AwaitedReport>> {
+    let detail = leader_view.awaited_index(state, row)?;
     Some(vec![AwaitedReport::new(row.to.clone()?, "heartbeat", detail)])
 }

@@ -84,7 +84,7 @@ fn queued_promotion_waits_for_a_restarting_program() {
     migrate(&mut world, &replica);
     fail_index(&mut world, &replica);
     world.run_ms(5_000);
-    let awaited = world.leader_view.awaited_index(migration(&world)).unwrap();
+    let awaited = world.leader_view.awaited_index(&world.metadata, migration(&world)).unwrap();
     assert!(awaited.contains("can't answer queries (the program exited)"), "{awaited}");
 }
 
@@ -97,6 +97,15 @@ fn failover_and_replacement_of_an_unfit_primary_do_not_wait() {
         world.run_ms(10_000);
         assert_eq!(world.metadata.shard(SHARD).unwrap().primary, Some(id(&replica)));
     }
+}
+
+#[test]
+fn move_that_replaces_a_dead_copy_does_not_wait() {
+    let (mut world, [_, replica, spare]) = cluster();
+    lag(&mut world, &spare, 1_000);
+    world.kill(&replica);
+    world.tick_until(|world| world.metadata.migrations().any(|row| row.phase.is_ended()));
+    assert_eq!((migration(&world).kind, migration(&world).phase), (MigrationKind::Move, Phase::Done));
 }
 
 #[test]

@@ -365,11 +365,7 @@ impl World {
         let (takes, leads) = (row.to.as_ref() == Some(node), shard.primary.as_ref() == Some(node));
         let is_mine = match row.phase {
             Phase::Preparing => (takes && !row.target_ready) || (leads && !row.primary_ready),
-            Phase::Copying => {
-                let is_indexing =
-                    self.indexes.get(node).into_iter().flatten().any(|one| one.shard == shard.id);
-                takes && !(is_indexing && row.kind == MigrationKind::Move)
-            }
+            Phase::Copying => takes && !self.awaits_index(node, row),
             Phase::HandingOver => leads,
             Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
         };
@@ -379,6 +375,15 @@ impl World {
             done: true,
             ..Report::new(shard.id, row.epoch)
         })
+    }
+
+    /// Whether the target withholds its report, as the data node library does.
+    fn awaits_index(&self, node: &NodeId, row: &MigrationRow) -> bool {
+        let mut beat = FullHeartbeat::new(Incarnation(0), Revision(0), Vec::new());
+        beat.index_backlogs = self.indexes.get(node).cloned();
+        row.kind == MigrationKind::Move
+            && beat.index_backlogs.iter().flatten().any(|backlog| backlog.shard == row.shard)
+            && !crate::leader_view::repairing(&self.metadata, &beat).contains(&row.shard)
     }
 
     /// Returns the primary's proposal of an in-sync set with all its live copies, if one is needed.

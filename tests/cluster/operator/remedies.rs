@@ -21,7 +21,7 @@ enum Printer {
     Any,
 }
 
-const FOLDERS: [(&str, Printer); 9] = [
+const FOLDERS: [(&str, Printer); 10] = [
     ("src", Printer::Any),
     ("raft/src", Printer::Server),
     ("storage/src", Printer::Server),
@@ -31,6 +31,7 @@ const FOLDERS: [(&str, Printer); 9] = [
     ("crates/security/src", Printer::Any),
     ("clients/python/src", Printer::Any),
     ("crates/vector-node/src", Printer::DataNode),
+    ("crates/server/src", Printer::DataNode),
 ];
 
 /// Flags and names of other software.

@@ -236,11 +236,14 @@ impl<S: ShardStore> Kept<S> {
     /// Flushes the rows of a fill that is about to end. A hand-over may follow at once. Clients wait for its fsyncs, and each of
     /// them would take many times longer while the disk is busy with these rows. A failure is left to maintenance, which retries.
     fn flush_fill(&self) {
-        let Some(copy) = self.copy().ok().filter(|copy| copy.has_flush_backlog()) else {
+        let Some(copy) = self.copy().ok().filter(|copy| copy.has_flush_backlog() || copy.needs_index())
+        else {
             return;
         };
         let _maintenance = self.lock_maintenance();
         let flushed = self.recover_database(&copy).and_then(|()| self.rotate_journal(&copy));
+        // An index counts as ready only for the rows that it was given.
+        let flushed = flushed.and_then(|()| if copy.needs_index() { copy.flush().map(drop) } else { Ok(()) });
         self.note_database(flushed.as_ref().err());
     }
 

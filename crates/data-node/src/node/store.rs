@@ -182,7 +182,7 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     }
 
     /// If searches wait for an index, returns the number of rows that the index lacks, or 0 once a search would wait only briefly.
-    /// Moves, planned promotions and compactions wait for 0, but failovers and repairs don't. This method must not block.
+    /// Moves, promotions, splits and compactions wait for 0, but failovers and repairs don't. This method must not block.
     fn search_backlog(&self) -> Option<u64> {
         None
     }

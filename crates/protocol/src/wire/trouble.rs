@@ -119,6 +119,9 @@ pub struct FullHeartbeatResponse {
     /// The collections in the heartbeat's `stored` that were purged. The node deletes their files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub purged: Vec<CollectionId>,
+    /// Of the shards in the heartbeat's `index_backlogs`, those whose move replaces a lost copy. It must not wait for the index.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repairing: Vec<ShardId>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -130,6 +133,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             pending_revision: None,
             verify: Vec::new(),
             purged: Vec::new(),
+            repairing: Vec::new(),
         }
     }
 }

@@ -34,6 +34,8 @@ pub(super) struct Backlog {
     /// The changed keys, oldest first, each once.
     queue: VecDeque<Key>,
     queued: BTreeSet<Key>,
+    /// How many keys have left the queue, or came from a query, and have not reached the index yet.
+    unsent: usize,
     /// How many keys have ever entered the queue.
     entered: u64,
     /// The value of `entered` after the last comparison.
@@ -48,7 +50,17 @@ impl Backlog {
     pub(super) fn new(call_timeout: Duration, now_ms: u64) -> Self {
         let (queue, queued, entered, compared, failure) = Default::default();
         let (phase, pace) = (Phase::Closed, Pace::new(call_timeout));
-        Self { phase, queue, queued, entered, compared, pace, late_since_ms: Some(now_ms), failure }
+        Self {
+            phase,
+            queue,
+            queued,
+            unsent: 0,
+            entered,
+            compared,
+            pace,
+            late_since_ms: Some(now_ms),
+            failure,
+        }
     }
 
     /// Starts to track changes. The stamps of the rows must be read afterwards.
@@ -66,7 +78,7 @@ impl Backlog {
 
     pub(super) fn close(&mut self, now_ms: u64) {
         (self.phase, self.queue, self.queued) = (Phase::Closed, VecDeque::new(), BTreeSet::new());
-        self.check_lag(now_ms);
+        self.set_unsent(0, now_ms);
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -91,8 +103,17 @@ impl Backlog {
         }
     }
 
+    /// Takes the oldest key, which then counts as unsent.
     pub(super) fn pop(&mut self) -> Option<Key> {
-        self.queue.pop_front().inspect(|key| _ = self.queued.remove(key))
+        let key = self.queue.pop_front()?;
+        self.queued.remove(&key);
+        self.unsent += 1;
+        Some(key)
+    }
+
+    pub(super) fn set_unsent(&mut self, keys: usize, now_ms: u64) {
+        self.unsent = keys;
+        self.check_lag(now_ms);
     }
 
     /// Returns a mark for [`has_passed`](Backlog::has_passed).
@@ -115,10 +136,13 @@ impl Backlog {
     }
 
     fn lag(&self) -> Option<Duration> {
-        if self.queue.is_empty() { Some(Duration::ZERO) } else { self.pace.time_for(self.queue.len()) }
+        match self.queue.len() + self.unsent {
+            0 => Some(Duration::ZERO),
+            keys => self.pace.time_for(keys),
+        }
     }
 
-    pub(super) fn check_lag(&mut self, now_ms: u64) {
+    fn check_lag(&mut self, now_ms: u64) {
         let is_late = !self.is_open() || self.lag().is_none_or(|lag| lag > MAX_LAG);
         self.late_since_ms = is_late.then(|| self.late_since_ms.unwrap_or(now_ms));
     }
@@ -130,7 +154,7 @@ impl Backlog {
 
     /// Returns the number of keys that the index lacks. The copy has `rows` rows.
     pub(super) fn keys(&self, rows: usize) -> u64 {
-        if self.is_open() { self.queue.len() as u64 } else { rows as u64 }
+        if self.is_open() { (self.queue.len() + self.unsent) as u64 } else { rows as u64 }
     }
 
     /// Whether a query would wait only briefly.
@@ -203,6 +227,15 @@ mod tests {
             let is = (backlog.is_ready(), backlog.throttles(), backlog.fault(6_000).is_some());
             assert_eq!(is, (is_ready, throttles, is_behind), "{written}");
         }
+    }
+
+    #[test]
+    fn keys_count_until_the_index_has_them() {
+        let mut backlog = slow(100);
+        while backlog.pop().is_some() {}
+        assert_eq!((backlog.is_ready(), backlog.keys(100)), (false, 100));
+        backlog.set_unsent(0, 0);
+        assert!(backlog.is_ready());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::protocol::MAX_BATCH_KEYS;
 /// The size of a batch while the speed is unknown.
 const FIRST_BATCH_KEYS: usize = 8;
 /// How long a batch should take. A query may have to wait for one.
-const BATCH_TIME: Duration = Duration::from_millis(200);
+pub(super) const BATCH_TIME: Duration = Duration::from_millis(200);
 /// A batch may take this multiple of the fastest call. Otherwise an index with a slow commit would get one key at a time.
 const OVERHEAD_FACTOR: u32 = 4;
 /// A batch should take at most this fraction of the timeout.

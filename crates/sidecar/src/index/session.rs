@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::Index;
+use super::pace::BATCH_TIME;
 use super::suspects::{Harm, Suspects};
 use crate::now_ms;
 use crate::program::{CallError, Connection};
@@ -53,6 +54,8 @@ enum Held {
     Version(Option<Position>),
     /// Anything. The background thread sends the file's state from this time on.
     Unknown { retry_at_ms: u64 },
+    /// Like `Unknown`, because the row can't be read. That is not the index's fault, so it doesn't count as backlog.
+    Unreadable { retry_at_ms: u64 },
 }
 
 pub(super) struct Session {
@@ -78,8 +81,7 @@ impl Session {
 
     /// Iterates over the keys that should be sent again.
     pub(super) fn due_keys(&self, now_ms: u64) -> impl Iterator<Item = &Key> {
-        let is_due =
-            move |held: &Held| matches!(held, Held::Unknown { retry_at_ms } if *retry_at_ms <= now_ms);
+        let is_due = move |held: &Held| matches!(held, Held::Unknown { retry_at_ms } | Held::Unreadable { retry_at_ms } if *retry_at_ms <= now_ms);
         self.unsettled.iter().filter(move |(_, held)| is_due(held)).map(|(key, _)| key)
     }
 
@@ -94,12 +96,12 @@ impl Session {
 impl Caller<'_> {
     /// Reads the file's state of `key`. After an error, the key is unsettled.
     pub(super) fn read(&mut self, key: Key) -> Result<Change, StoreFault> {
-        let unknown = Held::Unknown { retry_at_ms: now_ms() + REREAD_MS };
+        let unreadable = Held::Unreadable { retry_at_ms: now_ms() + REREAD_MS };
         let row = self
             .index
             .rows
             .row(&key)
-            .inspect_err(|_| _ = self.session.unsettled.insert(key.clone(), unknown))?;
+            .inspect_err(|_| _ = self.session.unsettled.insert(key.clone(), unreadable))?;
         Ok(Change { key, row, is_flushed: true })
     }
 
@@ -115,7 +117,11 @@ impl Caller<'_> {
             taken += 1;
             changes.extend(self.read(key).ok().inspect(|change| bytes += change.bytes()));
         }
-        self.apply(changes, u64::MAX).map(|()| taken > 0)
+        // Suspects take a call each, so the rest of them waits for the next turn.
+        match self.apply(changes, now_ms() + BATCH_TIME.as_millis() as u64) {
+            Ok(()) | Err(SearchFault::Behind(_)) => Ok(taken > 0),
+            Err(fault) => Err(fault),
+        }
     }
 
     /// Makes the changes, at most one for each key. Stops at the first failure, and at `until_ms`.
@@ -130,8 +136,15 @@ impl Caller<'_> {
                 &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)]
             )
         });
-        backlog.check_lag(now_ms());
+        drop(backlog);
+        self.publish_unsent();
         applied
+    }
+
+    fn publish_unsent(&self) {
+        let unknown =
+            self.session.unsettled.values().filter(|held| matches!(held, Held::Unknown { .. })).count();
+        self.index.backlog.lock().set_unsent(unknown, now_ms());
     }
 
     fn apply_all(&mut self, changes: Vec<Change>, until_ms: u64) -> Result<(), SearchFault> {
@@ -176,6 +189,7 @@ impl Caller<'_> {
         if now_ms() >= until_ms {
             return Err(SearchFault::Behind("the index is catching up".to_owned()));
         }
+        self.publish_unsent();
         let (mut put, mut remove, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
         for Change { key, row, .. } in batch {
             match row.as_ref().map(|row| (row.position, serde_json::from_slice::<&RawValue>(&row.value))) {
@@ -189,12 +203,12 @@ impl Caller<'_> {
             }
         }
         let (began, puts, removals) = (Instant::now(), put.len(), remove.len());
-        let applied: Applied = self
-            .session
-            .connection
-            .call(&Request::Apply { put, remove })
-            .map_err(|error| self.blame(batch, &error))?;
-        self.index.backlog.lock().observe_batch(puts, removals, began.elapsed(), now_ms());
+        let applied = self.session.connection.call::<Applied>(&Request::Apply { put, remove });
+        // A batch that has timed out shows that the index is slow, but a quick failure shows nothing.
+        if applied.is_ok() || began.elapsed() > BATCH_TIME {
+            self.index.backlog.lock().observe_batch(puts, removals, began.elapsed(), now_ms());
+        }
+        let applied = applied.map_err(|error| self.blame(batch, &error))?;
         rejected.extend(applied.rejected.into_iter().flatten().take(puts));
         self.index.host.count_rejected(
             &self.index.dir,

@@ -55,7 +55,8 @@ impl Suspects {
         }
         for &(key, position) in batch {
             let failures = self.get(key, position).map_or(0, |suspect| suspect.failures).saturating_add(1);
-            let why = (batch.len() == 1).then(|| why.to_owned());
+            // A single crash may have had any cause.
+            let why = (batch.len() == 1 && (harm == Harm::Error || failures > 1)).then(|| why.to_owned());
             self.0.insert(
                 key.clone(),
                 Suspect { position, failures, retry_at_ms: now_ms + harm.wait_ms(failures), why },
@@ -94,6 +95,7 @@ mod tests {
         let (mut suspects, a, b, at) =
             (Suspects::default(), Key::from("a"), Key::from("b"), Some(Position::default()));
         suspects.blame(&[(&a, at), (&b, at)], Harm::Crash, "both", 0);
+        suspects.blame(&[(&Key::from("c"), at)], Harm::Crash, "once", 0);
         assert_eq!(suspects.culprits().count(), 0);
         suspects.clear(&a, at);
         suspects.blame(&[(&b, at)], Harm::Crash, "alone", 5);

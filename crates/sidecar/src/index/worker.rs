@@ -17,7 +17,7 @@ use super::session::Session;
 use super::suspects::Harm;
 use crate::now_ms;
 use crate::program::{CallError, Connection, Failure, GRACE, Link};
-use crate::protocol::{Done, Request, Stamps, stamp_of};
+use crate::protocol::{Done, MAX_BATCH_KEYS, Request, Stamps, stamp_of};
 
 /// How often an idle thread checks its connection, and the keys that wait for a retry.
 const IDLE_TICK: Duration = Duration::from_secs(1);
@@ -27,29 +27,58 @@ const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const MAX_OPEN_FAILURES: u32 = 3;
 /// An index may list this many more keys than twice the rows. A longer list is taken for an endless one.
 const SURPLUS_STAMPS: usize = 1_000_000;
+/// The maximum wait before an index is opened again. A repaired program should not stay idle for long.
+const MAX_OPEN_WAIT_MS: u64 = 60_000;
+
+/// The consecutive failures to open an index.
+#[derive(Default)]
+struct Attempts {
+    failures: u32,
+    /// Those during which a row of another index may have crashed the program.
+    excused: u32,
+    /// The run that the last failure has ended.
+    crashed: Option<Arc<Link>>,
+    retry_at_ms: u64,
+}
+
+impl Attempts {
+    /// Returns the wait before the next attempt.
+    fn fail(&mut self, error: &CallError, link: Arc<Link>) -> u64 {
+        let harm = if matches!(error, CallError::Refused(_)) { Harm::Error } else { Harm::Crash };
+        self.failures = self.failures.saturating_add(1);
+        let wait_ms = harm.wait_ms(self.failures).min(MAX_OPEN_WAIT_MS);
+        (self.crashed, self.retry_at_ms) = ((harm == Harm::Crash).then_some(link), now_ms() + wait_ms);
+        wait_ms
+    }
+
+    /// Returns the failures that speak against the index's files. By the next run, the other calls of a crashed one have ended.
+    fn own_failures(&mut self) -> u32 {
+        self.excused += u32::from(
+            self.crashed.take().is_some_and(|link| link.has_failed_in_apply.load(Ordering::SeqCst)),
+        );
+        self.failures - self.excused
+    }
+}
 
 impl Index {
     pub(super) fn work(&self) {
         let _claim = self.host.program.claim(&self.dir);
-        let (mut failures, mut retry_at_ms) = (0, 0);
+        let mut attempts = Attempts::default();
         while self.is_wanted() {
-            let wait = Duration::from_millis(u64::saturating_sub(retry_at_ms, now_ms()));
+            let wait = Duration::from_millis(attempts.retry_at_ms.saturating_sub(now_ms()));
             let Some(link) = self.host.program.link().ok().filter(|_| wait.is_zero()) else {
                 park_timeout(if wait.is_zero() { IDLE_TICK } else { wait });
                 continue;
             };
-            let harm = match self.open(&link, failures) {
+            match self.open(&link, attempts.own_failures()) {
                 Ok(()) => {
-                    failures = 0;
+                    attempts = Attempts::default();
                     self.keep_up();
                     self.close(&link);
-                    continue;
                 }
-                Err(CallError::Unsent(_)) => continue,
-                Err(error) => self.note_open_failure(&error),
-            };
-            failures = failures.saturating_add(1);
-            retry_at_ms = now_ms() + harm.wait_ms(failures);
+                Err(CallError::Unsent(_)) => {}
+                Err(error) => self.note_open_failure(&error, attempts.fail(&error, link)),
+            }
         }
         // While the program closed the index, it may have created the directory of a deleted copy again.
         if matches!(self.dir.with_extension("").try_exists(), Ok(false)) {
@@ -104,13 +133,13 @@ impl Index {
         }
     }
 
-    fn note_open_failure(&self, error: &CallError) -> Harm {
+    fn note_open_failure(&self, error: &CallError, retry_in_ms: u64) {
         let why = error.to_string();
-        if self.is_wanted() && self.errors.came(now_ms()).is_some() {
-            tracing::error!(dir = %self.dir.display(), why, "cannot open an index, retrying");
+        if self.is_wanted() && (matches!(error, CallError::Failed(_)) || self.errors.came(now_ms()).is_some())
+        {
+            tracing::error!(dir = %self.dir.display(), why, retry_in_ms, "cannot open an index");
         }
         self.backlog.lock().failure = Some(format!("cannot open the index: {why}"));
-        if matches!(error, CallError::Refused(_)) { Harm::Error } else { Harm::Crash }
     }
 
     /// Sends changes until the index has to be closed.
@@ -125,8 +154,7 @@ impl Index {
             else {
                 return;
             };
-            let due: Vec<Key> =
-                caller.session.due_keys(now_ms()).take(crate::protocol::MAX_BATCH_KEYS).cloned().collect();
+            let due: Vec<Key> = caller.session.due_keys(now_ms()).take(MAX_BATCH_KEYS).cloned().collect();
             let mut due = due.into_iter();
             let sent = match due.len() {
                 0 => caller.refresh(|| self.backlog.lock().pop()),

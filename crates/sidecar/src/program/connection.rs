@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -54,6 +55,7 @@ impl Connection {
             }
             Err(error) => Failure::of_io(&error, &format!("the response to `{op}`"), timeout),
         };
+        self.link.has_failed_in_apply.fetch_or(matches!(request, Request::Apply { .. }), Ordering::SeqCst);
         Err(CallError::Failed(self.link.fail(failure)))
     }
 

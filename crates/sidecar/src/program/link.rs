@@ -3,6 +3,7 @@
 use std::io;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct Link {
     /// Locked from a `connect` until its connection has arrived.
     socket: Mutex<Socket>,
     failure: OnceLock<Failure>,
+    /// The program failed while it had an `apply`.
+    pub(crate) has_failed_in_apply: AtomicBool,
     call_timeout: Duration,
     open_timeout: Duration,
 }
@@ -63,6 +66,7 @@ impl Link {
             control,
             socket: socket.into(),
             failure: OnceLock::new(),
+            has_failed_in_apply: AtomicBool::new(false),
             call_timeout,
             open_timeout,
         }))

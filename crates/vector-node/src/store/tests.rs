@@ -161,7 +161,7 @@ fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
         let payload = Payload { with: With::default(), max_bytes: usize::MAX, defers: false };
         let scroll = Query(Request::Scroll { after: None, upto: None, limit: 9, filter, payload });
         let Reply::Page(page) = store.try_search(&scroll).unwrap().0 else { panic!("not a page") };
-        assert_eq!(page.points.iter().map(|point| &*point.key).collect::<Vec<_>>(), ["plain"]);
+        assert_eq!(page.rows.iter().map(|point| &*point.key).collect::<Vec<_>>(), ["plain"]);
         for (key, value) in &odd {
             assert_eq!(store.get(key).unwrap().as_ref(), Some(value), "{key}");
         }
@@ -190,11 +190,11 @@ fn points_beyond_the_size_limit_are_listed_with_their_sizes() {
             let Reply::Page(page) = store.try_search(&Query(scroll)).unwrap().0 else { panic!("not a page") };
             page
         };
-        let all = page(usize::MAX).points;
+        let all = page(usize::MAX).rows;
         let sizes: Vec<_> = all.iter().map(|point| (point.key.clone(), point.size_bytes())).collect();
         assert_eq!(all.len(), 3);
         let cut = page(sizes[0].1 + 1);
-        assert_eq!((&*cut.points, &*cut.deferred, cut.is_full), (&all[..1], &sizes[1..], false));
+        assert_eq!((&*cut.rows, &*cut.deferred, cut.is_full), (&all[..1], &sizes[1..], false));
     }
 }
 

@@ -119,6 +119,7 @@ pub(crate) async fn heartbeat(
     response.verify = app.coordinator.observe_storage(&state, &node, storage);
     let stored = request.collections.iter().flat_map(|report| &report.stored);
     response.purged = stored.filter(|stored| state.has_purged(**stored)).map(|stored| stored.id).collect();
+    response.repairing = crate::leader_view::repairing(&state, &request);
     response.without_quorum = state.without_quorum();
     response.pending_revision = state
         .node(&node)

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::wire::CopyIntegrity;
@@ -45,6 +46,9 @@ const DATABASE: &str = "database-";
 const MAX_READ_BYTES: usize = 32 << 20;
 /// The number of changed keys at which a flush is due, even if the copy isn't idle.
 const FLUSH_AT: usize = 256;
+/// How often a busy copy flushes if its searches need an index. A replica's index gets only flushed rows, so the first search
+/// after a handover waits for the others.
+const INDEXED_FLUSH_MS: u64 = 1_000;
 /// The journal growth at which a new journal is due, in bytes.
 const JOURNAL_BYTES: u64 = 8 << 20;
 /// The journal growth at which writes wait for a new journal, in bytes. It bounds the replay when the copy is opened.
@@ -64,6 +68,8 @@ pub(super) struct Copy<S> {
     retired: Mutex<Option<Retired<S>>>,
     /// Rows that were deleted from the database since it was opened.
     rows_deleted: AtomicU64,
+    /// When maintenance last flushed, on the boot clock.
+    flushed_at_ms: AtomicU64,
     /// No compaction starts before this time on the boot clock.
     backoff_until_ms: AtomicU64,
     /// How many calls wait for exclusive use of the database.
@@ -136,6 +142,7 @@ impl<S: ShardStore> Copy<S> {
             database: RwLock::new(Opened { name, store: Some(Arc::new(store)) }),
             retired: Mutex::default(),
             rows_deleted: AtomicU64::new(0),
+            flushed_at_ms: AtomicU64::new(0),
             backoff_until_ms: AtomicU64::new(0),
             awaited_by: AtomicUsize::new(0),
             journal: Mutex::new(journal),
@@ -375,10 +382,18 @@ impl<S: ShardStore> Copy<S> {
     /// is more to do.
     pub(super) fn tend(&self, idle: Idle) -> Result<bool, StoreError> {
         let due = unpoison(self.content.read()).unflushed() >= FLUSH_AT;
-        if due || idle == Idle::Yes {
+        let now_ms = SystemClock.boot_ms();
+        let is_stale = now_ms >= self.flushed_at_ms.load(Ordering::SeqCst).saturating_add(INDEXED_FLUSH_MS);
+        if due || idle == Idle::Yes || (is_stale && self.needs_index()) {
+            self.flushed_at_ms.store(now_ms, Ordering::SeqCst);
             self.flush()?;
         }
         Ok(self.is_behind())
+    }
+
+    /// Whether the database's searches wait for an index.
+    pub(super) fn needs_index(&self) -> bool {
+        self.database().is_ok_and(|database| database.search_backlog().is_some())
     }
 
     /// Whether there are unflushed changes.

@@ -184,7 +184,8 @@ impl<S: ShardStore> Division<S> {
             Walk::After(_) => self.whole.size().vectors.abs_diff(self.rows_walked) + 1,
             Walk::Done => 0,
         };
-        let rows_left = to_walk + self.extra_backlog(idle).saturating_sub(READY_BACKLOG);
+        let rows_left =
+            to_walk + self.extra_backlog(idle).saturating_sub(READY_BACKLOG).max(self.search_backlog(idle));
         if rows_left == 0 && self.announcements < MAX_ANNOUNCEMENTS {
             self.announcements += 1;
             S::before_cut(&self.from.options);
@@ -198,6 +199,13 @@ impl<S: ShardStore> Division<S> {
             Idle::Yes => self.halves().map(backlog).sum::<u64>().saturating_sub(backlog(&self.whole)),
             Idle::No => 0,
         }
+    }
+
+    /// Returns the rows that keep the halves from being searched, unless the copy can't be searched either.
+    fn search_backlog(&self, idle: Idle) -> u64 {
+        let is_searchable = || self.whole.database().is_ok_and(|database| database.search_fault().is_none());
+        let backlogs = self.halves().filter_map(|half| half.database().ok()?.search_backlog());
+        if idle == Idle::Yes && is_searchable() { backlogs.sum() } else { 0 }
     }
 
     /// The first step of the cut.

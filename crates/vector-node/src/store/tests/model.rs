@@ -126,8 +126,8 @@ fn check(store: &Kept<Points>, model: &Model, metric: Metric, search: Search) {
         else {
             panic!()
         };
-        after = page.points.last().map(|point| point.key.clone());
-        scrolled.extend(page.points.into_iter().map(|point| (point.key, point.value.unwrap())));
+        after = page.rows.last().map(|point| point.key.clone());
+        scrolled.extend(page.rows.into_iter().map(|point| (point.key, point.value.unwrap())));
         if !page.is_full {
             break;
         }

@@ -17,8 +17,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, TryLockError};
 
-use ruvector_cluster_protocol::clock::{Clock, SystemClock};
-
 use super::*;
 
 /// A process compacts one copy at a time, since compaction needs extra disk space and memory.

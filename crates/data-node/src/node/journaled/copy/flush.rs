@@ -10,7 +10,7 @@ const MAX_NAMED: usize = 5;
 
 impl<S: ShardStore> Copy<S> {
     /// Flushes a bounded number of changes. Returns whether there were any.
-    pub(super) fn flush(&self) -> Result<bool, StoreError> {
+    pub(in crate::node::journaled) fn flush(&self) -> Result<bool, StoreError> {
         if !self.remove_retired() {
             return Ok(false);
         }

@@ -92,9 +92,10 @@ impl<S: ShardStore> Copy<S> {
     }
 
     pub(in crate::node::journaled) fn flush_half(&self) -> Result<(), StoreError> {
+        let min_rows = if self.needs_index() { 1 } else { FLUSH_AT / 2 };
         let is_due = || {
             let content = unpoison(self.content.read());
-            content.unflushed() >= FLUSH_AT / 2 || content.unflushed_bytes() >= FLUSH_AT_BYTES
+            content.unflushed() >= min_rows || content.unflushed_bytes() >= FLUSH_AT_BYTES
         };
         while is_due() && self.flush()? {}
         Ok(self.save_manifest()?)
