@@ -1,12 +1,13 @@
 """Exact nearest neighbours, in memory. Value: {"vector": [...]}. Query: {"vector": [...], "k": 10}."""
 import sys
 from typing import Any
-import faiss
+import faiss  # type: ignore[import-not-found, unused-ignore]
 import numpy as np
 from ruvector_cluster.sidecar import Index, Row, serve
 
 class Faiss(Index):
     def __init__(self, directory: object, config: Any) -> None:
+        faiss.omp_set_num_threads(1)  # Each index has a thread of its own already.
         size = config["dimensions"] if config else int(sys.argv[1])
         centroid = faiss.IndexFlatL2(size)
         centroid.add(np.zeros((1, size), "float32"))
@@ -21,10 +22,9 @@ class Faiss(Index):
             raise ValueError(f"vector must have {size} numbers between -1e15 and 1e15")
 
     def apply(self, put: list[Row], remove: list[str]) -> None:
-        for key in remove + [row.key for row in put]:
-            if key in self.ids:
-                self.index.remove_ids(np.array([self.ids[key]]))
-                del self.keys[self.ids.pop(key)]
+        for key in self.ids.keys() & (remove + [row.key for row in put]):
+            self.index.remove_ids(np.array([self.ids[key]]))
+            del self.keys[self.ids.pop(key)]
         for row in put:
             self.next_id += 1
             self.index.add_with_ids(np.array([row.value["vector"]], "float32"), np.array([self.next_id]))
