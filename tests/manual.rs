@@ -118,6 +118,7 @@ impl<'a> Run<'a> {
             .current_dir(root)
             .env("BASH_ENV", file("prelude"))
             .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
+            .env("PYTHONPATH", root.join("clients/python/src"))
             .env("TMPDIR", folder.path())
             .stdin(Stdio::piped())
             .stdout(output.try_clone().unwrap())
@@ -195,6 +196,14 @@ async fn readme_runs() {
 async fn guides_run() {
     run("docs/start/tutorial.md").await;
     run("docs/operating/operations.md").await;
+}
+
+#[tokio::test]
+async fn sidecar_guide_runs() {
+    if skip::if_missing(&["python3"]) {
+        return;
+    }
+    run("docs/start/sidecar.md").await;
 }
 
 #[tokio::test]
