@@ -9,13 +9,14 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 need_toolchain
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+programs=(ruvector-cluster vector-node ruvector-sidecar)
 
 if [ -z "$bin" ]; then
     # Without the flags of .cargo/config.toml.
-    RUSTFLAGS=${RUSTFLAGS-} cargo build --release --locked -p ruvector-cluster -p vector-node
+    RUSTFLAGS=${RUSTFLAGS-} cargo build --release --locked "${programs[@]/#/--package=}"
     bin=$target/release
 fi
-[ -x "$bin/ruvector-cluster" ] && [ -x "$bin/vector-node" ] || fail "$bin lacks ruvector-cluster or vector-node"
+for program in "${programs[@]}"; do [ -x "$bin/$program" ] || fail "$bin lacks $program"; done
 
 command -v dpkg-shlibdeps >/dev/null || apt_install dpkg-dev
 version=3.8.0 cargo_deb=$target/deploy/bin/cargo-deb
@@ -30,7 +31,7 @@ fi
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 mkdir -p "$stage/release" "$target/debian"
-for program in ruvector-cluster vector-node; do
+for program in "${programs[@]}"; do
     # Keep the symbols, for backtraces and profiles.
     strip --strip-debug -o "$stage/release/$program" "$bin/$program"
 done

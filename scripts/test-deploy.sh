@@ -7,7 +7,7 @@ bin=${1:+$(realpath -m -- "$1")}
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 [ -n "$bin" ] || fail "usage: scripts/test-deploy.sh BIN_DIR"
-[ -x "$bin/ruvector-cluster" ] && [ -x "$bin/vector-node" ] || fail "$bin lacks ruvector-cluster or vector-node"
+for program in ruvector-cluster vector-node ruvector-sidecar; do [ -x "$bin/$program" ] || fail "$bin lacks $program"; done
 need_toolchain
 need_python
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/deploy")

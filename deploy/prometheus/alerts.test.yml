@@ -156,6 +156,40 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: ruvector_cluster_node_program_up{cluster="bad",job="ruvector-sidecar",instance="d1"}
+        values: 1 0x8
+      - series: ruvector_cluster_node_program_up{cluster="good",job="ruvector-sidecar",instance="d1"}
+        values: 1 1 1 0 0 1x4
+    alert_rule_test:
+      - {alertname: RuvectorProgramDown, eval_time: 2m, exp_alerts: []}
+      - alertname: RuvectorProgramDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-sidecar, instance: d1}
+            exp_annotations:
+              summary: "The program of sidecar d1 is not running"
+              remedy: journalctl -u ruvector-sidecar --since=-30min
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#program-down
+
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_node_program_restarts_total{cluster="bad",job="ruvector-sidecar",instance="d1"}
+        values: 0+1x9
+      - series: ruvector_cluster_node_program_restarts_total{cluster="good",job="ruvector-sidecar",instance="d1"}
+        values: 50 51x8
+    alert_rule_test:
+      - {alertname: RuvectorProgramRestarting, eval_time: 3m, exp_alerts: []}
+      - alertname: RuvectorProgramRestarting
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, job: ruvector-sidecar, instance: d1}
+            exp_annotations:
+              summary: "The program of sidecar d1 keeps restarting"
+              remedy: journalctl -u ruvector-sidecar --since=-30min
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#program-restarting
+
+  - interval: 1m
+    input_series:
       - series: ruvector_cluster_raft_term{cluster="bad"}
         values: 1+1x15
       - series: ruvector_cluster_raft_term{cluster="good"}

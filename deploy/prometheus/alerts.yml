@@ -84,7 +84,7 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#control-node-cut-off
 
       - alert: RuvectorScrapeFailing
-        expr: up{job=~"ruvector-cluster|vector-node"} == 0
+        expr: up{job=~"ruvector-cluster|vector-node|ruvector-sidecar"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -93,13 +93,32 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#scrape-failing
 
       - alert: RuvectorRestarting
-        expr: changes(process_start_time_seconds{job=~"ruvector-cluster|vector-node"}[30m]) > 3
+        expr: changes(process_start_time_seconds{job=~"ruvector-cluster|vector-node|ruvector-sidecar"}[30m]) > 3
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} restarted more than 3 times in 30 minutes"
           remedy: journalctl -u {{ $labels.job }} --since=-30min
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#restarting
+
+      - alert: RuvectorProgramDown
+        expr: ruvector_cluster_node_program_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The program of sidecar {{ $labels.instance }} is not running"
+          remedy: journalctl -u {{ $labels.job }} --since=-30min
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#program-down
+
+      # A program that restarts within a second may be up at every scrape, and in every health report.
+      - alert: RuvectorProgramRestarting
+        expr: increase(ruvector_cluster_node_program_restarts_total[30m]) > 3
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The program of sidecar {{ $labels.instance }} keeps restarting"
+          remedy: journalctl -u {{ $labels.job }} --since=-30min
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#program-restarting
 
       - alert: RuvectorFrequentElections
         expr: max by (cluster) (changes(ruvector_cluster_raft_term[15m])) > 4
@@ -139,7 +158,7 @@ groups:
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#disk-filling
 
       - alert: RuvectorDescriptorsLow
-        expr: process_open_fds{job=~"ruvector-cluster|vector-node"} / process_max_fds > 0.8
+        expr: process_open_fds{job=~"ruvector-cluster|vector-node|ruvector-sidecar"} / process_max_fds > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -1,4 +1,4 @@
-# Scrapes a secure cluster. Alerts and dashboard rely on the two job names and on the label `cluster`.
+# Scrapes a secure cluster. Alerts and dashboard rely on the job names and on the label `cluster`.
 # docs/operating/monitoring.md#set-up shows how to create the two files and replace TRUST.
 global:
   scrape_interval: 15s
@@ -18,6 +18,7 @@ scrape_configs:
     static_configs:
       - targets: ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"]
         labels: {cluster: main}
+  # If the data nodes are sidecars, name this job ruvector-sidecar.
   - job_name: vector-node
     scheme: https
     tls_config:

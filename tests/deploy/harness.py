@@ -7,6 +7,7 @@ import runpy
 import signal
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -16,6 +17,8 @@ ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 BIN = Path(os.environ["RUVECTOR_CLUSTER_BIN"])
 CLI = BIN / "ruvector-cluster"
+# For a sidecar. It takes one argument: a file that keeps it from starting.
+PROGRAM = [sys.executable, str(Path(__file__).with_name("program.py"))]
 # Many times what any wait takes on two busy cores.
 DEADLINE_S = 120
 # The developer's own cluster must stay out of reach.
@@ -149,9 +152,12 @@ class Case(unittest.TestCase):
 
 
 class Cluster:
-    """Three control nodes and some data nodes. `addresses` maps those of the shipped examples to theirs."""
+    """Three control nodes and some data nodes. `addresses` maps those of the shipped examples to theirs.
 
-    def __init__(self, case, *, secure, data_nodes):
+    The data nodes are sidecars if they have a `program`.
+    """
+
+    def __init__(self, case, *, secure, data_nodes, program=None):
         control = {f"10.0.0.{n + 1}:7000": case.free_addr() for n in range(3)}
         data = {f"10.0.0.{n + 11}:7100": case.free_addr() for n in range(data_nodes)}
         seeds = ",".join(control.values())
@@ -161,11 +167,11 @@ class Cluster:
         self.data = [endpoint(addr, "data", self.access) for addr in data.values()]
         self.processes = {}
 
-        def start(prefix, nodes, *command):
+        def start(prefix, nodes, *command, last=()):
             for n, node in enumerate(nodes, 1):
                 name = f"{prefix}{n}"
                 options = ["--node-id", name, "--listen", node.addr, "--data-dir", case.dir / name]
-                self.processes[name] = case.start(name, *command, *options)
+                self.processes[name] = case.start(name, *command, *options, *last)
 
         # Slow elections, so that a busy machine keeps its leader.
         options = ["--seeds", seeds, "--num-shards", "4", "--election-timeout", "1s", "--raft-heartbeat", "100ms"]
@@ -173,6 +179,9 @@ class Cluster:
         for node in self.control:
             wait_for("a ready control node", lambda node=node: node.text("/readyz"))
         options = ["--access", case.dir / "sec/join.json"] if secure else ["--coordinators", seeds]
-        start("d", self.data, BIN / "vector-node", "--dimensions", "3", *options)
+        if program:
+            start("d", self.data, BIN / "ruvector-sidecar", "store", "--layout", "keys", *options, last=["--", *program])
+        else:
+            start("d", self.data, BIN / "vector-node", "--dimensions", "3", *options)
         if data:
             self.control[0].wait_until_healthy()

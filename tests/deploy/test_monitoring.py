@@ -1,18 +1,22 @@
 """deploy/prometheus and deploy/grafana, in promtool and in a Prometheus that scrapes a cluster."""
 
 import json
+import os
 import re
 import shlex
+import signal
 from urllib.parse import urlencode
 
 import yaml
-from harness import CLI, DEPLOY, ROOT, Case, Cluster, Endpoint, kill, replaced, run, wait_for
+from harness import CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, Endpoint, kill, replaced, run, wait_for
 
 ALERTS = (DEPLOY / "prometheus/alerts.yml").read_text()
 RULES = [rule for group in yaml.safe_load(ALERTS)["groups"] for rule in group["rules"]]
 MANUAL = (ROOT / "docs/operating/monitoring.md").read_text()
 # A metric with its matchers.
 SELECTOR = r"\b(?:ruvector_cluster_\w+|process_\w+|up\b)(?:\{[^}]*\})?"
+# The metrics that only a sidecar has.
+SIDECAR_ONLY = re.compile("ruvector_cluster_node_(program|rejected)_")
 
 
 class Rules(Case):
@@ -41,12 +45,29 @@ class Live(Case):
     def test_an_open_cluster_has_clean_and_documented_metrics(self):
         cluster = Cluster(self, secure=False, data_nodes=3)
         self.scrape("open.yml", cluster.addresses)
-        documented = set(re.findall(r"`(\w+)[`{]", MANUAL))
         for node in cluster.control + cluster.data:
-            # promtool reads no OpenMetrics, which is the default.
-            text = node.text("/metrics", headers={"Accept": "text/plain"})
-            run("promtool", "check", "metrics", input=text)
-            self.assertEqual(set(re.findall(r"^# TYPE (?:ruvector_cluster_)?(\w+)", text, re.M)) - documented, set())
+            self.check_metrics(node)
+
+    def test_sidecars_feed_their_alerts_and_panels(self):
+        broken = self.dir / "broken"
+        cluster = Cluster(self, secure=False, data_nodes=3, program=[*PROGRAM, broken])
+        self.scrape("open.yml", {**cluster.addresses, "job_name: vector-node": "job_name: ruvector-sidecar"})
+        self.check_metrics(cluster.data[0])
+        self.wait_for_series("sum(ruvector_cluster_node_program_up) == 3")
+
+        broken.touch()
+        os.kill(int((self.dir / "d1/program/pid").read_text()), signal.SIGKILL)
+        for name in ["RuvectorProgramDown", "RuvectorProgramRestarting"]:
+            (alert,) = wait_for(name, lambda name=name: self.firing(name))
+            self.assertEqual(alert["labels"]["instance"], cluster.data[0].addr)
+            self.assertIn("journalctl -u ruvector-sidecar ", alert["annotations"]["remedy"])
+        self.check_remedy(cluster, "RuvectorDegraded", "copies_failing")
+        self.check_dashboard(SIDECAR_ONLY.search)
+
+        broken.unlink()
+        wait_for("the end of RuvectorProgramDown", lambda: not self.firing("RuvectorProgramDown"))
+        kill(cluster.processes["d2"])
+        wait_for("RuvectorScrapeFailing", lambda: self.firing("RuvectorScrapeFailing"))
 
     def test_a_secure_cluster_feeds_alerts_and_dashboard(self):
         cluster = Cluster(self, secure=True, data_nodes=3)
@@ -63,7 +84,7 @@ class Live(Case):
         kill(cluster.processes["d3"])
         self.check_remedy(cluster, "RuvectorNeedsAttention", "rebalancing_paused")
         self.check_remedy(cluster, "RuvectorDegraded", "nodes_down")
-        self.check_dashboard()
+        self.check_dashboard(lambda query: not SIDECAR_ONLY.search(query))
 
         kill(cluster.processes["d1"])
         kill(cluster.processes["d2"])
@@ -76,9 +97,17 @@ class Live(Case):
         # By now everything that the rules select has happened.
         for rule in RULES:
             for selector in re.findall(SELECTOR, rule["expr"]):
-                self.wait_for_series(f"last_over_time({selector}[1h])")
+                if not SIDECAR_ONLY.search(selector):
+                    self.wait_for_series(f"last_over_time({selector}[1h])")
         for group in self.prometheus.json("/api/v1/rules")["data"]["groups"]:
             self.assertEqual([rule for rule in group["rules"] if rule["health"] != "ok"], [])
+
+    def check_metrics(self, node):
+        documented = set(re.findall(r"`(\w+)[`{]", MANUAL))
+        # promtool reads no OpenMetrics, which is the default.
+        text = node.text("/metrics", headers={"Accept": "text/plain"})
+        run("promtool", "check", "metrics", input=text)
+        self.assertEqual(set(re.findall(r"^# TYPE (?:ruvector_cluster_)?(\w+)", text, re.M)) - documented, set())
 
     def scrape(self, name, edits):
         """Starts Prometheus on the shipped files, with short intervals and without the alerts' delays."""
@@ -108,8 +137,8 @@ class Live(Case):
 
         wait_for(f"{name} for {code}", has_the_remedy_of_health)
 
-    def check_dashboard(self):
-        """Each query has a result, with the labels that its legend shows."""
+    def check_dashboard(self, applies):
+        """Each query that `applies` has a result, with the labels that its legend shows."""
         dashboard = json.loads((DEPLOY / "grafana/dashboard.json").read_text())
         _, variable = dashboard["templating"]["list"]
         metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", variable["query"]).groups()
@@ -118,7 +147,7 @@ class Live(Case):
             if panel["type"] == "row":
                 self.assertEqual(panel["panels"], [], "a collapsed row hides its queries from this test")
                 continue
-            for target in panel["targets"]:
+            for target in (target for target in panel["targets"] if applies(target["expr"])):
                 query = replaced(target["expr"], {"$cluster": cluster}).replace("$__rate_interval", "5m")
                 labels = self.wait_for_series(query)[0]["metric"]
                 for label in re.findall(r"{{(\w+)}}", target.get("legendFormat", "")):

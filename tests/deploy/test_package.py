@@ -5,6 +5,9 @@ import re
 
 from harness import BIN, DEPLOY, ROOT, Case, run
 
+# Each has a unit of the same name.
+PROGRAMS = ["ruvector-cluster", "vector-node", "ruvector-sidecar"]
+
 
 class Package(Case):
     def test_from_installation_to_purge(self):
@@ -28,7 +31,7 @@ class Package(Case):
         for unit in (DEPLOY / "systemd").glob("*.service"):
             self.assertIn(re.search(r"^User=(.*)", unit.read_text(), re.M)[1] + ":x:", (root / "etc/passwd").read_text())
         self.assertEqual(list(root.glob("etc/systemd/system/*/*")), [], "the package enables nothing")
-        run("systemctl", f"--root={root}", "enable", "ruvector-cluster", "vector-node", "ruvector-cluster-backup.timer")
+        run("systemctl", f"--root={root}", "enable", *PROGRAMS, "ruvector-cluster-backup.timer")
 
         config = self.write("root/etc/ruvector-cluster/server.toml", "# edited")
         data = [self.write(f"root/var/lib/{unit.stem}/file", "data") for unit in (DEPLOY / "systemd").glob("*.service")]
@@ -39,14 +42,14 @@ class Package(Case):
         dpkg("--purge", "ruvector-cluster")
         self.assertFalse(config.exists())
         self.assertEqual(list(root.glob("etc/systemd/system/*/*")), [])
-        self.assertEqual([path.read_text() for path in data], ["data"] * 3)
+        self.assertEqual([path.read_text() for path in data], ["data"] * 4)
 
     def check_files(self, root):
-        for program in ["ruvector-cluster", "vector-node"]:
+        for program in PROGRAMS:
             run(root / "usr/bin" / program, "--version")
         share = root / "usr/share"
         for file in [*root.glob("usr/lib/systemd/system/*"), share / "ruvector-cluster/prometheus/alerts.yml"]:
-            for path in re.findall(r"/((?:usr|etc)/[\w/]*(?:ruvector-cluster|vector-node)[\w/.-]*)", file.read_text()):
+            for path in re.findall(r"/((?:usr|etc)/[\w/]*(?:ruvector-cluster|vector-node|ruvector-sidecar)[\w/.-]*)", file.read_text()):
                 self.assertTrue((root / path).exists(), f"{file.name} names /{path}")
 
         env = {"HOME": str(self.dir), "PATH": f"{root}/usr/bin:{os.environ['PATH']}"}

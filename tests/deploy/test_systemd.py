@@ -8,15 +8,16 @@ import socket
 import subprocess
 import time
 
-from harness import BIN, CLI, DEADLINE_S, DEPLOY, ROOT, Case, endpoint, replaced, run
+from harness import BIN, CLI, DEADLINE_S, DEPLOY, PROGRAM, ROOT, Case, endpoint, replaced, run, wait_for
 
 UNITS = DEPLOY / "systemd"
+SHIPPED_PROGRAM = "/opt/store/venv/bin/python /opt/store/store.py"
 
 
 def relocated(text, root):
     """Moves the paths of a unit or a configuration below `root`."""
     text = re.sub(r"/etc/ruvector-cluster|/run/credentials", lambda path: f"{root}{path[0]}", text)
-    return re.sub(r"/usr/bin/(ruvector-cluster|vector-node)", lambda path: str(BIN / path[1]), text)
+    return re.sub(r"/usr/bin/(ruvector-cluster|vector-node|ruvector-sidecar)", lambda path: str(BIN / path[1]), text)
 
 
 class Service:
@@ -60,8 +61,9 @@ class Units(Case):
                 run("systemd-analyze", "security", "--offline=true", "--threshold=20", path)
 
     def test_a_wrong_option_exits_with_the_code_that_prevents_restarts(self):
-        self.configure({"server.toml": {"num_shards": "num_shard"}, "vector-node.env": {"--dimensions": "--size"}})
-        for name in ["ruvector-cluster", "vector-node"]:
+        typos = {"server.toml": {"num_shards": "num_shard"}, "vector-node.env": {"--dimensions": "--size"}}
+        self.configure({**typos, "ruvector-sidecar.env": {SHIPPED_PROGRAM: self.dir / "missing"}})
+        for name in ["ruvector-cluster", "vector-node", "ruvector-sidecar"]:
             service = Service(name, self.dir)
             run(*service.commands[0], env=service.env, code=int(service.values("RestartPreventExitStatus")[0]))
 
@@ -122,10 +124,34 @@ class Units(Case):
             self.write(f"etc/credstore/{name}", path.read_text())
         self.check(access)
 
+    def test_a_sidecar_joins_from_credentials_and_stops_with_its_program(self):
+        sidecar = {"#CLUSTER_OPTIONS": "CLUSTER_OPTIONS", SHIPPED_PROGRAM: shlex.join([*PROGRAM, str(self.dir / "broken")])}
+        self.configure({"server.toml": {"#security_dir": "security_dir"}, "ruvector-sidecar.env": sidecar})
+        access = self.init_security(self.addr)
+        for path in (self.dir / "sec/control").iterdir():
+            self.write(f"etc/credstore/ruvector-cluster.{path.name}", path.read_text())
+        self.write("etc/credstore/ruvector-sidecar.join.json", (self.dir / "sec/join.json").read_text())
+        service = Service("ruvector-sidecar", self.dir)
+        self.assertNotIn("NODE_OPTIONS", service.env, "Node.js would take these options for its own")
+
+        data = self.start_unit("ruvector-sidecar")
+        self.start_unit("ruvector-cluster")
+        endpoint(self.addr, "control", access).wait_until_healthy()
+        node = endpoint(self.data_addr, "data", access)
+        wait_for("a ready sidecar", lambda: node.text("/readyz"))
+        node.text("/v1/rows", "POST", {"rows": [{"key": "a", "value": 1}]})
+        self.assertEqual(node.json("/v1/query", "POST", {"query": {}, "keys": ["a"]})["results"], [["a"]])
+
+        # As with KillMode=mixed, only the sidecar gets the signal.
+        program = int((service.state / "program/pid").read_text())
+        self.stop_unit(data)
+        self.assertRaises(ProcessLookupError, os.kill, program, 0)
+
     def configure(self, edits):
         self.addr, self.data_addr = self.free_addr(), self.free_addr()
         small = {"num_shards = 64": "num_shards = 4", "replication_factor = 3": "replication_factor = 1"}
-        files = {"server.toml": small, "vector-node.env": {"127.0.0.1:7100": self.data_addr}, "backup.env": {}}
+        data = {"127.0.0.1:7100": self.data_addr}
+        files = {"server.toml": small, "vector-node.env": data, "ruvector-sidecar.env": data, "backup.env": {}}
         for name, own in files.items():
             text = replaced((UNITS / name).read_text(), {"127.0.0.1:7000": self.addr, **own, **edits.get(name, {})})
             self.write(f"etc/ruvector-cluster/{name}", relocated(text, self.dir))
