@@ -160,7 +160,7 @@ class Calls(SidecarCase):
         for _ in range(4):
             self.assertIn("apply must return None or a list", peer.put(a=1)["error"])
 
-    def test_validate_names_the_first_bad_value(self) -> None:
+    def test_validate_reports_the_first_bad_value(self) -> None:
         def validate(value: Any, config: Any) -> Any:
             if value["n"] > config:
                 raise ValueError("too large")
@@ -169,10 +169,10 @@ class Calls(SidecarCase):
         self.start(validate=staticmethod(validate))
         peer = self.connect()
         self.assertEqual(peer.call("validate", config=5, values=[{"n": 5}]), {})
-        self.assertEqual(peer.call("validate", config=5, values=[{"n": 5}, {"n": 6}, {}]), {"error": "value 1: too large"})
-        self.assertEqual(peer.call("validate", config=5, values=[{"n": -1}]), {"error": "value 0: validate returned False"})
+        self.assertEqual(peer.call("validate", config=5, values=[{"n": 5}, {"n": 6}, {}]), {"error": "too large"})
+        self.assertEqual(peer.call("validate", config=5, values=[{"n": -1}]), {"error": "validate returned False"})
         self.assertEqual(self.stderr.getvalue(), "")
-        self.assertEqual(peer.call("validate", config=5, values=[{}]), {"error": "value 0: KeyError: 'n'"})
+        self.assertEqual(peer.call("validate", config=5, values=[{}]), {"error": "KeyError: 'n'"})
         self.assertIn("Traceback", self.stderr.getvalue())
 
 

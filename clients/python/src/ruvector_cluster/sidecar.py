@@ -245,7 +245,7 @@ class _Connection(threading.Thread):
 
     def _validate(self, values: list[Any], config: Any) -> dict[str, Any]:
         validate: Any = self._class.validate
-        for position, value in enumerate(values):
+        for value in values:
             try:
                 # Ignoring a predicate's result would accept every value.
                 if validate(value, config) is False:
@@ -254,7 +254,7 @@ class _Connection(threading.Thread):
                 # A `ValueError` is the intended way to refuse a value. Anything else may be a bug.
                 if not isinstance(error, ValueError):
                     self._tracebacks.report("validate", error)
-                return {"error": f"value {position}: {_describe(error)}"}
+                return {"error": _describe(error)}
         return {}
 
     def _list_stamps(self, index: Index, cursor: str | None) -> dict[str, Any]:
