@@ -203,6 +203,8 @@ async fn sidecar_guide_runs() {
     if skip::if_missing(&["python3"]) {
         return;
     }
+    // Fails with advice if the binary was not built.
+    program("ruvector-sidecar");
     run("docs/start/sidecar.md").await;
 }
 
