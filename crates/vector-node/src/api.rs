@@ -160,7 +160,7 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
     };
     let monitoring = Router::new()
         .route("/metrics", get(metrics))
-        .route("/readyz", get(async |State(service): State<Service<S>>| http::readiness(&service.node, None)))
+        .route("/readyz", get(ready))
         .with_state(service.clone());
     http::router(node, operations, classify, monitoring, OPENAPI)
 }
