@@ -25,7 +25,6 @@ pub(crate) use crate::liveness::Unreached;
 #[allow(deprecated, reason = "released paths")]
 pub use compat::{Soft, SoftNode};
 pub(crate) use fitness::{Fault, Fitness};
-pub(crate) use indexes::repairing;
 
 /// Both clocks, read once per decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

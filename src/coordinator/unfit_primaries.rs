@@ -1,6 +1,6 @@
 //! Hands the role of an *unfit* primary over to another in-sync copy.
 //!
-//! An unfit primary is on a live node, but can't serve: the primary's storage fails, or other nodes can't reach that node
+//! An unfit primary is on a live node, but can't serve: its storage or its index fails, or other nodes can't reach that node
 //! ([`crate::leader_view`], "fitness"). The handover is a repair, so it starts at once and needs no plan. The handover also
 //! ignores three things that delay other migrations: an operator's pause, the waiting time after the shard's last move, and the
 //! limits on concurrent migrations.

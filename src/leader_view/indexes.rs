@@ -4,9 +4,9 @@
 //! are aborted by `phase_timeout_ms`, and the index's progress counts as that of the migration. Repairs never wait.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{CopyFault, FullHeartbeat, MigrationKind, Phase};
 
-use super::{Fitness, LeaderView};
+use super::{Fault, Fitness, LeaderView};
 use crate::metadata::{Metadata, MigrationRow};
 
 impl LeaderView {
@@ -29,20 +29,20 @@ impl LeaderView {
 
     /// Describes the index that the migration waits for, if any.
     pub(crate) fn awaited_index(&self, metadata: &Metadata, row: &MigrationRow) -> Option<String> {
-        let (to, shard) =
-            (target_that_may_index(row).filter(|to| self.liveness.needs_indexes(to))?, row.shard);
+        let (to, shard) = (target_that_may_index(row).filter(|_| !self.is_urgent(metadata, row))?, row.shard);
         let is_promotion = row.kind == MigrationKind::Promote;
-        let is_unfit = |from: &NodeId| self.fitness(from, shard) == Fitness::Unfit;
-        let replaces_primary =
-            is_promotion && row.from.as_ref().is_some_and(is_unfit) && self.works(to, shard);
-        if replaces_primary || replaces_lost_copy(metadata, row) {
-            return None;
-        }
         let state = match self.liveness.index_backlog(to, shard) {
             Some(1) => "it lacks 1 row".to_owned(),
             Some(rows) => format!("it lacks {rows} rows"),
+            // A new leader doesn't know yet which nodes have indexes.
+            None if is_promotion && !self.nodes.contains_key(to) => {
+                return Some(format!("{to} has yet to send this leader a heartbeat"));
+            }
             // The copy was added after the last heartbeat, which therefore says nothing about its index.
-            None if is_promotion && self.held(to, shard).is_none_or(|held| held.filling) => {
+            None if is_promotion
+                && self.liveness.needs_indexes(to)
+                && self.held(to, shard).is_none_or(|held| held.filling) =>
+            {
                 "it is not reported yet".to_owned()
             }
             None => return None,
@@ -50,20 +50,31 @@ impl LeaderView {
         let fault = self.fault(to, shard).map(|fault| format!(", and {to} {}", fault.sentence()));
         Some(format!("the index of shard {shard} on {to} is not ready: {state}{}", fault.unwrap_or_default()))
     }
-}
 
-/// Returns the shards in a heartbeat's index backlogs whose move is a repair. An assignment doesn't say which copy a move replaces.
-pub(crate) fn repairing(metadata: &Metadata, beat: &FullHeartbeat) -> Vec<ShardId> {
-    let shards = beat.index_backlogs.iter().flatten().filter_map(|backlog| metadata.shard(backlog.shard));
-    let moves = shards.filter_map(|shard| metadata.migration(shard.migration?));
-    moves.filter(|row| replaces_lost_copy(metadata, row)).map(|row| row.shard).collect()
-}
+    /// Returns the shards in a heartbeat's index backlogs whose move must not wait. The target can't tell: its assignment doesn't
+    /// say which copy a move replaces.
+    pub(crate) fn urgent_moves(&self, metadata: &Metadata, beat: &FullHeartbeat) -> Vec<ShardId> {
+        let shards = beat.index_backlogs.iter().flatten().filter_map(|backlog| metadata.shard(backlog.shard));
+        let migrations = shards.filter_map(|shard| metadata.migration(shard.migration?));
+        migrations
+            .filter(|row| row.kind == MigrationKind::Move && self.is_urgent(metadata, row))
+            .map(|row| row.shard)
+            .collect()
+    }
 
-fn replaces_lost_copy(metadata: &Metadata, row: &MigrationRow) -> bool {
-    let counts = |from: &NodeId| {
-        metadata.is_alive(from) && metadata.shard(row.shard).is_some_and(|shard| shard.in_sync.contains(from))
-    };
-    row.kind == MigrationKind::Move && !row.from.as_ref().is_some_and(counts)
+    /// Returns whether the migration is a repair, or waiting would protect no search.
+    fn is_urgent(&self, metadata: &Metadata, row: &MigrationRow) -> bool {
+        let (Some(shard), Some(from), Some(to)) = (metadata.shard(row.shard), &row.from, &row.to) else {
+            return true;
+        };
+        if row.kind == MigrationKind::Promote {
+            return self.fitness(from, shard.id) == Fitness::Unfit && self.works(to, shard.id);
+        }
+        // A row that breaks every index would otherwise block a drain.
+        let fault = shard.primary.as_ref().and_then(|primary| self.fault(primary, shard.id));
+        let fails_already = matches!(fault, Some(Fault::Failing(copy)) if copy.cause == CopyFault::Index && copy.is_certain());
+        fails_already || !metadata.is_alive(from) || !shard.in_sync.contains(from)
+    }
 }
 
 /// Returns the target, if the migration is in the phase in which it would wait for an index.

@@ -183,6 +183,11 @@ impl RowFile {
         Ok(Some(Row { value: committed.read(key, at)?, key: key.clone(), position: at.position }))
     }
 
+    /// Returns a row's stamp, without reading the file.
+    pub fn position(&self, key: &str) -> Option<Position> {
+        Some(self.state.read().index.get(key)?.position)
+    }
+
     /// Returns the lowest key that is greater than `after`.
     pub fn key_after(&self, after: Option<&Key>) -> Option<Key> {
         self.state.read().index.key_after(after).cloned()

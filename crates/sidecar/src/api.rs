@@ -35,7 +35,7 @@ struct Service {
 }
 
 pub(crate) fn routes(node: DataNode<Rows>) -> Router {
-    let service = Service { node: node.clone(), responses: ResponseBudget::default() };
+    let service = Service { node: node.clone(), responses: ResponseBudget::new("ask the program for less") };
     let operations = |prefix: &str| {
         let path = |operation: &str| format!("{prefix}/{operation}");
         Router::new()

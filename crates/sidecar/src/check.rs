@@ -73,6 +73,9 @@ struct Check<'a> {
     stage: String,
     recall: Recall,
     has_kept_rows: bool,
+    /// The results for an empty index, and whether any rows have ever changed them.
+    empty_results: Vec<serde_json::Value>,
+    has_found_rows: bool,
 }
 
 pub(crate) fn run(flags: &CheckFlags) -> ExitCode {
@@ -110,6 +113,8 @@ fn check(flags: &CheckFlags, seed: u64) -> Result<String, Stop> {
         stage: "at the start".to_owned(),
         recall: Recall::default(),
         has_kept_rows: false,
+        empty_results: Vec::new(),
+        has_found_rows: false,
     };
     check.run().map_err(|stop| match stop {
         Stop::Broken(rule, why) => {
@@ -122,6 +127,7 @@ fn check(flags: &CheckFlags, seed: u64) -> Result<String, Stop> {
 impl Check<'_> {
     fn run(&mut self) -> Result<String, Stop> {
         self.subject.validate(self.samples)?;
+        self.empty_results = self.fresh_results(&Rows::new())?;
         self.open()?;
         for (round, fault) in (1..=self.flags.rounds).zip(FAULTS.into_iter().cycle()) {
             self.stage = format!("in round {round}, after puts, overwrites and deletes");
@@ -134,9 +140,9 @@ impl Check<'_> {
                 self.open()?;
             }
         }
-        if self.recall.is_empty() {
+        if !self.has_found_rows {
             return Err(Stop::Unusable(
-                "no query ever had a result, so the samples prove nothing: add queries that match the values"
+                "each query returned the same with and without rows, so the samples prove nothing: add queries that match the values"
                     .to_owned(),
             ));
         }
@@ -258,6 +264,7 @@ impl Check<'_> {
         let (mut recall, mut example) = (Recall::default(), None);
         for (index, actual) in self.indexes.iter().zip(&actual) {
             let expected = self.fresh_results(&index.held)?;
+            self.has_found_rows |= expected != self.empty_results;
             for ((query, expected), actual) in self.samples.queries.iter().zip(&expected).zip(actual) {
                 if !recall.compare(expected, actual, self.flags.min_recall) {
                     example.get_or_insert_with(|| {

@@ -13,6 +13,7 @@
 mod backlog;
 mod host;
 mod pace;
+mod queue;
 mod session;
 mod suspects;
 mod worker;
@@ -25,7 +26,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ruvector_cluster_data_node::node::{HOLD_MS, SearchFault, ShardStore, StoreFault, View};
+use ruvector_cluster_data_node::node::{HOLD_MS, Row, SearchFault, ShardStore, StoreFault, View};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_row_file::RowFile;
@@ -36,6 +37,7 @@ use crate::program::CallError;
 use crate::protocol::{Answer, Request};
 use backlog::Backlog;
 pub(crate) use host::Indexes;
+use queue::Kind;
 use session::{Caller, Change, Session};
 use suspects::Suspects;
 pub(crate) use worker::list_stamps;
@@ -95,9 +97,13 @@ impl Index {
     }
 
     /// Records keys that have just changed in the row file.
-    pub(crate) fn mark<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
-        let rows = self.rows.count();
-        self.backlog.lock().mark(keys, rows, now_ms());
+    pub(crate) fn mark(&self, put: &[Row], remove: &[Key]) {
+        let (rows, puts) = (self.rows.count(), put.iter().map(|row| (row.key.clone(), Kind::Put)));
+        self.backlog.lock().mark(
+            puts.chain(remove.iter().map(|key| (key.clone(), Kind::Removal))),
+            rows,
+            now_ms(),
+        );
         self.worker.get().into_iter().for_each(Thread::unpark);
     }
 
@@ -135,7 +141,7 @@ impl Index {
         while view.keep_searching() && now_ms() < until_ms {
             let is_open = self.backlog.lock().is_open();
             match self.fault() {
-                // The view may have the delete of the row that has failed.
+                // The view may have the delete of a row that the program refuses.
                 Some(SearchFault::Failed(_)) if is_open => {}
                 // Another copy may serve sooner.
                 Some(fault) => return Err(fault.into()),

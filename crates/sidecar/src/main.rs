@@ -4,8 +4,8 @@
 //! (`program`), keeps an *index* of each copy's rows and answers queries. An index is derived data: `index` brings it up to date
 //! before each query, and rebuilds whatever a crash has lost.
 //!
-//! Invariant: no write, read, transfer or repair of a row waits for the program. Only the node that receives a client's write
-//! calls its program, to validate the values.
+//! Invariant: replication, reads, deletes and repairs never wait for the program. A client's write does: the receiving node's program
+//! validates it, and a primary whose index lags delays it.
 
 mod api;
 mod check;

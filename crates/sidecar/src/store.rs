@@ -91,7 +91,7 @@ impl ShardStore for Rows {
         self.0.rows.write(put, remove)?;
         // In the other order, the background thread could read the old rows. Until this returns, queries find the new ones in
         // their views.
-        self.0.mark(put.iter().map(|row| &row.key).chain(remove));
+        self.0.mark(put, remove);
         Ok(())
     }
 

@@ -130,7 +130,7 @@ impl Rig {
                 };
                 let mut round = Round::default();
                 round.add(page);
-                scroll.add(round, &mut ResponseBudget::default().reservation()).unwrap();
+                scroll.add(round, &mut ResponseBudget::new("").reservation()).unwrap();
             }
             let (page, last) = scroll.finish();
             rows.extend(
@@ -279,6 +279,25 @@ fn harmful_row_is_named_spares_other_indexes_and_can_be_deleted() {
             (database.search_fault().is_none() && database.search_backlog() == Some(0)).then_some(())
         });
     }
+}
+
+#[test]
+fn many_crashing_rows_cost_few_crashes() {
+    let mut rig = Rig::start();
+    rig.fill(3, "a");
+    let database = rig.database(["crash"; 300]);
+    let mut last_run = (0, now_ms());
+    until("a run of 2 s", || {
+        let restarts = rig.program().restarts.get();
+        if restarts != last_run.0 || rig.program().link().is_err() {
+            last_run = (restarts, now_ms());
+        }
+        (restarts > 0 && now_ms() >= last_run.1 + 2_000).then_some(())
+    });
+    rig.assert_indexed();
+    let keys: Vec<_> = database.stamps().unwrap().into_iter().map(|stamp| stamp.key).collect();
+    database.write(&[], &keys).unwrap();
+    until("the repair", || (database.search_backlog() == Some(0)).then_some(()));
 }
 
 #[test]

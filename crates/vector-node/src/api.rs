@@ -142,7 +142,11 @@ pub fn routes(node: DataNode<Points>, options: StoreOptions) -> Router {
 }
 
 pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> Router {
-    let service = Service { node: node.clone(), options, responses: ResponseBudget::default() };
+    let service = Service {
+        node: node.clone(),
+        options,
+        responses: ResponseBudget::new("send fewer `ids` or a lower `k`"),
+    };
     let operations = |prefix: &str| {
         let path = |operation: &str| format!("{prefix}/{operation}");
         Router::new()

@@ -109,6 +109,26 @@ fn move_that_replaces_a_dead_copy_does_not_wait() {
 }
 
 #[test]
+fn move_does_not_wait_if_every_index_fails() {
+    let (mut world, names) = cluster();
+    names.iter().for_each(|name| fail_index(&mut world, name));
+    migrate(&mut world, &names[2]);
+    world.run_ms(5_000);
+    assert_eq!(migration(&world).phase, Phase::Done);
+}
+
+#[test]
+fn new_leader_holds_a_promotion_until_the_target_has_reported() {
+    let (mut world, [_, replica, _]) = cluster();
+    lag(&mut world, &replica, 9);
+    migrate(&mut world, &replica);
+    world.lead();
+    world.kill(&replica);
+    world.run_ms(1_000);
+    assert_eq!(migration(&world).phase, Phase::Queued);
+}
+
+#[test]
 fn copy_with_a_failed_index_stays_in_sync() {
     let (mut world, [primary, replica, _]) = cluster();
     fail_index(&mut world, &replica);

@@ -383,7 +383,7 @@ impl World {
         beat.index_backlogs = self.indexes.get(node).cloned();
         row.kind == MigrationKind::Move
             && beat.index_backlogs.iter().flatten().any(|backlog| backlog.shard == row.shard)
-            && !crate::leader_view::repairing(&self.metadata, &beat).contains(&row.shard)
+            && !self.leader_view.urgent_moves(&self.metadata, &beat).contains(&row.shard)
     }
 
     /// Returns the primary's proposal of an in-sync set with all its live copies, if one is needed.

@@ -205,7 +205,7 @@ impl Session<'_> {
             pending_revision,
             verify,
             purged,
-            repairing,
+            urgent_moves,
             ..
         } = answered.body;
         let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
@@ -219,7 +219,7 @@ impl Session<'_> {
         }
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         self.agent.host.on_verify(&verify);
-        self.agent.lease.set_repairing(repairing);
+        self.agent.lease.set_urgent_moves(urgent_moves);
         if *self.purged.borrow() != purged {
             self.purged.send_replace(purged);
         }

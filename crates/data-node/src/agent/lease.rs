@@ -96,8 +96,8 @@ pub struct LeaseWatch {
     min_in_sync: Arc<AtomicU32>,
     /// The same for the shards of named collections.
     min_in_sync_by_shard: Arc<RwLock<BTreeMap<ShardId, u32>>>,
-    /// The shards whose move to this node is a repair, as of the last heartbeat.
-    repairing: Arc<RwLock<Vec<ShardId>>>,
+    /// The shards whose move to this node must not wait for its index, as of the last heartbeat.
+    urgent_moves: Arc<RwLock<Vec<ShardId>>>,
 }
 
 impl LeaseWatch {
@@ -110,7 +110,7 @@ impl LeaseWatch {
             is_always_required: Arc::default(),
             min_in_sync: Arc::new(AtomicU32::new(1)),
             min_in_sync_by_shard: Arc::default(),
-            repairing: Arc::default(),
+            urgent_moves: Arc::default(),
         }
     }
 
@@ -178,12 +178,12 @@ impl LeaseWatch {
     }
 
     /// Whether the leader has said that the move of `shard` must not wait for its index.
-    pub(crate) fn is_repairing(&self, shard: ShardId) -> bool {
-        self.repairing.read().unwrap_or_else(PoisonError::into_inner).contains(&shard)
+    pub(crate) fn is_move_urgent(&self, shard: ShardId) -> bool {
+        self.urgent_moves.read().unwrap_or_else(PoisonError::into_inner).contains(&shard)
     }
 
-    pub(crate) fn set_repairing(&self, shards: Vec<ShardId>) {
-        *self.repairing.write().unwrap_or_else(PoisonError::into_inner) = shards;
+    pub(crate) fn set_urgent_moves(&self, shards: Vec<ShardId>) {
+        *self.urgent_moves.write().unwrap_or_else(PoisonError::into_inner) = shards;
     }
 
     /// Returns the session's incarnation, or 0 if there is no session.

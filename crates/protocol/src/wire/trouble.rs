@@ -119,9 +119,10 @@ pub struct FullHeartbeatResponse {
     /// The collections in the heartbeat's `stored` that were purged. The node deletes their files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub purged: Vec<CollectionId>,
-    /// Of the shards in the heartbeat's `index_backlogs`, those whose move replaces a lost copy. It must not wait for the index.
+    /// Of the shards in the heartbeat's `index_backlogs`, those whose move must not wait for the index: it replaces a lost copy,
+    /// or the primary's index fails too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub repairing: Vec<ShardId>,
+    pub urgent_moves: Vec<ShardId>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -133,7 +134,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             pending_revision: None,
             verify: Vec::new(),
             purged: Vec::new(),
-            repairing: Vec::new(),
+            urgent_moves: Vec::new(),
         }
     }
 }

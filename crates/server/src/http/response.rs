@@ -21,7 +21,10 @@ const FREE_BYTES: usize = 256 << 10;
 
 /// A node's budget.
 #[derive(Clone)]
-pub struct ResponseBudget(Arc<Semaphore>);
+pub struct ResponseBudget {
+    free: Arc<Semaphore>,
+    advice: &'static str,
+}
 
 /// One response's part of the budget. It is released when the response has been sent.
 pub struct Reservation {
@@ -36,13 +39,13 @@ struct Reserved {
     _reservation: Reservation,
 }
 
-impl Default for ResponseBudget {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BUDGET_BYTES)))
-    }
-}
-
 impl ResponseBudget {
+    /// Creates a budget. `advice` ends the error of a response that is too large.
+    #[must_use]
+    pub fn new(advice: &'static str) -> Self {
+        Self { free: Arc::new(Semaphore::new(BUDGET_BYTES)), advice }
+    }
+
     /// Starts an empty reservation.
     pub fn reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0, held: Vec::new() }
@@ -57,11 +60,12 @@ impl Reservation {
     pub fn grow_to(&mut self, bytes: usize) -> Result<(), ApiError> {
         if bytes > MAX_BYTES {
             return Err(ApiError::too_large(format!(
-                "the response would have more than {MAX_BYTES} bytes: ask for fewer results"
+                "the results total more than {MAX_BYTES} bytes: {}",
+                self.budget.advice
             )));
         }
         if let Ok(more @ 1..) = u32::try_from(bytes.saturating_sub(self.bytes.max(FREE_BYTES))) {
-            let permit = self.budget.0.clone().try_acquire_many_owned(more);
+            let permit = self.budget.free.clone().try_acquire_many_owned(more);
             self.held.push(permit.map_err(|_| RequestError::Overloaded("large responses"))?);
         }
         self.bytes = self.bytes.max(bytes);
@@ -97,7 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn unsent_responses_use_up_the_budget_of_large_ones() {
-        let (budget, mut unsent) = (ResponseBudget::default(), Vec::new());
+        let (budget, mut unsent) = (ResponseBudget::new(""), Vec::new());
         let status = |bytes| {
             budget.reservation().grow_to(bytes).map_err(|error| error.into_response().status().as_u16())
         };

@@ -14,7 +14,8 @@ use crate::protocol::stamp_of;
 const KEY_PREFIX: &str = "check-";
 /// Keys may have any characters, which a program must not mangle.
 const KEY_SUFFIXES: [&str; 5] = ["", " Ä 🙂", "'\"\\", "/../%", "\n"];
-const MAX_CHANGES_PER_BATCH: usize = 24;
+/// Small, since the sidecar too sends small batches to a slow index.
+pub(super) const MAX_CHANGES_PER_BATCH: usize = 16;
 
 /// One write of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

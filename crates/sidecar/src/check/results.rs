@@ -7,6 +7,8 @@ use serde_json::Value;
 
 /// The relative error that sums of 32-bit floats may have.
 const TOLERANCE: f64 = 1e-4;
+/// The absolute error of such a sum whose terms cancel out.
+const ZERO: f64 = 1e-6;
 
 /// How many of the expected elements were returned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,7 +42,7 @@ impl Recall {
         (self.found, self.expected) = (self.found + other.found, self.expected + other.expected);
     }
 
-    pub(super) fn is_empty(self) -> bool {
+    fn is_empty(self) -> bool {
         self.expected == 0
     }
 
@@ -61,7 +63,7 @@ fn is_close(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(x), Value::Number(y)) if x.is_f64() || y.is_f64() => {
             let (x, y) = (x.as_f64().unwrap_or_default(), y.as_f64().unwrap_or_default());
-            (x - y).abs() <= TOLERANCE * x.abs().max(y.abs()).max(TOLERANCE)
+            (x - y).abs() <= ZERO.max(TOLERANCE * x.abs().max(y.abs()))
         }
         (Value::Array(a), Value::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_close(a, b))

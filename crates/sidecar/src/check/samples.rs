@@ -10,7 +10,10 @@ use ruvector_cluster_server::json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::protocol::{BATCH_BYTES, MAX_BATCH_KEYS};
+use crate::protocol::BATCH_BYTES;
+
+/// Each comparison builds an index with up to this many rows, so more values would only slow the check down.
+const MAX_VALUES: usize = 256;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `values` and `queries`")]
@@ -40,8 +43,7 @@ impl Samples {
         let Self { config, values, queries } = parsed.map_err(|error| in_json_terms(&error))?;
         let (mut values, mut seen) = (compact_all(&values, "values")?, BTreeSet::new());
         values.retain(|value| seen.insert(value.get().to_owned()));
-        // Half of a batch is left for removals.
-        values.truncate(MAX_BATCH_KEYS / 2);
+        values.truncate(MAX_VALUES);
         if values.len() < 2 || queries.is_empty() {
             return Err(
                 "`values` needs at least 2 different values, and `queries` at least 1 query".to_owned()

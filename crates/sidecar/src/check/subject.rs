@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::Stop;
-use super::model::{Batch, Rows};
+use super::model::{Batch, MAX_CHANGES_PER_BATCH, Rows};
 use super::samples::Samples;
 use crate::command_line::ProgramFlags;
 use crate::index::list_stamps;
@@ -127,9 +127,13 @@ impl OpenIndex {
     }
 
     pub(super) fn apply(&mut self, batch: &Batch, samples: &Samples) -> Result<(), Stop> {
-        if batch.is_empty() {
-            return Ok(());
-        }
+        let changes: Vec<_> = batch.clone().into_iter().collect();
+        changes
+            .chunks(MAX_CHANGES_PER_BATCH)
+            .try_for_each(|part| self.send(&part.iter().cloned().collect(), samples))
+    }
+
+    fn send(&mut self, batch: &Batch, samples: &Samples) -> Result<(), Stop> {
         let (mut put, mut remove) = (Vec::new(), Vec::new());
         for (key, version) in batch {
             match version {

@@ -1,12 +1,12 @@
 //! Tracks the keys that an index has yet to get, and judges from them whether it is ready. This module does no I/O.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ruvector_cluster_data_node::node::SearchFault;
 use ruvector_cluster_data_node::replica::Key;
 
 use super::pace::Pace;
+use super::queue::{Kind, Queue};
 
 /// An index that needs at most this long to catch up is ready for a handover or a cut.
 const READY_LAG: Duration = Duration::from_millis(500);
@@ -31,16 +31,16 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Backlog {
     phase: Phase,
-    /// The changed keys, oldest first, each once.
-    queue: VecDeque<Key>,
-    queued: BTreeSet<Key>,
+    queue: Queue,
     /// How many keys have left the queue, or came from a query, and have not reached the index yet.
     unsent: usize,
-    /// How many keys have ever entered the queue.
-    entered: u64,
-    /// The value of `entered` after the last comparison.
+    /// How many keys have ever left the queue.
+    taken: u64,
+    /// The [`end`](Backlog::end) after the last comparison.
     compared: u64,
-    pace: Pace,
+    /// An index may remove keys far faster than it adds them, or far more slowly.
+    put_pace: Pace,
+    removal_pace: Pace,
     late_since_ms: Option<u64>,
     /// Why the index can't be opened, or can't take a row.
     pub(super) failure: Option<String>,
@@ -48,17 +48,18 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn new(call_timeout: Duration, now_ms: u64) -> Self {
-        let (queue, queued, entered, compared, failure) = Default::default();
-        let (phase, pace) = (Phase::Closed, Pace::new(call_timeout));
+        let (queue, unsent, taken, compared, failure) = Default::default();
+        let (put_pace, removal_pace, late_since_ms) =
+            (Pace::new(call_timeout), Pace::new(call_timeout), Some(now_ms));
         Self {
-            phase,
+            phase: Phase::Closed,
             queue,
-            queued,
-            unsent: 0,
-            entered,
+            unsent,
+            taken,
             compared,
-            pace,
-            late_since_ms: Some(now_ms),
+            put_pace,
+            removal_pace,
+            late_since_ms,
             failure,
         }
     }
@@ -68,17 +69,19 @@ impl Backlog {
         self.phase = Phase::Comparing;
     }
 
-    pub(super) fn end_comparison(&mut self, different: Vec<Key>, now_ms: u64) {
-        if self.phase == Phase::Comparing {
-            different.iter().for_each(|key| self.push(key));
-            (self.phase, self.compared, self.failure) = (Phase::Open, self.entered, None);
-            self.check_lag(now_ms);
-        }
+    /// The caller builds `different`, which may have millions of keys, since heartbeats wait for this call.
+    pub(super) fn end_comparison(&mut self, mut different: Queue, now_ms: u64) {
+        std::iter::from_fn(|| self.queue.pop()).for_each(|(key, kind)| different.push(key, kind));
+        (self.queue, self.phase, self.failure) = (different, Phase::Open, None);
+        self.compared = self.end();
+        self.check_lag(now_ms);
     }
 
-    pub(super) fn close(&mut self, now_ms: u64) {
-        (self.phase, self.queue, self.queued) = (Phase::Closed, VecDeque::new(), BTreeSet::new());
+    /// Stops tracking changes. Returns the queue, which the caller drops for the same reason.
+    pub(super) fn close(&mut self, now_ms: u64) -> Queue {
+        (self.phase, self.taken) = (Phase::Closed, self.end());
         self.set_unsent(0, now_ms);
+        std::mem::take(&mut self.queue)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -86,9 +89,9 @@ impl Backlog {
     }
 
     /// Records keys whose rows have changed. The copy has `rows` rows now.
-    pub(super) fn mark<'a>(&mut self, keys: impl Iterator<Item = &'a Key>, rows: usize, now_ms: u64) {
+    pub(super) fn mark(&mut self, changes: impl Iterator<Item = (Key, Kind)>, rows: usize, now_ms: u64) {
         if self.phase != Phase::Closed {
-            keys.for_each(|key| self.push(key));
+            changes.for_each(|(key, kind)| self.queue.push(key, kind));
             self.check_lag(now_ms);
         }
         if self.is_open() && self.written() as usize > 2 * rows + SURPLUS_KEYS {
@@ -96,18 +99,10 @@ impl Backlog {
         }
     }
 
-    fn push(&mut self, key: &Key) {
-        if self.queued.insert(key.clone()) {
-            self.queue.push_back(key.clone());
-            self.entered += 1;
-        }
-    }
-
     /// Takes the oldest key, which then counts as unsent.
     pub(super) fn pop(&mut self) -> Option<Key> {
-        let key = self.queue.pop_front()?;
-        self.queued.remove(&key);
-        self.unsent += 1;
+        let (key, _) = self.queue.pop()?;
+        (self.taken, self.unsent) = (self.taken + 1, self.unsent + 1);
         Some(key)
     }
 
@@ -118,28 +113,41 @@ impl Backlog {
 
     /// Returns a mark for [`has_passed`](Backlog::has_passed).
     pub(super) fn end(&self) -> u64 {
-        self.entered
+        self.taken + self.queue.len() as u64
     }
 
     /// Whether every key that had changed at `mark` has left the queue. Later writes don't delay that.
     pub(super) fn has_passed(&self, mark: u64) -> bool {
-        self.is_open() && self.entered - self.queue.len() as u64 >= mark.max(self.compared)
+        self.is_open() && self.taken >= mark.max(self.compared)
     }
 
-    pub(super) fn batch_keys(&self) -> usize {
-        self.pace.batch_keys()
+    /// Returns how many keys to take from the queue for a batch.
+    pub(super) fn next_batch_keys(&self) -> usize {
+        self.batch_keys(if self.queue.removals() == self.queue.len() { Kind::Removal } else { Kind::Put })
+    }
+
+    /// Returns the size of a batch. A batch with any put counts as puts.
+    pub(super) fn batch_keys(&self, kind: Kind) -> usize {
+        if kind == Kind::Put { self.put_pace.batch_keys() } else { self.removal_pace.batch_keys() }
     }
 
     pub(super) fn observe_batch(&mut self, puts: usize, removals: usize, took: Duration, now_ms: u64) {
-        self.pace.observe(puts, removals, took);
+        match puts {
+            0 => self.removal_pace.observe(removals, took),
+            _ => self.put_pace.observe(puts, took),
+        }
         self.check_lag(now_ms);
     }
 
+    /// Returns the time that the index needs to catch up, if its speed is known. One pace stands in for the other, except that
+    /// removals say nothing about queued puts.
     fn lag(&self) -> Option<Duration> {
-        match self.queue.len() + self.unsent {
-            0 => Some(Duration::ZERO),
-            keys => self.pace.time_for(keys),
-        }
+        let (removals, puts) = (self.queue.removals(), self.queue.len() - self.queue.removals());
+        let for_removals =
+            self.removal_pace.time_for(removals).or_else(|| self.put_pace.time_for(removals))?;
+        let for_unsent =
+            self.put_pace.time_for(self.unsent).or_else(|| self.removal_pace.time_for(self.unsent))?;
+        Some(self.put_pace.time_for(puts)?.saturating_add(for_removals).saturating_add(for_unsent))
     }
 
     fn check_lag(&mut self, now_ms: u64) {
@@ -149,7 +157,7 @@ impl Backlog {
 
     /// Returns the queued keys that came from writes, and not from the comparison.
     fn written(&self) -> u64 {
-        (self.entered - self.compared).min(self.queue.len() as u64)
+        (self.end() - self.compared).min(self.queue.len() as u64)
     }
 
     /// Returns the number of keys that the index lacks. The copy has `rows` rows.
@@ -184,8 +192,8 @@ impl Backlog {
 mod tests {
     use super::*;
 
-    fn keys(range: std::ops::Range<u32>) -> Vec<Key> {
-        range.map(|n| n.to_string().into()).collect()
+    fn keys(range: std::ops::Range<u32>) -> impl Iterator<Item = (Key, Kind)> {
+        range.map(|n| (n.to_string().into(), Kind::Put))
     }
 
     /// Returns an open index that takes 10 ms per key.
@@ -193,22 +201,22 @@ mod tests {
         let mut backlog = Backlog::new(Duration::from_secs(5), 0);
         backlog.observe_batch(10, 0, Duration::from_millis(100), 0);
         backlog.begin_comparison();
-        backlog.end_comparison(keys(0..different), 0);
+        backlog.end_comparison(keys(0..different).collect(), 0);
         backlog
     }
 
     #[test]
     fn query_waits_for_earlier_writes_and_for_a_rebuild_but_not_for_later_writes() {
         let mut backlog = slow(0);
-        backlog.mark(keys(0..2).iter(), 2, 0);
+        backlog.mark(keys(0..2), 2, 0);
         let mark = backlog.end();
-        backlog.mark(keys(1..9).iter(), 9, 0);
+        backlog.mark(keys(1..9), 9, 0);
         assert_eq!((backlog.pop(), backlog.has_passed(mark)), (Some("0".into()), false));
         assert_eq!((backlog.pop(), backlog.has_passed(mark)), (Some("1".into()), true));
         backlog.close(0);
         assert!(!backlog.has_passed(mark));
         backlog.begin_comparison();
-        backlog.end_comparison(keys(0..1), 0);
+        backlog.end_comparison(keys(0..1).collect(), 0);
         assert!(!backlog.has_passed(mark));
         assert!(backlog.pop().is_some() && backlog.has_passed(mark));
     }
@@ -222,7 +230,7 @@ mod tests {
             (600, false, true, true),
         ] {
             let mut backlog = slow(0);
-            backlog.mark(keys(0..written).iter(), 600, 5_000);
+            backlog.mark(keys(0..written), 600, 5_000);
             assert_eq!(backlog.fault(5_999), None);
             let is = (backlog.is_ready(), backlog.throttles(), backlog.fault(6_000).is_some());
             assert_eq!(is, (is_ready, throttles, is_behind), "{written}");
@@ -239,11 +247,21 @@ mod tests {
     }
 
     #[test]
+    fn fast_removals_are_not_judged_by_slow_puts_or_the_reverse() {
+        let mut backlog = slow(0);
+        backlog.observe_batch(0, 500, Duration::from_millis(1), 0);
+        backlog.mark(keys(0..4_000).map(|(key, _)| (key, Kind::Removal)), 0, 0);
+        assert_eq!((backlog.is_ready(), backlog.next_batch_keys()), (true, 512));
+        backlog.mark(keys(0..100), 100, 0);
+        assert!(!backlog.is_ready() && backlog.next_batch_keys() < 100);
+    }
+
+    #[test]
     fn rebuild_throttles_only_a_flood_and_a_failure_nothing() {
         let mut backlog = slow(20_000);
-        backlog.mark(keys(20_000..30_000).iter(), 30_000, 0);
+        backlog.mark(keys(20_000..30_000), 30_000, 0);
         assert!(!backlog.throttles());
-        backlog.mark(keys(30_000..30_001).iter(), 30_001, 0);
+        backlog.mark(keys(30_000..30_001), 30_001, 0);
         assert!(backlog.throttles());
         backlog.failure = Some(String::new());
         assert!(!backlog.throttles());
@@ -252,7 +270,7 @@ mod tests {
     #[test]
     fn queue_of_deleted_keys_is_bounded() {
         let mut backlog = slow(0);
-        backlog.mark(keys(0..100_003).iter(), 1, 0);
+        backlog.mark(keys(0..100_003), 1, 0);
         assert_eq!((backlog.is_open(), backlog.pop()), (false, None));
     }
 }

@@ -29,18 +29,17 @@ impl Pace {
         Self { call_timeout, seconds: 0.0, keys: 0.0, fastest: Duration::MAX }
     }
 
-    pub(super) fn observe(&mut self, puts: usize, removals: usize, took: Duration) {
-        // Removals may be far faster than the puts that follow them, so alone they can only lower the speed.
-        if puts == 0 && self.time_for(removals).is_none_or(|expected| took <= expected) && took < BATCH_TIME {
-            return;
-        }
+    pub(super) fn observe(&mut self, keys: usize, took: Duration) {
         self.seconds = self.seconds * DECAY + took.as_secs_f64();
-        self.keys = self.keys * DECAY + if puts == 0 { removals } else { puts } as f64;
+        self.keys = self.keys * DECAY + keys as f64;
         self.fastest = self.fastest.min(took);
     }
 
     /// Returns the time that `keys` would take, if the speed is known.
     pub(super) fn time_for(&self, keys: usize) -> Option<Duration> {
+        if keys == 0 {
+            return Some(Duration::ZERO);
+        }
         Duration::try_from_secs_f64(self.seconds / self.keys * keys as f64).ok()
     }
 
@@ -63,8 +62,7 @@ mod tests {
         let time = |keys: usize| Duration::from_micros(overhead_ms * 1_000 + key_us * keys as u64);
         for _ in 0..20 {
             let keys = pace.batch_keys();
-            pace.observe(keys, 0, time(keys));
-            pace.observe(0, 500, Duration::from_micros(1));
+            pace.observe(keys, time(keys));
         }
         (pace.batch_keys(), time(pace.batch_keys()))
     }

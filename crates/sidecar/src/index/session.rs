@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Index;
 use super::pace::BATCH_TIME;
+use super::queue::Kind;
 use super::suspects::{Harm, Suspects};
 use crate::now_ms;
 use crate::program::{CallError, Connection};
@@ -22,8 +23,6 @@ use crate::protocol::{Applied, BATCH_BYTES, Put, Request, encoded_bytes, stamp_o
 const RECHECK_UNFLUSHED_MS: u64 = 3_000;
 /// How long after a failed read of a row it is read again.
 const REREAD_MS: u64 = 1_000;
-/// How much of a key health shows.
-const SHOWN_KEY_BYTES: usize = 96;
 /// How many keys a log line lists.
 const LOGGED_KEYS: usize = 16;
 
@@ -109,7 +108,7 @@ impl Caller<'_> {
     /// query, so that the data node library repairs it.
     pub(super) fn refresh(&mut self, mut next: impl FnMut() -> Option<Key>) -> Result<bool, SearchFault> {
         let (mut changes, mut bytes, mut taken) = (Vec::new(), 0, 0);
-        let limit = self.index.backlog.lock().batch_keys();
+        let limit = self.index.backlog.lock().next_batch_keys();
         while taken < limit
             && bytes < BATCH_BYTES
             && let Some(key) = next()
@@ -128,15 +127,7 @@ impl Caller<'_> {
     pub(super) fn apply(&mut self, changes: Vec<Change>, until_ms: u64) -> Result<(), SearchFault> {
         let applied = self.apply_all(changes, until_ms);
         let is_unknown = |key: &Key| matches!(self.session.unsettled.get(key), Some(Held::Unknown { .. }));
-        let culprit = self.suspects.culprits().find(|(key, _)| is_unknown(key));
-        let mut backlog = self.index.backlog.lock();
-        backlog.failure = culprit.map(|(key, why)| {
-            format!(
-                "the row {:?} can't be indexed, so delete or replace it: {why}",
-                &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)]
-            )
-        });
-        drop(backlog);
+        self.index.backlog.lock().failure = self.suspects.describe_first(|key, _| is_unknown(key));
         self.publish_unsent();
         applied
     }
@@ -171,7 +162,8 @@ impl Caller<'_> {
         }
         let mut rest = &usual[..];
         while !rest.is_empty() {
-            let (limit, mut bytes) = (self.index.backlog.lock().batch_keys(), 0);
+            let kind = if rest.iter().any(|change| change.row.is_some()) { Kind::Put } else { Kind::Removal };
+            let (limit, mut bytes) = (self.index.backlog.lock().batch_keys(kind), 0);
             let fits = |change: &&Change| {
                 let fits = bytes < BATCH_BYTES;
                 bytes += change.bytes();

@@ -10,6 +10,8 @@ use ruvector_cluster_protocol::ids::Position;
 
 /// The maximum number of suspects: those of several batches.
 const MAX_SUSPECTS: usize = 4_096;
+/// How much of a key health shows.
+const SHOWN_KEY_BYTES: usize = 96;
 /// The maximum waits before a retry. A crash costs all indexes of the node, but an error costs only the call.
 const MAX_WAIT_AFTER_CRASH_MS: u64 = 600_000;
 const MAX_WAIT_AFTER_ERROR_MS: u64 = 4_000;
@@ -33,11 +35,12 @@ impl Harm {
 #[derive(Debug)]
 pub(super) struct Suspect {
     /// `None` for a removal.
-    position: Option<Position>,
+    pub(super) position: Option<Position>,
+    pub(super) harm: Harm,
     failures: u32,
     pub(super) retry_at_ms: u64,
     /// The cause, once it has failed on its own.
-    pub(super) why: Option<String>,
+    why: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -59,7 +62,7 @@ impl Suspects {
             let why = (batch.len() == 1 && (harm == Harm::Error || failures > 1)).then(|| why.to_owned());
             self.0.insert(
                 key.clone(),
-                Suspect { position, failures, retry_at_ms: now_ms + harm.wait_ms(failures), why },
+                Suspect { position, harm, failures, retry_at_ms: now_ms + harm.wait_ms(failures), why },
             );
         }
     }
@@ -71,9 +74,13 @@ impl Suspects {
         }
     }
 
-    /// Iterates over the keys that have failed on their own, with the causes.
-    pub(super) fn culprits(&self) -> impl Iterator<Item = (&Key, &str)> {
-        self.0.iter().filter_map(|(key, suspect)| Some((key, suspect.why.as_deref()?)))
+    /// Describes the first row that has failed on its own, and for which `matters` holds.
+    pub(super) fn describe_first(&self, matters: impl Fn(&Key, &Suspect) -> bool) -> Option<String> {
+        self.0.iter().find_map(|(key, suspect)| {
+            let why = suspect.why.as_ref().filter(|_| matters(key, suspect))?;
+            let key = &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)];
+            Some(format!("the row {key:?} can't be indexed, so delete or replace it: {why}"))
+        })
     }
 }
 
@@ -96,11 +103,14 @@ mod tests {
             (Suspects::default(), Key::from("a"), Key::from("b"), Some(Position::default()));
         suspects.blame(&[(&a, at), (&b, at)], Harm::Crash, "both", 0);
         suspects.blame(&[(&Key::from("c"), at)], Harm::Crash, "once", 0);
-        assert_eq!(suspects.culprits().count(), 0);
+        assert_eq!(suspects.describe_first(|_, _| true), None);
         suspects.clear(&a, at);
         suspects.blame(&[(&b, at)], Harm::Crash, "alone", 5);
         suspects.clear(&b, None);
-        assert_eq!(Vec::from_iter(suspects.culprits()), [(&b, "alone")]);
+        assert_eq!(
+            suspects.describe_first(|_, _| true).unwrap(),
+            r#"the row "b" can't be indexed, so delete or replace it: alone"#
+        );
         assert_eq!(suspects.get(&b, at).unwrap().retry_at_ms, 1_005);
         assert!(suspects.get(&a, at).is_none() && suspects.get(&b, None).is_none());
     }

@@ -12,9 +12,10 @@ use ruvector_cluster_data_node::node::Stamp;
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_server::http::MAX_KEY_BYTES;
 
-use super::Index;
+use super::queue::{Kind, Queue};
 use super::session::Session;
-use super::suspects::Harm;
+use super::suspects::{Harm, Suspects};
+use super::{Index, POLL};
 use crate::now_ms;
 use crate::program::{CallError, Connection, Failure, GRACE, Link};
 use crate::protocol::{Done, MAX_BATCH_KEYS, Request, Stamps, stamp_of};
@@ -34,9 +35,9 @@ const MAX_OPEN_WAIT_MS: u64 = 60_000;
 #[derive(Default)]
 struct Attempts {
     failures: u32,
-    /// Those during which a row of another index may have crashed the program.
+    /// The crashes that another request may have caused.
     excused: u32,
-    /// The run that the last failure has ended.
+    /// The program's run, if the last failure was a crash.
     crashed: Option<Arc<Link>>,
     retry_at_ms: u64,
 }
@@ -51,11 +52,11 @@ impl Attempts {
         wait_ms
     }
 
-    /// Returns the failures that speak against the index's files. By the next run, the other calls of a crashed one have ended.
+    /// Returns how many failures suggest that the index's files are corrupt. Call it after the restart, when the crashed
+    /// program's other calls have ended.
     fn own_failures(&mut self) -> u32 {
-        self.excused += u32::from(
-            self.crashed.take().is_some_and(|link| link.has_failed_in_apply.load(Ordering::SeqCst)),
-        );
+        self.excused +=
+            u32::from(self.crashed.take().is_some_and(|link| link.was_serving.load(Ordering::SeqCst)));
         self.failures - self.excused
     }
 }
@@ -65,6 +66,10 @@ impl Index {
         let _claim = self.host.program.claim(&self.dir);
         let mut attempts = Attempts::default();
         while self.is_wanted() {
+            if self.is_quarantined(&self.calls.lock().suspects) {
+                park_timeout(IDLE_TICK);
+                continue;
+            }
             let wait = Duration::from_millis(attempts.retry_at_ms.saturating_sub(now_ms()));
             let Some(link) = self.host.program.link().ok().filter(|_| wait.is_zero()) else {
                 park_timeout(if wait.is_zero() { IDLE_TICK } else { wait });
@@ -88,6 +93,17 @@ impl Index {
 
     fn is_wanted(&self) -> bool {
         !self.is_closed.load(Ordering::SeqCst) && !self.host.program.is_stopping()
+    }
+
+    /// Whether the copy still has a row that crashes the program, and its retry is not due. The index then stays closed. It
+    /// couldn't answer anyway, and each further row of that kind would cost the node's other indexes another crash.
+    fn is_quarantined(&self, suspects: &Suspects) -> bool {
+        let why = suspects.describe_first(|key, suspect| {
+            suspect.harm == Harm::Crash
+                && suspect.retry_at_ms > now_ms()
+                && self.rows.position(key) == suspect.position
+        });
+        why.map(|why| self.backlog.lock().failure = Some(why)).is_some()
     }
 
     /// Opens the index, and queues the keys in which it differs from the rows.
@@ -146,9 +162,16 @@ impl Index {
     fn keep_up(&self) {
         let mut pause = FIRST_PAUSE;
         while self.is_wanted() && self.backlog.lock().is_open() {
-            // The permit comes first, so that no query waits for it.
+            // No query waits for the permit, and no other index for a query.
             let permit = block_on(self.host.batches.acquire());
-            let mut calls = self.calls.lock();
+            let Some(mut calls) = self.calls.try_lock() else {
+                drop(permit);
+                std::thread::sleep(POLL);
+                continue;
+            };
+            if self.is_quarantined(&calls.suspects) {
+                return;
+            }
             let Some(mut caller) =
                 calls.caller(self).filter(|caller| caller.session.connection.check_idle().is_ok())
             else {
@@ -175,8 +198,8 @@ impl Index {
     fn close(&self, link: &Link) {
         let mut calls = self.calls.lock();
         let session = calls.session.take();
-        self.backlog.lock().close(now_ms());
-        drop(calls);
+        let queue = self.backlog.lock().close(now_ms());
+        drop((calls, queue));
         session.into_iter().for_each(|session| close(session.connection, link));
     }
 }
@@ -220,9 +243,9 @@ pub(crate) fn list_stamps(
 }
 
 /// Returns the keys whose stamps differ, or that only one side has.
-fn differences(rows: Vec<Stamp>, mut listed: BTreeMap<String, String>) -> Vec<Key> {
+fn differences(rows: Vec<Stamp>, mut listed: BTreeMap<String, String>) -> Queue {
     let differs = |row: &Stamp| listed.remove(&*row.key).is_none_or(|stamp| stamp != stamp_of(row.position));
-    let mut keys: Vec<Key> = rows.into_iter().filter(differs).map(|row| row.key).collect();
-    keys.extend(listed.into_keys().map(Key::from));
-    keys
+    let mut queue: Queue = rows.into_iter().filter(differs).map(|row| (row.key, Kind::Put)).collect();
+    listed.into_keys().for_each(|key| queue.push(key.into(), Kind::Removal));
+    queue
 }

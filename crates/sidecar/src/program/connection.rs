@@ -55,7 +55,9 @@ impl Connection {
             }
             Err(error) => Failure::of_io(&error, &format!("the response to `{op}`"), timeout),
         };
-        self.link.has_failed_in_apply.fetch_or(matches!(request, Request::Apply { .. }), Ordering::SeqCst);
+        self.link
+            .was_serving
+            .fetch_or(!matches!(request, Request::Open { .. } | Request::Stamps { .. }), Ordering::SeqCst);
         Err(CallError::Failed(self.link.fail(failure)))
     }
 

@@ -52,8 +52,8 @@ pub(crate) struct Link {
     /// Locked from a `connect` until its connection has arrived.
     socket: Mutex<Socket>,
     failure: OnceLock<Failure>,
-    /// The program failed while it had an `apply`.
-    pub(crate) has_failed_in_apply: AtomicBool,
+    /// The program failed while it had a request other than `open` and `stamps`.
+    pub(crate) was_serving: AtomicBool,
     call_timeout: Duration,
     open_timeout: Duration,
 }
@@ -66,7 +66,7 @@ impl Link {
             control,
             socket: socket.into(),
             failure: OnceLock::new(),
-            has_failed_in_apply: AtomicBool::new(false),
+            was_serving: AtomicBool::new(false),
             call_timeout,
             open_timeout,
         }))

@@ -119,7 +119,10 @@ pub(crate) async fn heartbeat(
     response.verify = app.coordinator.observe_storage(&state, &node, storage);
     let stored = request.collections.iter().flat_map(|report| &report.stored);
     response.purged = stored.filter(|stored| state.has_purged(**stored)).map(|stored| stored.id).collect();
-    response.repairing = crate::leader_view::repairing(&state, &request);
+    if request.index_backlogs.as_ref().is_some_and(|backlogs| !backlogs.is_empty()) {
+        response.urgent_moves =
+            app.coordinator.look(|view| view.urgent_moves(&state, &request)).unwrap_or_default();
+    }
     response.without_quorum = state.without_quorum();
     response.pending_revision = state
         .node(&node)

@@ -28,7 +28,7 @@ impl CopyTask {
         let migration = self.assigned.as_ref().and_then(|(assignment, _)| assignment.migration.as_ref());
         report.phase == Some(Phase::Copying)
             && migration.is_some_and(|migration| migration.kind == MigrationKind::Move)
-            && !self.parts.lease.is_repairing(self.shard)
+            && !self.parts.lease.is_move_urgent(self.shard)
             && self.store.search_backlog().is_some_and(|rows| rows > 0)
     }
 

@@ -11,6 +11,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::wire::split_space_bytes;
@@ -30,6 +31,8 @@ const STEP_BYTES: u64 = 1 << 20;
 const MAX_BACKLOG: u64 = 16_384;
 /// The halves are ready if their backlog exceeds the copy's by at most this many rows.
 const READY_BACKLOG: u64 = 512;
+/// The halves fail once their indexes have made no progress for this long.
+const INDEX_TIMEOUT_MS: u64 = 60_000;
 /// The halves fail below this much free space, so that they don't make the node's copies fail.
 const MIN_FREE_BYTES: u64 = split_space_bytes(0);
 
@@ -53,6 +56,8 @@ pub(super) struct Division<S: ShardStore> {
     /// The copy's size at the last step.
     last_bytes: u64,
     announcements: u32,
+    /// The lowest search backlog of the complete halves, and when it was reached.
+    lowest_backlog: Option<(u64, u64)>,
     is_cut: bool,
 }
 
@@ -114,6 +119,7 @@ impl<S: ShardStore> Division<S> {
             walk: Walk::After(None),
             rows_walked: 0,
             announcements: 0,
+            lowest_backlog: None,
             last_bytes,
             is_cut: false,
         };
@@ -185,7 +191,7 @@ impl<S: ShardStore> Division<S> {
             Walk::Done => 0,
         };
         let rows_left =
-            to_walk + self.extra_backlog(idle).saturating_sub(READY_BACKLOG).max(self.search_backlog(idle));
+            to_walk + self.extra_backlog(idle).saturating_sub(READY_BACKLOG).max(self.search_backlog(idle)?);
         if rows_left == 0 && self.announcements < MAX_ANNOUNCEMENTS {
             self.announcements += 1;
             S::before_cut(&self.from.options);
@@ -202,10 +208,21 @@ impl<S: ShardStore> Division<S> {
     }
 
     /// Returns the rows that keep the halves from being searched, unless the copy can't be searched either.
-    fn search_backlog(&self, idle: Idle) -> u64 {
+    /// Fails if writes keep outrunning their indexes, since the split would never end.
+    fn search_backlog(&mut self, idle: Idle) -> Result<u64, StoreError> {
         let is_searchable = || self.whole.database().is_ok_and(|database| database.search_fault().is_none());
-        let backlogs = self.halves().filter_map(|half| half.database().ok()?.search_backlog());
-        if idle == Idle::Yes && is_searchable() { backlogs.sum() } else { 0 }
+        let backlogs = || self.halves().filter_map(|half| half.database().ok()?.search_backlog());
+        let rows = if idle == Idle::Yes && is_searchable() { backlogs().sum() } else { 0 };
+        let now_ms = SystemClock.boot_ms();
+        let lowest = self.lowest_backlog.filter(|(lowest, _)| *lowest <= rows).unwrap_or((rows, now_ms));
+        self.lowest_backlog = (rows > 0 && matches!(self.walk, Walk::Done)).then_some(lowest);
+        if now_ms.saturating_sub(lowest.1) >= INDEX_TIMEOUT_MS {
+            return Err(io::Error::other(format!(
+                "the indexes of the halves lack {rows} rows, and don't catch up"
+            ))
+            .into());
+        }
+        Ok(rows)
     }
 
     /// The first step of the cut.
