@@ -10,6 +10,8 @@
 #   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too; adds
 #                                            long outages of all control nodes, during which the data nodes must serve;
 #                                            splits shards and cancels splits, except with --beside
+#   scripts/chaos.sh --sidecars ..           like --vector-nodes, but with ruvector-sidecar and a Python program; also kills and
+#                                            pauses that program, damages its files, and checks its indexes
 #   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
 #                                            in a directory of that name, plain or as .xz); with --vector-nodes, add
 #                                            --new-control-nodes to mix only the data nodes
@@ -21,7 +23,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-built="" profile=() folder=debug revision="" packages=(-p ruvector-cluster) data=() others=()
+built="" profile=() folder=debug revision="" packages=(-p ruvector-cluster) data=() binaries=(ruvector-cluster vector-node chaos) others=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --help) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; exit 0 ;;
@@ -29,6 +31,7 @@ while [ $# -gt 0 ]; do
         --release) profile=(--release) folder=release; shift ;;
         --beside) revision=$2; shift 2 ;;
         --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
+        --sidecars) packages+=(-p ruvector-sidecar); binaries+=(ruvector-sidecar); others+=("$1"); shift ;;
         --sweep | --sweep=*) packages+=(-p vector-node); others+=("$1"); shift ;;
         --mutant) export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
         --) break ;;
@@ -40,7 +43,7 @@ set -- ${others[@]+"${others[@]}"} "$@"
 
 [ -z "${RUVECTOR_CLUSTER_MUTANT-}" ] || [ "$folder" = debug ] || fail "a release build has no mutants"
 if [ -z "$built" ] && [ "$folder" = debug ]; then
-    build_programs ruvector-cluster vector-node chaos
+    build_programs "${binaries[@]}"
 elif [ -z "$built" ]; then
     need_toolchain
     built="${CARGO_TARGET_DIR:-target}/release"
@@ -75,5 +78,7 @@ run_program "$built/chaos" ${beside[@]+"${beside[@]}"} ${data[@]+"${data[@]}"} -
 for disk in "$work"/*/small-disk; do
     if mountpoint -q "$disk" 2>/dev/null; then umount -l "$disk"; fi
 done
+# It also kills the sidecars' programs itself. A paused one would outlive its sidecar, so `end_work` gets their pids too.
+awk 1 "$work"/*/d?/program/pid >"$work/pids" 2>/dev/null || true
 status=$ended
 exit "$status"

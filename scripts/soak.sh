@@ -30,7 +30,7 @@ while [ $# -gt 0 ]; do
 done
 if [ -z "$minutes" ]; then usage >&2 && exit 2; fi
 cd "$root"
-[ -n "$built" ] || build_programs ruvector-cluster{,-simulation,-model} vector-node chaos
+[ -n "$built" ] || build_programs ruvector-cluster{,-simulation,-model} vector-node ruvector-sidecar chaos
 
 # A chaos run's state grows, and a build with assertions checks all of it after each command. So a long share is split.
 longest_chaos_s=180
@@ -84,8 +84,8 @@ part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=6
-if [ -n "$beside" ]; then kinds=7; fi
+failed=0 total_s=$((minutes * 60)) kinds=7
+if [ -n "$beside" ]; then kinds=8; fi
 chaos_s=$((total_s * 55 / 100 / kinds))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -94,6 +94,7 @@ part "chaos, control nodes" chaos $chaos_s
 part "chaos with data" chaos $chaos_s --vector-nodes --nodes 5
 part "chaos with TLS" chaos $chaos_s --vector-nodes --secure
 part "chaos with collections" chaos $chaos_s --vector-nodes --collections
+part "chaos with sidecars" chaos $chaos_s --sidecars --collections
 part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
 part "damaged files" chaos $chaos_s --sweep 300
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use ruvector_cluster_witness::poll::until_ok;
-use ruvector_cluster_witness::vectors::VectorClient;
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use crate::dialect::DataClient;
 use crate::points::DIMENSIONS;
 use ruvector_cluster_witness::recorder::Recorder;
 
@@ -27,15 +27,14 @@ const RETRY: Duration = Duration::from_millis(200);
 /// The client of the cold points.
 #[derive(Clone)]
 pub(crate) struct ColdPoints {
-    client: VectorClient,
+    client: DataClient,
     addrs: Vec<String>,
     recorder: Recorder,
 }
 
 impl ColdPoints {
     /// Writes the points. All nodes must be running.
-    pub(crate) async fn write(addrs: Vec<String>, recorder: Recorder) -> Result<Self> {
-        let client = VectorClient::new(crate::secure::credentials())?;
+    pub(crate) async fn write(client: DataClient, addrs: Vec<String>, recorder: Recorder) -> Result<Self> {
         let point = |n| json!({ "id": id_of(n), "vector": vec![ORIGIN - n as f32; DIMENSIONS] });
         let points: Vec<Value> = (0..POINTS).map(point).collect();
         let written = until_ok(TIMEOUT, RETRY, async || client.write(&addrs[0], &points).await).await;

@@ -3,6 +3,7 @@
 mod lasting;
 mod members;
 mod outage;
+mod sidecars;
 mod splits;
 
 use std::collections::BTreeMap;
@@ -61,17 +62,17 @@ pub(crate) enum Kind {
     MemberRemoved,
     /// Remove a control node, wipe its disk, and let it rejoin.
     MemberReplaced,
-    /// Kill a data node. Requires --vector-nodes.
+    /// Kill a data node. Requires --vector-nodes or --sidecars.
     KillData,
-    /// Pause a data node. Requires --vector-nodes.
+    /// Pause a data node. Requires --vector-nodes or --sidecars.
     PauseData,
-    /// Split a shard, and inject another fault meanwhile. Requires --vector-nodes.
+    /// Split a shard, and inject another fault meanwhile. Requires --vector-nodes or --sidecars.
     Split,
-    /// Request a split, and cancel it. Requires --vector-nodes.
+    /// Request a split, and cancel it. Requires --vector-nodes or --sidecars.
     SplitCancel,
-    /// Split a shard, and kill a data node meanwhile. Requires --vector-nodes.
+    /// Split a shard, and kill a data node meanwhile. Requires --vector-nodes or --sidecars.
     SplitKillData,
-    /// Kill or pause all control nodes for longer than a lease, and check the data nodes meanwhile. Requires --vector-nodes.
+    /// Kill or pause all control nodes for longer than a lease, and check the data nodes meanwhile. Requires --vector-nodes or --sidecars.
     Outage,
     /// Like `outage`, but interrupt shard migrations with it.
     OutageMove,
@@ -81,7 +82,7 @@ pub(crate) enum Kind {
     OutageKillData,
     /// Like `outage`, but also pause and resume a data node during it.
     OutagePauseData,
-    /// Break the link between two data nodes for over 10 s, and check all of them meanwhile. Requires --vector-nodes.
+    /// Break the link between two data nodes for over 10 s, and check all of them meanwhile. Requires --vector-nodes or --sidecars.
     LinkBroken,
     /// Like `link-broken`, but only in one direction.
     LinkOneWay,
@@ -91,6 +92,26 @@ pub(crate) enum Kind {
     LinkMtu,
     /// Like `link-broken`, but cut one data node off from all its peers.
     CutOffData,
+    /// Drain a data node, and end the drain when the faults are healed. Requires --sidecars.
+    Drain,
+    /// Stop a sidecar with SIGTERM. Requires --sidecars.
+    StopSidecar,
+    /// Start a second sidecar on the files of a running one. Requires --sidecars.
+    DuplicateSidecar,
+    /// Kill a sidecar's program. Requires --sidecars.
+    KillProgram,
+    /// Pause a sidecar's program. Requires --sidecars.
+    PauseProgram,
+    /// Pause a sidecar's program until the sidecar kills it. Requires --sidecars.
+    HangProgram,
+    /// Pause a sidecar's program, and kill the sidecar. Requires --sidecars.
+    OrphanProgram,
+    /// Delete some of a program's index directories, and kill it. Requires --sidecars.
+    DeleteIndex,
+    /// Like `delete-index`, but roll the indexes back to an earlier state.
+    RollBackIndex,
+    /// Like `delete-index`, but damage the indexes, so that the program can't open them.
+    DamageIndex,
 }
 
 /// A connected majority must serve within this time, whichever nodes a former leader still reaches.
@@ -132,6 +153,28 @@ impl Kind {
         matches!(self, Self::Split | Self::SplitCancel | Self::SplitKillData | Self::OutageSplit)
     }
 
+    /// Whether the fault has checks that another fault would break. It can only be the first fault of a period.
+    pub(crate) fn needs_healthy_cluster(self) -> bool {
+        matches!(self, Self::Drain | Self::StopSidecar | Self::DuplicateSidecar | Self::HangProgram)
+    }
+
+    /// Whether the fault runs only with `--sidecars`.
+    pub(crate) fn needs_sidecars(self) -> bool {
+        matches!(
+            self,
+            Self::Drain
+                | Self::StopSidecar
+                | Self::DuplicateSidecar
+                | Self::KillProgram
+                | Self::PauseProgram
+                | Self::HangProgram
+                | Self::OrphanProgram
+                | Self::DeleteIndex
+                | Self::RollBackIndex
+                | Self::DamageIndex
+        )
+    }
+
     /// Whether the fault requires data nodes that run as processes.
     pub(crate) fn needs_vector_nodes(self) -> bool {
         matches!(self, Self::KillData | Self::PauseData)
@@ -156,6 +199,8 @@ pub(crate) struct Faults {
     pub(crate) cuts: Option<usize>,
     /// The shards that may be migrated, including those that a requested split will create.
     shards: Vec<ShardId>,
+    /// The API path of the drain in progress.
+    drain: Option<String>,
     last_key: u64,
 }
 
@@ -171,6 +216,7 @@ impl Faults {
             served_with_broken_links: 0,
             cuts: None,
             shards: (0..SHARDS).map(ShardId).collect(),
+            drain: None,
             last_key: 0,
         }
     }
@@ -208,6 +254,16 @@ impl Faults {
             | Kind::OutageSplit
             | Kind::OutageKillData
             | Kind::OutagePauseData => self.stop_control_nodes(cluster),
+            Kind::Drain
+            | Kind::StopSidecar
+            | Kind::DuplicateSidecar
+            | Kind::KillProgram
+            | Kind::PauseProgram
+            | Kind::HangProgram
+            | Kind::OrphanProgram
+            | Kind::DeleteIndex
+            | Kind::RollBackIndex
+            | Kind::DamageIndex => self.fail_sidecar(cluster, kind).await?,
             Kind::LinkBroken | Kind::LinkOneWay | Kind::LinkLossy | Kind::LinkMtu | Kind::CutOffData => {
                 anyhow::bail!("{} cannot be combined with another fault", kind.name())
             }

@@ -9,6 +9,9 @@
 //! With `--vector-nodes`, the faults include long outages of all control nodes. `expectations.rs` says which requests the data
 //! nodes must serve during an outage, and which they must not serve. Shards also split, unless `--beside` adds another build.
 //!
+//! With `--sidecars`, the data nodes are sidecars that run `index.py`. The faults then include those of that program and its
+//! files, and the checks include the indexes (`indexes.rs`).
+//!
 //! `--reopen N --nodes 1` kills a lone control node N times, and requires every acknowledged write to survive.
 //!
 //! `--sweep N` damages N files of control and data nodes, one after another (`sweep.rs`).
@@ -22,15 +25,18 @@ mod checkers;
 mod cluster;
 mod cold;
 mod data;
+mod dialect;
 mod disk;
 mod expectations;
 mod faults;
+mod indexes;
 mod keys;
 mod links;
 mod monitor;
 mod points;
 mod probes;
 mod process;
+mod programs;
 mod rebuilds;
 mod reopen;
 mod rounds;
@@ -55,9 +61,14 @@ use clap::{Parser, ValueEnum};
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::dialect::Dialect;
 use crate::faults::Kind;
+use crate::programs::IndexBug;
 use crate::run::RunConfig;
 use crate::settings::WithoutQuorum;
+
+/// How much more often a run with `--sidecars` picks each fault of sidecars. They then make up half of its faults.
+const SIDECAR_FAULT_WEIGHT: usize = 3;
 
 /// Runs real control nodes under faults, and checks the history that their clients observe. On a violation, exits with 1 and keeps
 /// the files.
@@ -93,10 +104,17 @@ struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
     /// Run data nodes as `vector-node` processes, write and read vectors, and kill and pause those nodes too.
-    #[arg(long, conflicts_with = "reopen")]
+    #[arg(long, group = "data_nodes", conflicts_with = "reopen")]
     vector_nodes: bool,
+    /// Like --vector-nodes, but run `ruvector-sidecar store` with a Python program. Also inject faults into that program and its
+    /// files, and check its indexes.
+    #[arg(long, group = "data_nodes", conflicts_with_all = ["reopen", "sweep", "beside"])]
+    sidecars: bool,
+    /// Give the sidecars' program this bug. The run should find a violation.
+    #[arg(long, requires = "sidecars", conflicts_with = "vector_nodes")]
+    index_bug: Option<IndexBug>,
     /// Also create collections, switch an alias between them, and drop and purge them.
-    #[arg(long, requires = "vector_nodes", conflicts_with_all = ["beside", "sweep"])]
+    #[arg(long, requires = "data_nodes", conflicts_with_all = ["beside", "sweep"])]
     collections: bool,
     /// Enable TLS, tokens and roles.
     #[arg(long)]
@@ -116,7 +134,7 @@ struct Options {
     new_control_nodes: bool,
     /// Use this value of the cluster setting `without_quorum` throughout. Default: choose a value before each outage, `stop` one
     /// time in four.
-    #[arg(long, requires = "vector_nodes")]
+    #[arg(long, requires = "data_nodes")]
     without_quorum: Option<WithoutQuorum>,
     /// Where to create the directory for the nodes' data and logs. Default: the system's temporary directory.
     #[arg(long)]
@@ -156,6 +174,27 @@ async fn supervised(options: &Options) -> Result<ExitCode> {
     }
 }
 
+/// Returns the faults to pick from. A fault that is listed several times is picked more often.
+fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
+    if let Some(kind) = options.only.iter().find(|kind| kind.needs_sidecars() && !options.sidecars) {
+        anyhow::bail!("--only {} requires --sidecars", kind.name());
+    }
+    anyhow::ensure!(
+        options.beside.is_none() || !options.only.iter().any(|kind| kind.is_lasting()),
+        "--beside excludes the faults of links between data nodes, because older builds don't route around them"
+    );
+    if !options.only.is_empty() || options.sweep.is_some() {
+        return Ok(options.only.clone());
+    }
+    let weight = |kind: Kind| match kind {
+        // Behind a proxy, a killed data node doesn't refuse connections, so the other faults would miss the fast failover.
+        _ if kind.is_lasting() => 0,
+        _ if kind.needs_sidecars() => usize::from(options.sidecars) * SIDECAR_FAULT_WEIGHT,
+        _ => 1,
+    };
+    Ok(Kind::value_variants().iter().flat_map(|kind| std::iter::repeat_n(*kind, weight(*kind))).collect())
+}
+
 async fn chaos(options: &Options) -> Result<ExitCode> {
     let beside = || Some(std::env::current_exe().ok()?.parent()?.to_path_buf());
     let bin_dir =
@@ -164,17 +203,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     let mut work = tempfile::Builder::new().prefix("ruvector-chaos.").tempdir_in(&parent)?;
     let default_seconds = if options.sweep.is_some() { u64::MAX } else { 60 };
     let seconds = options.seconds.or(options.minutes.map(|minutes| minutes * 60)).unwrap_or(default_seconds);
-    let mut kinds = options.only.clone();
-    if kinds.is_empty() {
-        // Behind a proxy, a killed data node doesn't refuse connections, so the other faults would miss the fast failover.
-        kinds.extend(
-            Kind::value_variants().iter().filter(|kind| !kind.is_lasting() && options.sweep.is_none()),
-        );
-    }
-    anyhow::ensure!(
-        options.beside.is_none() || !kinds.iter().any(|kind| kind.is_lasting()),
-        "--beside excludes the faults of links between data nodes, because older builds don't route around them"
-    );
+    let kinds = kinds_of(options)?;
     let mut programs = vec![process::program(&bin_dir, "ruvector-cluster")?];
     if let Some(other) = &options.beside {
         programs.push(other.canonicalize().with_context(|| format!("--beside: {}", other.display()))?);
@@ -183,8 +212,10 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     if options.vector_nodes || options.sweep.is_some() {
         let folders = programs.iter().filter_map(|program| program.parent());
         vector_programs = folders.map(|dir| process::program(dir, "vector-node")).collect::<Result<_>>()?;
+    } else if options.sidecars {
+        vector_programs.push(process::program(&bin_dir, "ruvector-sidecar")?);
     } else if let Some(kind) = options.only.iter().find(|kind| kind.needs_vector_nodes()) {
-        anyhow::bail!("--only {} requires --vector-nodes", kind.name());
+        anyhow::bail!("--only {} requires --vector-nodes or --sidecars", kind.name());
     }
     if options.new_control_nodes {
         programs.truncate(1);
@@ -204,6 +235,8 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         clients: options.clients,
         programs,
         vector_programs,
+        dialect: if options.sidecars { Dialect::Sidecar } else { Dialect::VectorNode },
+        index_bug: options.index_bug,
         rebuilds_collections: options.collections,
         control_nodes,
         without_quorum: options.without_quorum,

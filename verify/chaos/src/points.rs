@@ -1,7 +1,10 @@
-//! Clients that write and read vectors (*points*) at random `vector-node`s, and record the responses for the checkers.
+//! Clients that write and read vectors (*points*) at random data nodes, and record the responses for the checkers.
 //!
 //! Each round uses new keys, which keeps each key's history small. A point's first component is its value, which is
 //! unique to the write.
+//!
+//! At sidecars, a quarter of the writes are deletes, and half of the reads look the key up in the program's index. Those queries
+//! are ordinary reads in the history, so an index that misses an acknowledged write or delete breaks linearizability.
 //!
 //! The clients also check the epoch of each response. An old primary may finish a request that it received before its successor
 //! served. But a request that starts after a newer epoch has served must not be served under an older epoch. The halves of
@@ -11,18 +14,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::Result;
 use ruvector_cluster_check::data::OLD_EPOCH;
-use ruvector_cluster_check::history::{DataAct, Event};
+use ruvector_cluster_check::history::{DELETED, DataAct, Event};
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_witness::ledger::WriteResult;
 use ruvector_cluster_witness::requests::Kind;
-use ruvector_cluster_witness::vectors::{VectorClient, read_result, write_act};
+use ruvector_cluster_witness::vectors::{read_result, write_act};
 use ruvector_cluster_witness::workload::{Pace, Workload};
 use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::dialect::{DataClient, Dialect};
 use crate::keys::{Depths, KEYS, keys_of};
 use ruvector_cluster_witness::recorder::Recorder;
 
@@ -36,10 +39,32 @@ const PAUSE_MS: u64 = 40;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(200);
 
+/// A client's operation on one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Write,
+    Delete,
+    Get,
+    /// A lookup in a sidecar's index.
+    Query,
+}
+
+impl Operation {
+    /// Returns its name in the summary.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Write => "vector write",
+            Self::Delete => "vector delete",
+            Self::Get => "vector read",
+            Self::Query => "index lookup",
+        }
+    }
+}
+
 /// The shared state of one round's clients. Each client has a clone.
 #[derive(Clone)]
 pub(crate) struct Points {
-    client: VectorClient,
+    client: DataClient,
     addrs: Arc<Vec<String>>,
     keys: Arc<Vec<(String, ShardId)>>,
     value: Arc<AtomicU32>,
@@ -47,23 +72,29 @@ pub(crate) struct Points {
     epochs: Arc<Vec<AtomicU64>>,
     depths: Depths,
     recorder: Recorder,
+    rng: SharedRng,
 }
 
 impl Points {
     /// Creates the shared state without starting any client.
-    ///
-    /// # Errors
-    /// When the HTTP client can't be set up.
-    pub(crate) fn new(addrs: Vec<String>, depths: Depths, round: u32, recorder: &Recorder) -> Result<Self> {
-        Ok(Self {
-            client: VectorClient::new(crate::secure::credentials())?,
+    pub(crate) fn new(
+        client: DataClient,
+        addrs: Vec<String>,
+        depths: Depths,
+        round: u32,
+        recorder: &Recorder,
+        rng: SharedRng,
+    ) -> Self {
+        Self {
+            client,
             addrs: Arc::new(addrs),
             keys: Arc::new(keys_of(round)),
             value: Arc::default(),
             epochs: Arc::new((0..KEYS).map(|_| AtomicU64::new(0)).collect()),
             depths,
             recorder: recorder.clone(),
-        })
+            rng,
+        }
     }
 
     /// Adds the clients to `workload`.
@@ -90,16 +121,17 @@ impl Points {
     pub(crate) async fn send(&self, process: u32, kind: Kind, addr: &str, key: usize) -> Result<(), String> {
         let (name, shard) = &self.keys[key];
         let before: Vec<u64> = self.epochs.iter().map(|epoch| epoch.load(Ordering::SeqCst)).collect();
+        let operation = self.pick_operation(kind);
         let epoch = if kind == Kind::Write {
-            self.write(process, addr, key).await?
+            self.write(process, operation, addr, key).await?
         } else {
-            self.read(process, addr, key).await?
+            self.read(process, operation, addr, key).await?
         };
         let Some(Epoch(epoch)) = epoch else { return Ok(()) };
         self.epochs[key].fetch_max(epoch, Ordering::SeqCst);
         let before = self.depths.together_with(key).map(|other| before[other]).max().unwrap_or(0);
         if epoch < before {
-            let request = format!("{kind:?} of {name} in bootstrap shard {shard} at {addr}");
+            let request = format!("{operation:?} of {name} in bootstrap shard {shard} at {addr}");
             let detail =
                 format!("{request} was served under epoch {epoch}, but epoch {before} had already served");
             self.recorder.violation(OLD_EPOCH, detail);
@@ -107,33 +139,56 @@ impl Points {
         Ok(())
     }
 
-    fn record(&self, process: u32, call: Event, key: usize, act: DataAct) {
-        let (name, shard) = &self.keys[key];
-        self.recorder.data(process, call, *shard, name, act);
+    fn pick_operation(&self, kind: Kind) -> Operation {
+        let is_sidecar = self.client.dialect == Dialect::Sidecar;
+        match kind {
+            Kind::Write if is_sidecar && self.rng.per_mille(250) => Operation::Delete,
+            Kind::Write => Operation::Write,
+            _ if is_sidecar && self.rng.per_mille(500) => Operation::Query,
+            _ => Operation::Get,
+        }
     }
 
-    async fn write(&self, process: u32, addr: &str, key: usize) -> Result<Option<Epoch>, String> {
-        let value = self.value.fetch_add(1, Ordering::Relaxed) + 1;
-        let point = json!({ "id": self.keys[key].0, "vector": vector_of(value) });
-        let call = self.recorder.event();
-        let written = self.client.write(addr, &[point]).await;
+    fn record(&self, process: u32, operation: Operation, call: Event, key: usize, act: DataAct) {
+        let (name, shard) = &self.keys[key];
+        self.recorder.data_as(operation.name(), process, call, *shard, name, act);
+    }
+
+    async fn write(
+        &self,
+        process: u32,
+        operation: Operation,
+        addr: &str,
+        key: usize,
+    ) -> Result<Option<Epoch>, String> {
+        let (id, call) = (&self.keys[key].0, self.recorder.event());
+        let (value, written) = if operation == Operation::Delete {
+            (DELETED.to_owned(), self.client.delete(addr, id).await)
+        } else {
+            let value = self.value.fetch_add(1, Ordering::Relaxed) + 1;
+            let point = json!({ "id": id, "vector": vector_of(value) });
+            (value.to_string(), self.client.write(addr, &[point]).await)
+        };
         let outcome = written.as_ref().map_or_else(|failure| failure.outcome, |_| WriteResult::Acknowledged);
-        self.record(process, call, key, write_act(value, outcome, None));
+        self.record(process, operation, call, key, write_act(value, outcome, None));
         written.map_err(|failure| failure.reason)
     }
 
-    async fn read(&self, process: u32, addr: &str, key: usize) -> Result<Option<Epoch>, String> {
-        let call = self.recorder.event();
-        let read = match self.client.read(addr, &self.keys[key].0).await {
-            Ok(response) if !response.is_not_found => {
-                Ok((Some(value_of(&response.body["vector"])), response.epoch))
-            }
-            Ok(response) if response.body["code"] == "not_found" => Ok((None, response.epoch)),
-            Ok(response) => Err(format!("unexpected response: {}", response.body)),
-            Err(failure) => Err(failure.reason),
+    async fn read(
+        &self,
+        process: u32,
+        operation: Operation,
+        addr: &str,
+        key: usize,
+    ) -> Result<Option<Epoch>, String> {
+        let (id, call) = (&self.keys[key].0, self.recorder.event());
+        let read = if operation == Operation::Query {
+            self.client.query(addr, id).await
+        } else {
+            self.client.get(addr, id).await
         };
-        let result = read.as_ref().ok().map(|(value, _)| read_result(value.clone(), None));
-        self.record(process, call, key, DataAct::Read(result));
+        let result = read.as_ref().ok().map(|(vector, _)| read_result(vector.as_ref().map(value_of), None));
+        self.record(process, operation, call, key, DataAct::Read(result));
         read.map(|(_, epoch)| epoch)
     }
 

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::api::{self, HttpTransport};
 use crate::cluster::Cluster;
+use crate::dialect::{Dialect, Post};
 use crate::points::DIMENSIONS;
 
 const ALIAS: &str = "current";
@@ -48,6 +49,7 @@ pub(crate) struct Rebuilds {
     control: ApiClient<HttpTransport>,
     control_addrs: Arc<Mutex<Vec<String>>>,
     nodes: Arc<Vec<NodeClient>>,
+    dialect: Dialect,
     progress: Arc<Mutex<Progress>>,
     recorder: Recorder,
     rng: SharedRng,
@@ -61,6 +63,7 @@ impl Rebuilds {
             control: api::api()?,
             control_addrs: cluster.addrs.clone(),
             nodes: Arc::new(addrs.iter().map(|addr| NodeClient::new(addr).over(tls())).collect()),
+            dialect: cluster.config.dialect,
             progress: Arc::default(),
             recorder: cluster.recorder.clone(),
             rng,
@@ -107,11 +110,10 @@ impl Rebuilds {
         let (settled, point) = (self.progress().settled, format!("p{:x}", self.rng.bits()));
         let is_write = self.rng.per_mille(500);
         let response = if is_write {
-            self.post(ALIAS, "vectors", json!({"points": [{"id": point, "vector": vec![1; DIMENSIONS]}]}))
+            self.post(ALIAS, self.dialect.write(&[json!({"id": point, "vector": vec![1; DIMENSIONS]})]))
                 .await?
         } else {
-            let filter = json!({"collection": {"$gte": 0}});
-            self.post(ALIAS, "search", json!({"vector": vec![1; DIMENSIONS], "k": 2 * MARKERS, "filter": filter, "with": ["metadata"]})).await?
+            self.post(ALIAS, self.dialect.search_markers(2 * MARKERS)).await?
         };
         let id = response.number("x-collection-id");
         let body: Value = response.ok()?;
@@ -144,8 +146,8 @@ impl Rebuilds {
             .await?;
         let id = created["id"].as_u64().ok_or("a collection has no id")?;
         let marker = |n| json!({"id": format!("m{n}"), "vector": vec![n + 1; DIMENSIONS], "metadata": {"collection": id}});
-        let markers = json!({"points": (0..MARKERS).map(marker).collect::<Vec<_>>()});
-        self.post_until_ok(id, "vectors", markers).await?;
+        let markers = (0..MARKERS).map(marker).collect::<Vec<_>>();
+        self.post_until_ok(id, self.dialect.write(&markers)).await?;
 
         let switch =
             json!({"changes": [{"alias": ALIAS, "from": old.map(|old| format!("@{old}")), "to": name}]});
@@ -175,10 +177,10 @@ impl Rebuilds {
         }
         let written = self.progress().written.remove(&id).unwrap_or_default();
         for ids in written.chunks(500) {
-            let found = self.post_until_ok(id, "get", json!({"ids": ids})).await?;
-            if found["missing"] != json!([]) {
-                self.recorder
-                    .violation("an acknowledged write is kept", format!("{name} lacks {}", found["missing"]));
+            let found = self.post_until_ok(id, self.dialect.look_up(ids)).await?;
+            let missing = self.dialect.missing(ids, &found);
+            if missing != json!([]) {
+                self.recorder.violation("an acknowledged write is kept", format!("{name} lacks {missing}"));
             }
         }
         let purge = format!("{path}?grace_ms=0");
@@ -230,15 +232,15 @@ impl Rebuilds {
         self.control.send(&addr.unwrap_or_default(), request).await.map_err(|why| format!("{why:?}"))
     }
 
-    async fn post(&self, collection: &str, route: &str, body: Value) -> Result<Response, String> {
+    async fn post(&self, collection: &str, (route, body): Post) -> Result<Response, String> {
         let node = self.rng.pick(&self.nodes).ok_or("there is no data node")?;
         node.send("POST", &format!("/v1/collections/{collection}/{route}"), &[], Some(&body)).await
     }
 
-    async fn post_until_ok(&self, id: u64, route: &str, body: Value) -> Result<Value, String> {
+    async fn post_until_ok(&self, id: u64, post: Post) -> Result<Value, String> {
         let (started, name) = (Instant::now(), format!("@{id}"));
         loop {
-            match self.post(&name, route, body.clone()).await.and_then(Response::ok) {
+            match self.post(&name, post.clone()).await.and_then(Response::ok) {
                 Err(_) if started.elapsed() < TIMEOUT => tokio::time::sleep(RETRY).await,
                 result => return result,
             }

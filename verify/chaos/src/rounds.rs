@@ -13,12 +13,13 @@ use tokio::time::Instant;
 use crate::api::{self, HttpTransport};
 use crate::cluster::{Cluster, SHARDS};
 use crate::cold::ColdPoints;
+use crate::dialect::{DataClient, Dialect};
 use crate::keys::Depths;
 use crate::monitor::{self, MonitorStats};
 use crate::points::Points;
 use crate::rebuilds::Rebuilds;
 use crate::vectors::VectorNodes;
-use crate::{checkers, data};
+use crate::{checkers, data, indexes};
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_witness::recorder::Recorder;
 use ruvector_cluster_witness::registers::POLICY_PATH;
@@ -53,6 +54,7 @@ pub(crate) struct Rounds {
     watches: Vec<Arc<Mutex<WatchRecord>>>,
     /// The addresses of the data nodes, if they run as processes.
     vectors: Option<Vec<String>>,
+    data_client: DataClient,
     /// The number of rounds that have started.
     started: u32,
     points: Option<Points>,
@@ -104,9 +106,10 @@ impl Rounds {
         let stats = MonitorStats::default();
         tasks.spawn(monitor::run(cluster.infos(), api::api()?, recorder, stats.clone()));
         let vectors = cluster.vectors.as_ref().map(VectorNodes::addrs);
+        let data_client = DataClient::new(cluster.config.dialect)?;
         let mut cold = None;
         if let Some(addrs) = vectors.clone().filter(|_| cluster.config.splits_shards()) {
-            let points = ColdPoints::write(addrs, cluster.recorder.clone()).await?;
+            let points = ColdPoints::write(data_client.clone(), addrs, cluster.recorder.clone()).await?;
             tasks.spawn(points.clone().run(rng.fork()));
             cold = Some(points);
         }
@@ -122,6 +125,7 @@ impl Rounds {
             stats,
             watches,
             vectors,
+            data_client,
             started: 0,
             points: None,
             depths: cluster.depths.clone(),
@@ -152,8 +156,14 @@ impl Rounds {
         self.started += 1;
         self.rebuilds.iter().for_each(|rebuilds| rebuilds.start(&mut self.workload));
         if let Some(addrs) = &self.vectors {
-            let points =
-                Points::new(addrs.clone(), self.depths.clone(), self.started, &self.registers.recorder)?;
+            let points = Points::new(
+                self.data_client.clone(),
+                addrs.clone(),
+                self.depths.clone(),
+                self.started,
+                &self.registers.recorder,
+                self.rng.fork(),
+            );
             points.start(&self.rng, &mut self.workload);
             self.points = Some(points);
         }
@@ -184,6 +194,9 @@ impl Rounds {
                 cluster.retry_until(&request, TIMEOUT, |response| response.body["status"] == "healthy").await;
             if let Err(why) = health {
                 cluster.recorder.violation("all copies are in sync after recovery", why);
+            }
+            if self.data_client.dialect == Dialect::Sidecar {
+                indexes::compare_with_rows(cluster, &self.data_client.http).await;
             }
         }
         wait_for("all control nodes have equal states", cluster, async || cluster.compare_states().await)

@@ -8,8 +8,10 @@ use anyhow::{Context, Result};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::dialect::Dialect;
 use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
+use crate::programs::IndexBug;
 use crate::rounds::{DATA_NODES, Rounds};
 use crate::settings::{self, WithoutQuorum};
 use crate::summary::Summary;
@@ -57,6 +59,9 @@ pub(crate) struct RunConfig {
     pub(crate) programs: Vec<PathBuf>,
     /// The data node binaries, assigned round-robin. If empty, data nodes run in this process and store nothing.
     pub(crate) vector_programs: Vec<PathBuf>,
+    /// The kind of those binaries.
+    pub(crate) dialect: Dialect,
+    pub(crate) index_bug: Option<IndexBug>,
     /// Whether the workload includes named collections (`rebuilds.rs`).
     pub(crate) rebuilds_collections: bool,
     /// Number of control nodes that bootstrap the cluster.
@@ -114,8 +119,7 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
         kinds.retain(|kind| !kind.needs_vector_nodes());
     } else {
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
-        let mut nodes =
-            VectorNodes::prepare(DATA_NODES, &config.vector_programs, &coordinators, &config.work, &recorder);
+        let mut nodes = VectorNodes::prepare(DATA_NODES, config, &coordinators, &recorder)?;
         if kinds.iter().any(|kind| kind.is_lasting()) {
             nodes.add_proxies().await?;
         }
@@ -201,6 +205,7 @@ impl Run {
         }
         self.cluster.heal()?;
         if self.cluster.wait_until_serving().await {
+            self.faults.end_drain(&self.cluster).await;
             self.cluster.recorder.recovered();
         }
         Ok(())
@@ -216,7 +221,11 @@ impl Run {
     fn second(&self, first: Option<Kind>) -> Option<Kind> {
         let alone = first.is_none_or(Kind::changes_membership)
             || (first != Some(Kind::Split) && self.rng.per_mille(500));
-        let second = self.rng.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.changes_membership());
+        let second = self
+            .rng
+            .pick(&self.kinds)
+            .cloned()
+            .filter(|kind| !alone && !kind.changes_membership() && !kind.needs_healthy_cluster());
         // `Partial` requires a connected majority, which another fault may remove.
         second.filter(|kind| *kind != Kind::Partial && !kind.is_outage() && !kind.is_lasting())
     }

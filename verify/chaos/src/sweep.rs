@@ -120,8 +120,7 @@ impl Sweep {
             operator::restore_from_backup(&mut cluster).await?;
         }
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
-        let mut nodes =
-            VectorNodes::prepare(DATA_NODES, &config.vector_programs, &coordinators, &config.work, recorder);
+        let mut nodes = VectorNodes::prepare(DATA_NODES, config, &coordinators, recorder)?;
         nodes.add_flags(&INDEX_FLAGS);
         nodes.heal()?;
         let client = VectorClient::new(crate::secure::credentials())?;

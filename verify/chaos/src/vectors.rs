@@ -1,18 +1,24 @@
-//! Runs data nodes as `vector-node` processes, which can be killed and paused like control nodes.
+//! Runs data nodes as `vector-node` or `ruvector-sidecar` processes, which can be killed and paused like control nodes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU32;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use rustix::process::Signal;
 use ruvector_cluster_local::flags;
 use ruvector_cluster_local::ports::PortPair;
-use ruvector_cluster_witness::SharedRng;
+use ruvector_cluster_witness::{HistoryRecorder, SharedRng};
 
+use crate::dialect::Dialect;
 use crate::links::{Endpoint, Links};
 use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
+use crate::programs::Programs;
+use crate::run::RunConfig;
 use ruvector_cluster_witness::recorder::Recorder;
+
+/// A sidecar's own flags. By default, it would wait 10 minutes for a program that hangs in `open`.
+const SIDECAR_FLAGS: [&str; 3] = ["store", "--layout=chaos", "--open-timeout=20s"];
 
 struct VectorNode {
     name: String,
@@ -25,37 +31,44 @@ struct VectorNode {
 /// All data node processes. Dropping this kills them.
 pub(crate) struct VectorNodes {
     nodes: Vec<VectorNode>,
+    /// `None` unless the nodes are sidecars. It is dropped after the nodes, which would restart their programs.
+    programs: Option<Programs>,
+    work: PathBuf,
     recorder: Recorder,
     /// `None` if the nodes reach each other directly.
     pub(crate) links: Option<Links>,
 }
 
 impl VectorNodes {
-    /// Configures the nodes `d1`, `d2`, ..., each in its own rack and with its files in `work`. Assigns `programs` round-robin.
-    /// Starts no process.
+    /// Configures the nodes `d1`, `d2`, ..., each in its own rack and with its files in the run's directory. Assigns the binaries
+    /// round-robin. Starts no node.
     pub(crate) fn prepare(
         count: u32,
-        programs: &[PathBuf],
+        config: &RunConfig,
         coordinators: &[String],
-        work: &Path,
         recorder: &Recorder,
-    ) -> Self {
-        let node = |n: u32, program: &PathBuf| {
+    ) -> Result<Self> {
+        let (work, is_sidecar) = (&config.work, config.dialect == Dialect::Sidecar);
+        let (own_flags, dimensions) =
+            if is_sidecar { (&SIDECAR_FLAGS[..], 0) } else { (&[][..], DIMENSIONS) };
+        let node = |(n, program): (u32, &PathBuf)| {
             let (name, ports) = (format!("d{n}"), PortPair::reserve());
-            let mut args = flags::vector_node(
+            let mut args: Vec<String> = own_flags.iter().map(|flag| (*flag).to_owned()).collect();
+            args.extend(flags::vector_node(
                 &name,
                 &ports.addr(),
                 &work.join(&name),
                 &coordinators.join(","),
-                DIMENSIONS,
-            );
+                dimensions,
+            ));
             args.extend(["--rack".to_owned(), format!("r{n}")]);
             args.extend(crate::secure::flag("--access", "join.json"));
             let process = NodeProcess::new(&name, work);
             VectorNode { name, ports, program: program.clone(), args, process }
         };
-        let nodes = (1..=count).zip(programs.iter().cycle()).map(|(n, program)| node(n, program)).collect();
-        Self { nodes, recorder: recorder.clone(), links: None }
+        let nodes = (1..=count).zip(config.vector_programs.iter().cycle()).map(node).collect();
+        let programs = is_sidecar.then(|| Programs::prepare(work, config.index_bug)).transpose()?;
+        Ok(Self { nodes, programs, work: work.clone(), recorder: recorder.clone(), links: None })
     }
 
     /// Makes the nodes advertise proxies, so that the links between them can fail. Call this before they start.
@@ -79,6 +92,29 @@ impl VectorNodes {
         &mut self.nodes[node].process
     }
 
+    pub(crate) fn programs(&mut self) -> Result<&mut Programs> {
+        self.programs.as_mut().context("this fault requires --sidecars")
+    }
+
+    /// Returns a node's arguments, including a sidecar's program.
+    fn args(&self, at: usize) -> Vec<String> {
+        let mut args = self.nodes[at].args.clone();
+        if let Some(programs) = &self.programs {
+            args.push("--".to_owned());
+            args.extend(programs.command(&self.nodes[at].name));
+        }
+        args
+    }
+
+    /// Starts a second process with a node's id and files, on another port.
+    pub(crate) fn start_duplicate(&self, at: usize) -> Result<(NodeProcess, PortPair)> {
+        let (node, ports, mut args) = (&self.nodes[at], PortPair::reserve(), self.args(at));
+        args.iter_mut().filter(|arg| **arg == node.ports.addr()).for_each(|arg| *arg = ports.addr());
+        let mut process = NodeProcess::new(&format!("{}-duplicate", node.name), &self.work);
+        process.start(&node.program, &args)?;
+        Ok((process, ports))
+    }
+
     /// Returns the nodes' addresses.
     pub(crate) fn addrs(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.ports.addr()).collect()
@@ -99,9 +135,16 @@ impl VectorNodes {
     pub(crate) fn kill(&mut self, rng: &SharedRng) -> Option<String> {
         self.check();
         let at = self.any(rng)?;
-        self.recorder.trace().log(&format!("kill {}", self.nodes[at].name));
-        self.nodes[at].process.kill();
+        self.kill_at(at);
         Some(self.nodes[at].name.clone())
+    }
+
+    /// Kills a node with SIGKILL. That doesn't kill a sidecar's program.
+    pub(crate) fn kill_at(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        self.recorder.trace().log(&format!("kill {}", node.name));
+        self.programs.iter_mut().for_each(|programs| programs.adopt(&node.name));
+        node.process.kill();
     }
 
     /// Pauses a random node with SIGSTOP, and returns its name.
@@ -112,28 +155,37 @@ impl VectorNodes {
         Some(node.name.clone())
     }
 
-    fn any(&self, rng: &SharedRng) -> Option<usize> {
+    /// Picks a random node that is up.
+    pub(crate) fn any(&self, rng: &SharedRng) -> Option<usize> {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].process.is_up()).collect();
         rng.pick(&up).copied()
     }
 
-    /// Restores the links, and resumes or restarts all nodes.
+    /// Restores the links, and resumes or restarts all nodes. Resumes the paused programs.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.check();
         self.links.iter().for_each(Links::heal);
-        for (at, node) in self.nodes.iter_mut().enumerate() {
+        self.programs.iter_mut().for_each(Programs::resume);
+        for at in 0..self.nodes.len() {
+            let args = self.args(at);
+            let node = &mut self.nodes[at];
             if node.process.is_up() {
                 node.process.signal(Signal::CONT);
             } else {
-                let pid = node.process.start(&node.program, &node.args)?;
+                let pid = node.process.start(&node.program, &args)?;
                 self.links.iter().for_each(|links| links.set_pid(at, pid));
             }
         }
         Ok(())
     }
 
-    /// Records a violation for each unexpected exit or panic.
+    /// Records a violation for each unexpected exit or panic, and for each sidecar with two programs.
     pub(crate) fn check(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.process.check(&self.recorder));
+        for node in &self.nodes {
+            if let Some(pids) = self.programs.as_ref().and_then(|programs| programs.overlapping(&node.name)) {
+                self.recorder.violation("a node has at most one program", format!("{}: {pids:?}", node.name));
+            }
+        }
     }
 }

@@ -9,13 +9,17 @@
 //! 2. A process has at most one operation in flight.
 //! 3. An outcome is [`WriteOutcome::Refused`] only if the cluster rejected the write with a response that a retry would also get.
 //!    It is [`WriteOutcome::NotDone`] only if the request certainly had no effect. Otherwise it is unknown.
-//! 4. Data keys are never deleted. A data write is sent only once: a retry is a new write with a new value.
+//! 4. A data write is sent only once: a retry is a new write with a new value. A delete is a write of [`DELETED`].
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use serde::{Deserialize, Serialize};
 
 /// An event number.
 pub type Event = u64;
+
+/// The value of a data write that deletes its key. Unlike other values, it may repeat. Only `wgl::check_data` and
+/// `data::check_read_back` support it.
+pub const DELETED: &str = "(deleted)";
 
 /// When an operation was called and when it returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -161,7 +165,7 @@ pub struct DataRead {
     pub by: NodeId,
     /// The epoch under which it served the read.
     pub epoch: Epoch,
-    /// The key's value, or `None` before its first write.
+    /// The key's value, or `None` before its first write and after a delete.
     pub value: Option<String>,
     /// The position of the write that was read, if the response includes it.
     pub position: Option<Position>,

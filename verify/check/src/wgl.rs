@@ -16,7 +16,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use ruvector_cluster_protocol::ids::ShardId;
 
 use super::Violation;
-use super::history::{Consistency, DataAct, DataOp, DataWriteOutcome, Event, MetadataAct, MetadataOp};
+use super::history::{
+    Consistency, DELETED, DataAct, DataOp, DataWriteOutcome, Event, MetadataAct, MetadataOp,
+};
 use super::writes::{Effect, writes};
 
 /// The register's history is not linearizable.
@@ -48,7 +50,7 @@ pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
     let all = writes(ops, &mut Vec::new());
     let mut registers: BTreeMap<&str, Vec<Op<'_>>> = BTreeMap::new();
     for write in all.iter().filter(|write| write.effect != Effect::Never) {
-        let op = Op { call: write.call, returned: write.returned, act: Act::Write(write.value) };
+        let op = Op { call: write.call, returned: write.returned, act: Act::Write(Some(write.value)) };
         registers.entry(write.key).or_default().push(op);
     }
     for op in ops {
@@ -70,9 +72,11 @@ pub fn check_data(ops: &[DataOp], bounds: Bounds) -> Vec<Violation> {
     for op in ops {
         let (act, returned) = match &op.act {
             DataAct::Write { value, outcome: DataWriteOutcome::Acknowledged { .. } } => {
-                (Act::Write(value), op.span.returned)
+                (Act::of_data_write(value), op.span.returned)
             }
-            DataAct::Write { value, outcome: DataWriteOutcome::Unknown } => (Act::Write(value), Event::MAX),
+            DataAct::Write { value, outcome: DataWriteOutcome::Unknown } => {
+                (Act::of_data_write(value), Event::MAX)
+            }
             DataAct::Read(Some(read)) => (Act::Read(read.value.as_deref()), op.span.returned),
             DataAct::Write { outcome: DataWriteOutcome::NotDone, .. } | DataAct::Read(None) => continue,
         };
@@ -95,14 +99,23 @@ struct Op<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Act<'a> {
-    Write(&'a str),
+    /// `None` is a delete.
+    Write(Option<&'a str>),
     Read(Option<&'a str>),
 }
 
+impl<'a> Act<'a> {
+    fn of_data_write(value: &'a str) -> Self {
+        Self::Write((value != DELETED).then_some(value))
+    }
+}
+
 fn verdict(register: &str, mut ops: Vec<Op<'_>>, bounds: Bounds) -> Option<Violation> {
-    let read: BTreeSet<&str> =
-        ops.iter().filter_map(|op| if let Act::Read(v) = op.act { v } else { None }).collect();
-    ops.retain(|op| op.returned != Event::MAX || matches!(op.act, Act::Write(value) if read.contains(value)));
+    let read: BTreeSet<Option<&str>> =
+        ops.iter().filter_map(|op| if let Act::Read(v) = op.act { Some(v) } else { None }).collect();
+    ops.retain(|op| {
+        op.returned != Event::MAX || matches!(op.act, Act::Write(value) if read.contains(&value))
+    });
     ops.sort_by_key(|op| op.call);
     if ops.len() > bounds.ops {
         return Some(Violation::new(TOO_LARGE, format!("{register}: {} operations", ops.len())));
@@ -222,7 +235,7 @@ impl<'a> Search<'a> {
     /// Returns the register's value after the operation, or `None` if the operation can't come next.
     fn after(&self, op: usize) -> Option<Option<&'a str>> {
         match self.ops[op].act {
-            Act::Write(value) => Some(Some(value)),
+            Act::Write(value) => Some(value),
             Act::Read(value) => (value == self.value).then_some(self.value),
         }
     }

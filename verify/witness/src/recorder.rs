@@ -121,9 +121,23 @@ impl Recorder {
 
     /// Records a completed operation on a point. `call` is the event that was taken before its request was sent.
     pub fn data(&self, process: u32, call: Event, shard: ShardId, key: &str, act: DataAct) {
+        let kind = if matches!(act, DataAct::Read(_)) { "vector read" } else { "vector write" };
+        self.data_as(kind, process, call, shard, key, act);
+    }
+
+    /// Like [`Self::data`], but counts the operation as `kind`.
+    pub fn data_as(
+        &self,
+        kind: &'static str,
+        process: u32,
+        call: Event,
+        shard: ShardId,
+        key: &str,
+        act: DataAct,
+    ) {
         let op = DataOp { process, span: Span::new(call, self.event()), shard, key: key.to_owned(), act };
         let mut history = self.history();
-        *history.counts.entry(kind_of_data(&op.act)).or_default() += 1;
+        *history.counts.entry((kind, outcome_of_data(&op.act))).or_default() += 1;
         history.data.push(op);
     }
 
@@ -226,17 +240,13 @@ fn kind_of(act: &MetadataAct) -> (&'static str, &'static str) {
     }
 }
 
-fn kind_of_data(act: &DataAct) -> (&'static str, &'static str) {
+fn outcome_of_data(act: &DataAct) -> &'static str {
     match act {
-        DataAct::Write { outcome, .. } => {
-            let outcome = match outcome {
-                DataWriteOutcome::Acknowledged { .. } => "acknowledged",
-                DataWriteOutcome::Unknown => "unknown",
-                DataWriteOutcome::NotDone => "not applied",
-            };
-            ("vector write", outcome)
-        }
-        DataAct::Read(response) => ("vector read", if response.is_some() { "succeeded" } else { "failed" }),
+        DataAct::Write { outcome: DataWriteOutcome::Acknowledged { .. }, .. } => "acknowledged",
+        DataAct::Write { outcome: DataWriteOutcome::Unknown, .. } => "unknown",
+        DataAct::Write { outcome: DataWriteOutcome::NotDone, .. } => "not applied",
+        DataAct::Read(Some(_)) => "succeeded",
+        DataAct::Read(None) => "failed",
     }
 }
 

@@ -199,7 +199,7 @@ impl VectorClient {
 
 /// Describes a write for the history. Responses name neither the serving node nor the position, so the record has placeholders.
 /// Only checkers that ignore both may use it: `wgl::check_data` and `data::check_read_back`.
-pub fn write_act(value: u32, outcome: WriteResult, epoch: Option<Epoch>) -> DataAct {
+pub fn write_act(value: impl ToString, outcome: WriteResult, epoch: Option<Epoch>) -> DataAct {
     let position = Position { epoch: epoch.unwrap_or_default(), n: 0 };
     let outcome = match outcome {
         WriteResult::Acknowledged => DataWriteOutcome::Acknowledged { by: placeholder_node(), position },

@@ -1,8 +1,10 @@
 use ruvector_cluster_check::history::{
-    Change, Consistency, MetadataAct, MetadataOp, MetadataRead, NodeRecord, Seen, Span, WatchItem,
-    WatchRecord, WriteOutcome,
+    Change, Consistency, DELETED, DataAct, DataOp, MetadataAct, MetadataOp, MetadataRead, NodeRecord, Seen,
+    Span, WatchItem, WatchRecord, WriteOutcome,
 };
-use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::ids::{Revision, ShardId};
+use ruvector_cluster_witness::ledger::WriteResult;
+use ruvector_cluster_witness::vectors::{read_result, write_act};
 
 use super::*;
 
@@ -83,4 +85,28 @@ fn states_that_differ_at_one_revision_are_found() {
     let mut history = valid_history();
     history.nodes.push(state(9, 3, 6));
     assert_found(&history, consensus::STATE_DIFFERS);
+}
+
+#[test]
+fn delete_is_checked_like_a_write() {
+    let is_valid = |outcome, reads: &[Option<&str>]| {
+        let writes = [write_act("a", WriteResult::Acknowledged, None), write_act(DELETED, outcome, None)];
+        let reads =
+            reads.iter().map(|value| DataAct::Read(Some(read_result(value.map(str::to_owned), None))));
+        let op = |(call, act)| DataOp {
+            process: 1,
+            span: Span::new(call, call + 1),
+            shard: ShardId(0),
+            key: "k".into(),
+            act,
+        };
+        let mut history = valid_history();
+        history.data = (1..).step_by(2).zip(writes.into_iter().chain(reads)).map(op).collect();
+        check_all(&history).is_empty()
+    };
+    assert!(is_valid(WriteResult::Acknowledged, &[None]));
+    assert!(!is_valid(WriteResult::Acknowledged, &[Some("a")]));
+    assert!(!is_valid(WriteResult::Rejected, &[None]));
+    assert!(is_valid(WriteResult::Unknown, &[Some("a"), None]));
+    assert!(!is_valid(WriteResult::Unknown, &[None, Some("a")]));
 }

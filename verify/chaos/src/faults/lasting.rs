@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::outage::wait_for_baseline;
 use super::{Faults, Kind};
 use crate::cluster::{Cluster, POLL_INTERVAL};
+use crate::dialect::DataClient;
 use crate::links::Link;
 use crate::points::{DIMENSIONS, Points};
 use crate::probes::{Probe, Probes};
@@ -40,7 +41,7 @@ impl Faults {
         // A majority of each shard stays connected, so the recommended minimum must fail no write.
         settings::set(cluster, "min_in_sync", json!(self.rng.between(1, 2))).await;
         let Some(baseline) = wait_for_baseline(cluster).await else { return Ok(()) };
-        let (nodes, client) = (cluster.data_nodes()?, VectorClient::new(crate::secure::credentials())?);
+        let (nodes, client) = (cluster.data_nodes()?, DataClient::new(cluster.config.dialect)?);
         let probes = Probes::start(nodes, &baseline.map, points, &self.rng);
         let mut checked: Vec<(String, String)> = nodes.names().into_iter().zip(nodes.addrs()).collect();
         cluster.log(&kind.name());
@@ -53,7 +54,8 @@ impl Faults {
         let is_checked = |probe: &Probe| checked.iter().any(|(name, _)| *name == probe.gateway);
         let watch = async |(name, addr): &(String, String)| {
             let (ready, served) =
-                join(stays_ready(&client, addr, until), serves_batches(&client, addr, from, until)).await;
+                join(stays_ready(&client.http, addr, until), serves_batches(&client, addr, from, until))
+                    .await;
             for (rule, result) in [(READY, ready), (SERVED, served)] {
                 if let Err(why) = result {
                     cluster.recorder.violation(rule, format!("{}: {name}: {why}", kind.name()));
@@ -118,7 +120,7 @@ async fn stays_ready(client: &VectorClient, addr: &str, until: Instant) -> Resul
 
 /// Sends writes and searches that, unlike the probes' requests, span shards and need several packets.
 async fn serves_batches(
-    client: &VectorClient,
+    client: &DataClient,
     addr: &str,
     from: Instant,
     until: Instant,

@@ -14,8 +14,10 @@ use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::sidecars::check_ready;
 use super::{Faults, Kind};
 use crate::cluster::Cluster;
+use crate::dialect::Dialect;
 use crate::expectations::{DataPlane, Expectations, Expected, Phase};
 use crate::points::Points;
 use crate::probes::{Probe, Probes};
@@ -254,6 +256,11 @@ async fn baseline(cluster: &Cluster) -> Result<Baseline, String> {
     let view: ClusterView =
         serde_json::from_value(get(cluster, "/v1/cluster").await?).map_err(|e| e.to_string())?;
     let (lease, setting) = (Duration::from_millis(view.lease_ms), settings::read(cluster).await?);
+    if cluster.config.dialect == Dialect::Sidecar {
+        for addr in cluster.vectors.iter().flat_map(VectorNodes::addrs) {
+            check_ready(&addr).await?;
+        }
+    }
     let before = healthy_map(cluster).await?;
     sleep(lease).await;
     let after = healthy_map(cluster).await?;
