@@ -97,6 +97,7 @@ tool_steps() {
     check "chaos with TLS" scripts/chaos.sh --built "$built" --seed "$((seed + 2))" --vector-nodes --secure --seconds 15
     check "chaos with collections" scripts/chaos.sh --built "$built" --seed "$((seed + 5))" --vector-nodes --collections \
         --seconds 15
+    check "chaos with sidecars" scripts/chaos.sh --built "$built" --seed "$((seed + 6))" --sidecars --seconds 15
     check "chaos without control nodes" scripts/chaos.sh --built "$built" --seed "$((seed + 3))" --vector-nodes \
         --without-quorum serve --only outage,outage-kill-data --seconds 1
     check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12

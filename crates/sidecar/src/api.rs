@@ -74,6 +74,7 @@ impl FromRequestParts<Self> for Service {
                 "header `{name}` is not supported: rows have no ETag; nothing was done"
             )));
         }
+        http::requested_options(&head.uri)?;
         let node = http::named_collection(head).unwrap_or_else(|| default.node.clone());
         Ok(Self { node, responses: default.responses.clone() })
     }
