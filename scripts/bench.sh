@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-# Unless one is named, runs all benchmarks except availability, split and search, which take about an hour each:
+# Unless one is named, runs all benchmarks except sidecar, and availability, split and search, which take about an hour each:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
@@ -13,6 +13,7 @@
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory, disk and backups; exits with 1 on a miss
+#   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
@@ -35,10 +36,11 @@
 #                                   builds, which needs --compare
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
-#   --vectors N,...               the numbers of vectors, by default 100000 (search)
+#   --vectors N,...               the numbers of vectors, by default 100000 (search) or 10000,100000 (sidecar)
 #   --memory-vectors N            the number of synthetic vectors of i8-memory and i8-recall, by default 1000000 (search)
 #   --disk-dimensions N,...       the dimensions of i8-disk, by default 384,1024; only 384 can be real (search)
 #   --queries N                   the number of queries of cpu and i8-recall, by default and at most 1000; exact takes up to 100 (search)
+#                                 or of each size, by default 2000 (sidecar)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
 #   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale); one count, by default 6 (search, three-nodes)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
@@ -56,12 +58,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | routing | planner) part=$1 && shift ;;
+    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | sidecar | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() search=() bin="" other_build="" only="" data=""
+control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() search=() sidecar=() bin="" other_build="" only="" data=""
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
     case "$2" in /*) path=$2 ;; *) path=$started_in/$2 ;; esac
@@ -71,6 +73,7 @@ while [ $# -gt 0 ]; do
             bin=$path
             ;;
         "split "*) split+=("$1" "$2") ;;
+        "sidecar "*) sidecar+=("$1" "$2") ;;
         "availability --compare" | "search --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
@@ -105,12 +108,18 @@ done
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-if [ "$part" = search ]; then
-    [ "$(uname -s)" = Linux ] || fail "the search benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
+if [ "$part" = search ] || [ "$part" = sidecar ]; then
+    [ "$(uname -s)" = Linux ] || fail "the $part benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
     need_python 11
-    if [ "$data" != synthetic ] && [ ! -f "${WNSEARCHDIR:-/usr/share/wordnet}/data.noun" ]; then apt_install wordnet-base; fi
     cache="${CARGO_TARGET_DIR:-target}/bench-search"
     [ -x "$cache/venv/bin/python" ] || python3 -m venv "$cache/venv"
+    export PYTHONPATH="$PWD/bench:$PWD/clients/python/src:$PWD/examples/sidecar" PYTHONDONTWRITEBYTECODE=1
+fi
+if [ "$part" = sidecar ]; then
+    grep -E '^(faiss-cpu|numpy)' bench/search/requirements.txt | xargs "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check
+fi
+if [ "$part" = search ]; then
+    if [ "$data" != synthetic ] && [ ! -f "${WNSEARCHDIR:-/usr/share/wordnet}/data.noun" ]; then apt_install wordnet-base; fi
     "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement bench/search/requirements.txt
     # Preparing the vectors needs no binaries.
     if [ "$only" = data ]; then bin=${bin:-.}; fi
@@ -119,7 +128,7 @@ if [ -z "$bin" ]; then
     need_toolchain
     say "building the release binaries (the first build takes several minutes)"
     # Always the same packages, since another selection would enable other features and rebuild the dependencies.
-    cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-cluster-bench
+    cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-sidecar -p ruvector-cluster-bench
     bin="${CARGO_TARGET_DIR:-target}/release"
 fi
 
@@ -160,8 +169,11 @@ fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
 if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}; fi
 if [ "$part" = search ]; then
-    export PYTHONPATH="$PWD/bench:$PWD/clients/python/src" PYTHONDONTWRITEBYTECODE=1
     run_program "$cache/venv/bin/python" -m search ${search[@]+"${search[@]}"} \
+        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
+fi
+if [ "$part" = sidecar ]; then
+    run_program "$cache/venv/bin/python" -m search.sidecar ${sidecar[@]+"${sidecar[@]}"} \
         --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
 fi
 if wants routing; then "$bin/bench-route" || status=$?; fi

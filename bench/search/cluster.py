@@ -1,4 +1,4 @@
-"""Runs one control node and some `vector-node`s on loopback, and moves their shards."""
+"""Runs one control node and some data nodes on loopback, and moves their shards."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Move:
 
 
 class Cluster:
-    """Use `running` or `running_one_node` to create one."""
+    """Use `running`, `running_one_node` or `running_sidecar` to create one."""
 
     def __init__(self, bin_dir: Path, directory: Path, copies: int) -> None:
         self.copies = copies
@@ -175,9 +175,9 @@ class Cluster:
         self.client.put_policy(dataclasses.replace(self.client.policy(), enabled=False, max_bytes_per_s=0, down_grace_ms=3_600_000))
         self.spread_primaries()
 
-    def _spawn(self, name: str, command: Sequence[str]) -> None:
+    def _spawn(self, name: str, command: Sequence[str], last_arguments: Sequence[str] = ()) -> None:
         program, *arguments = command
-        arguments += ["--node-id", name, "--data-dir", str(self.data_dir(name))]
+        arguments += ["--node-id", name, "--data-dir", str(self.data_dir(name)), *last_arguments]
         with (self._directory / f"{name}.log").open("ab") as log:
             self._processes[name] = subprocess.Popen([self._bin_dir / program, *arguments], stdout=log, stderr=log, env=environment())
 
@@ -210,6 +210,17 @@ def running_one_node(bin_dir: Path, directory: Path) -> Iterator[Cluster]:
         cluster._start_control([])
         cluster._start_node(NODES[0], [])
         cluster.wait_until("the data node serves", lambda: cluster.client.health().healthy_nodes == 1 and cluster.is_ready())
+        yield cluster
+
+
+@contextmanager
+def running_sidecar(bin_dir: Path, directory: Path, program: Sequence[str]) -> Iterator[Cluster]:
+    """Starts a cluster with one shard on one `ruvector-sidecar`, which runs `program`."""
+    with _created(bin_dir, directory, 1) as cluster:
+        cluster._start_control(["--num-shards", "1"])
+        flags = ["--layout", "benchmark", "--listen", cluster.address_of(NODES[0]), "--coordinators", cluster.address]
+        cluster._spawn(NODES[0], ["ruvector-sidecar", "store", *flags], ["--", *program])
+        cluster.wait_until_healthy()
         yield cluster
 
 
