@@ -21,7 +21,10 @@ built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
 
 # The workspace's default members, except the root package.
-libraries=(ruvector-cluster-{client,data-node,hnsw,matrix,mutants,process,protocol,raft,released,security,storage} vector-node data-node)
+libraries=(
+    ruvector-cluster-{client,data-node,hnsw,matrix,mutants,process,protocol,raft,released,row-file,security,server,storage}
+    ruvector-sidecar vector-node data-node
+)
 # The tools whose tests only compute.
 checkers=(ruvector-cluster-{check,model,simulation})
 # The part of tests/integration.rs that runs without --full.
@@ -134,6 +137,7 @@ other_checks() {
     # These allow no failed request, so they have the machine to themselves.
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
+    check sidecar scripts/test-sidecar.sh "$built"
     check overload cargo_test --test exclusive -- --skip upgrade::
     if [ "$RELEASES" = none ]; then
         check "rolling restart" cargo_test --test exclusive rolling_restart

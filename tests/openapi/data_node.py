@@ -105,7 +105,7 @@ class Node:
         """Retries while the node is busy. Returns the body of the response, which must have `status`."""
 
         def attempt() -> Response | None:
-            response = send(self.addr, method, path.format(id=id, collection="default") + query, body, headers or {})
+            response = send(self.addr, method, path.format(id=id, key=id, collection="default") + query, body, headers or {})
             return None if response.status in (429, 503, 504) else response
 
         response = wait_for(f"{method} {path}", attempt)
@@ -146,11 +146,14 @@ def check_routes(document: Document) -> None:
         assert weakest.get(route) == caller, f"{route} needs {operation['x-needs']}, but {weakest.get(route)} in roles.rs"
 
 
-def check_examples(node: Node) -> None:
-    """Calls each operation with each example. A response must equal the example that has the name of its request."""
+def check_examples(node: Node, write_path: str) -> None:
+    """Calls each operation with each example. A response must equal the example that has the name of its request.
+
+    The node then holds what the example of `write_path` writes.
+    """
     operations = node.document.operations
-    points = examples(operations["POST", "/v1/vectors"]["requestBody"])["points"]
-    node.call("POST", "/v1/vectors", points, status=200)
+    (content,) = examples(operations["POST", write_path]["requestBody"]).values()
+    node.call("POST", write_path, content, status=200)
     for (method, path), operation in operations.items():
         status = min(int(code) for code in operation["responses"] if code != "default")
         expected = examples(operation["responses"][str(status)])
@@ -164,7 +167,7 @@ def check_examples(node: Node) -> None:
             if {"$ref": "#/components/parameters/Consistency"} in operation.get("parameters", []):
                 node.call(method, path, request, status=status, query="?consistency=stale")
             if operation["x-needs"] == "Writer":
-                node.call("POST", "/v1/vectors", points, status=200)
+                node.call("POST", write_path, content, status=200)
 
 
 def check_errors(node: Node) -> None:
@@ -186,6 +189,6 @@ def check(addr: str) -> None:
     node = Node(addr, Document(text))
     check_routes(node.document)
     assert node.call("GET", "/v1/openapi.json", status=200) == json.loads(text), "the node serves another document: build it again"
-    check_examples(node)
+    check_examples(node, "/v1/vectors")
     check_errors(node)
     print("vector-node responds as its document says", flush=True)

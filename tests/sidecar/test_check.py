@@ -1,0 +1,68 @@
+"""`ruvector-sidecar check` passes a correct program, and names the rule that a broken one violates."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+import unittest
+from pathlib import Path
+
+from sidecars import SCRIPTED_INDEX, run_check
+
+
+class Check(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.samples = Path(folder.name) / "samples.json"
+        self.samples.write_text(json.dumps({"values": list(range(30)), "queries": [{}]}))
+
+    def assert_fails(self, rule: str, *arguments: str) -> None:
+        done = run_check(self.samples, [*SCRIPTED_INDEX, *arguments], "--seed", "7")
+        self.assertEqual(done.returncode, 1, done.stdout + done.stderr)
+        self.assertIn(f'FAILED: rule "{rule}": ', done.stdout)
+        self.assertRegex(done.stdout, r"seed 7\b")
+
+    def test_correct_programs_pass(self) -> None:
+        for arguments in ([], ["--persistent"]):
+            with self.subTest(arguments):
+                done = run_check(self.samples, [*SCRIPTED_INDEX, *arguments], "--seed", "7")
+                self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+                self.assertIn("passed: ", done.stdout)
+
+    def test_index_in_memory_that_ignores_deletes(self) -> None:
+        self.assert_fails("deletes", "--bug", "ignores-deletes")
+
+    def test_persistent_index_that_ignores_deletes(self) -> None:
+        self.assert_fails("deletes", "--bug", "ignores-deletes", "--persistent")
+
+    def test_index_with_wrong_stamps(self) -> None:
+        self.assert_fails("stamps", "--bug", "keeps-first-stamp", "--persistent")
+
+    def test_index_that_ignores_overwrites(self) -> None:
+        self.assert_fails("results", "--bug", "keeps-first-value")
+
+    def test_indexes_in_memory_that_share_their_rows(self) -> None:
+        self.assert_fails("isolation", "--bug", "shares-rows")
+
+    def test_persistent_indexes_that_share_their_rows(self) -> None:
+        self.assert_fails("isolation", "--bug", "shares-rows", "--persistent")
+
+    def test_program_that_does_not_exit(self) -> None:
+        self.assert_fails("exit", "--bug", "never-exits")
+
+    def test_program_that_responds_with_garbage(self) -> None:
+        self.samples.write_text(json.dumps({"values": [1, 2], "queries": [{"do": "garbage"}]}))
+        self.assert_fails("protocol")
+
+    def test_program_that_refuses_the_samples(self) -> None:
+        self.samples.write_text(json.dumps({"values": [1, {"do": "error in validate"}], "queries": [{}]}))
+        self.assert_fails("validate")
+
+    def test_bad_samples_exit_with_2_and_name_the_file(self) -> None:
+        for text in ("", "[]", '{"values": [1], "queries": [1]}', '{"values": [1, 1], "queries": [1]}', '{"values": [1, 2], "queries": []}'):
+            with self.subTest(text):
+                self.samples.write_text(text)
+                done = run_check(self.samples, SCRIPTED_INDEX)
+                self.assertEqual(done.returncode, 2, done.stdout + done.stderr)
+                self.assertIn("samples.json", done.stderr)
