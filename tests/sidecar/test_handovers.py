@@ -1,4 +1,4 @@
-"""A planned handover waits for the target's index, with a deadline. A failover and a repair never wait."""
+"""A planned handover or split waits for the new index, with a deadline. A failover and a repair never wait."""
 
 from __future__ import annotations
 
@@ -95,3 +95,25 @@ class Handovers(SidecarTest):
         wait_for("the repair", lambda: self.spare.name in self.cluster.client.shard(0).in_sync)
         self.replica.set_fault("")
         self.assertEqual(self.spare.api.indexed(), self.rows)
+
+
+class Splits(SidecarTest):
+    @classmethod
+    def new_cluster(cls) -> SidecarCluster:
+        return SidecarCluster(nodes=1, num_shards=1)
+
+    def test_split_into_slow_indexes_fails_no_query(self) -> None:
+        node = self.cluster.sidecars["d1"]
+        rows = {f"k{number}": number for number in range(ROWS)}
+        node.api.write(rows)
+        self.assertEqual(node.api.indexed(), rows)
+        # Each half needs 12 s.
+        node.set_fault(f"slow {24 / ROWS}")
+        self.cluster.client.split_shard(0)
+        deadline, is_last = time.monotonic() + 2 * DEADLINE_S, False
+        while not is_last:
+            self.assertLess(time.monotonic(), deadline)
+            is_last = self.cluster.client.shard(0).split is None
+            self.assertEqual(node.api.indexed(), rows)
+            time.sleep(0.1)
+        self.assertEqual(len(node.api.query({})), 2)
