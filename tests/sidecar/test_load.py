@@ -12,7 +12,7 @@ from support.waiting import wait_for
 
 CLIENTS = 3
 #: Rows that no client changes. They are in a region of their own.
-CONSTANT_ROWS = {f"constant-{number}": {"vector": [-10_000, number, 0]} for number in range(2_000)}
+CONSTANT_ROWS = {f"constant-{number}": {"vector": [-10_000, number, 0]} for number in range(6_000)}
 #: How many requests must succeed after each step, before the next one starts.
 REQUESTS_PER_STEP = 60
 

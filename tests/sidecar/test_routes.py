@@ -163,7 +163,7 @@ class Routes(SidecarTest):
             ("rows", {"rows": [], "dry_run": True}, 422), ("rows", {"rows": [{"key": "a", "value": 1, "ttl": 1}]}, 422),
             ("rows?dry_run=true", write_request({"a": 1}), 400), ("rows?collection=c", write_request({"a": 1}), 400),
             ("delete", {}, 400), ("delete", {"keys": [""]}, 422), ("delete", {"keys": ["a"] * 10_001}, 422),
-            ("delete", {"keys": ["a"], "filter": {}}, 422),
+            ("delete", {"keys": ["a"], "filter": {}}, 422), ("delete", [["a"]], 400), ("rows", [[["a", 1]]], 400),
             ("scroll", {"limit": 0}, 422), ("scroll", {"limit": 10_001}, 422), ("scroll", {"cursor": "made up"}, 422),
             ("query", {}, 400), ("query", {"query": {}, "k": 1}, 422), ("query", {"query": {}, "top": -1}, 400),
             ("query", {"query": {}, "keys": [""]}, 422), ("query", {"query": "x" * 8 * MIB}, 413),
