@@ -130,13 +130,20 @@ def examples(part: Any) -> dict[str, Any]:
     return {name: example["value"] for name, example in named.items()}
 
 
+def routes_of(crate: Path) -> set[tuple[str, str]]:
+    """Returns the methods and paths of a data node's client routes, from the source of its router and of the shared one."""
+    source = (crate / "src/api.rs").read_text() + (ROOT / "crates/server/src/http.rs").read_text()
+    routed = set()
+    for is_per_collection, path, handlers in re.findall(r'\.route\(\s*(&path\()?"([^"]+)"(.*?)(?=\.route\(|\.with_state\(|;)', source, re.S):
+        paths = [f"/v1/{path}", f"/v1/collections/{{collection}}/{path}"] if is_per_collection else [path]
+        methods = re.findall(r"\b(get|put|post|patch|delete)\(", handlers)
+        routed |= {(method.upper(), path) for method in methods for path in paths if not path.startswith("/peer/")}
+    return routed
+
+
 def check_routes(document: Document) -> None:
     """The document has exactly the client routes of the router, with the roles that tests/security/roles.rs verifies."""
-    routed = set()
-    routers = (CRATE / "src/api.rs").read_text() + (CRATE / "src/api/collections.rs").read_text()
-    for path, handlers in re.findall(r'\.route\(\s*"([^"]+)",(.*?)(?=\.route\(|\.route_layer\(|\.fallback\()', routers, re.S):
-        if not path.startswith("/peer/"):
-            routed |= {(method.upper(), path) for method in re.findall(r"\b(get|put|post|patch|delete)\(", handlers)}
+    routed = routes_of(CRATE)
     assert routed == set(document.operations), f"only in one of the router and openapi.json: {routed ^ set(document.operations)}"
 
     table = (ROOT / "tests/security/roles.rs").read_text().split("const DATA_NODE")[1].split('"')[1]

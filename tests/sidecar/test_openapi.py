@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import Any
 
-from data_node import Document, Node, check_examples
+from data_node import Document, Node, check_examples, routes_of
 from sidecars import FAISS, OPENAPI, SidecarCluster, SidecarTest
-from support.cluster import REPOSITORY
 
 ROW = {"key": "a", "value": {"vector": [1, 0, 0]}}
 QUERY = {"query": {"vector": [1, 0, 0]}}
@@ -43,13 +41,7 @@ class OpenApi(SidecarTest):
         self.assertTrue(served == json.loads(OPENAPI.read_text()), "the node serves another document: build it again")
 
     def test_document_has_exactly_the_routes_of_the_router(self) -> None:
-        source = "".join((REPOSITORY / "crates" / file).read_text() for file in ("sidecar/src/api.rs", "server/src/http.rs"))
-        routed = set()
-        for is_operation, path, handlers in re.findall(r'\.route\(\s*(&path\()?"([^"]+)"(.*?)(?=\.route\(|\.merge\(|\.with_state\()', source, re.S):
-            paths = [f"/v1/{path}", f"/v1/collections/{{collection}}/{path}"] if is_operation else [path]
-            methods = re.findall(r"\b(get|put|post|patch|delete)\(", handlers)
-            routed |= {(method.upper(), path) for method in methods for path in paths if not path.startswith("/peer/")}
-        self.assertEqual(routed, set(self.node.document.operations))
+        self.assertEqual(routes_of(OPENAPI.parent), set(self.node.document.operations))
 
     def test_examples(self) -> None:
         check_examples(self.node, "/v1/rows")
