@@ -1,0 +1,25 @@
+//! Tests that a mistake on the command line ends the process at once, with its cause and the exit code 2.
+
+#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
+
+use std::process::Command;
+
+#[test]
+fn usage_errors_name_their_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("samples.json"), r#"{"values": [1, 2], "queries": [1]}"#).unwrap();
+    let store = "store --node-id d1 --listen 127.0.0.1:0 --advertise 127.0.0.1:1 --coordinators 127.0.0.1:1 --data-dir d1";
+    for (flags, program, cause) in [
+        (format!("{store} --layout a"), "no-such-program", r#"cannot start the program "no-such-program""#),
+        (format!("{store} --layout a"), "python3 index.py", "give each argument separately"),
+        (format!("{store} --layout b"), "true", "was created for the sidecar layout a"),
+        (format!("{store} --layout a --call-timeout 5"), "true", "is not a duration"),
+        ("check --samples missing.json".to_owned(), "true", "missing.json: No such file"),
+        ("check --samples samples.json".to_owned(), "no-such-program", "cannot start the program"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ruvector-sidecar"));
+        let output = command.current_dir(&dir).args(flags.split(' ')).args(["--", program]).output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && log.contains(cause), "{flags}: {}: {log}", output.status);
+    }
+}
