@@ -174,6 +174,23 @@ impl HttpError {
         Self::new(ErrorCode::NotFound, "there is no such path")
     }
 
+    /// Like [`HttpError::unknown_path`], with a hint if `path` is one of a data node.
+    pub(crate) fn unknown(path: &str) -> Self {
+        let operation = match path.strip_prefix("/v1/collections/") {
+            Some(rest) => rest.split('/').nth(1),
+            None => path.strip_prefix("/v1/").and_then(|rest| rest.split('/').next()),
+        };
+        match operation {
+            Some(
+                "search" | "query" | "vectors" | "rows" | "scroll" | "count" | "get" | "update" | "delete",
+            ) => Self::new(
+                ErrorCode::NotFound,
+                "there is no such path on a control node: send the request to a data node; `GET /v1/nodes` lists their addresses",
+            ),
+            _ => Self::unknown_path(),
+        }
+    }
+
     /// Creates a 422 error.
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(ErrorCode::Invalid, detail)

@@ -123,7 +123,7 @@ impl Endpoint {
                 let detail = "this path does not support the method; see the `Allow` header";
                 return Err(HttpError::new(ErrorCode::MethodNotAllowed, detail));
             }
-            Target::UnknownPath => return Err(HttpError::unknown_path()),
+            Target::UnknownPath => return Err(HttpError::unknown(parts.uri.path())),
         };
         authorization::check_security_dir(app, route)?;
         let address = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|from| from.ip().to_canonical());

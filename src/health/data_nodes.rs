@@ -26,8 +26,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     let targets = Targets::count(state, leader_view);
     let full = over_watermark(state, leader_view, &targets);
     let blockers = &Blockers::new(state, &targets, full.as_slice());
-    let failing = failing(state, leader_view).into_iter();
-    all.extend(failing.map(|finding| finding.drain("Repair them", blockers)));
+    all.extend(failing(state, leader_view, blockers));
     let cut_off = unreachable(state, leader_view).into_iter().chain(cut_off(state, leader_view));
     all.extend(cut_off.map(|finding| with_network_remedy(state, finding, blockers)));
     all.extend(broken_links(leader_view));
@@ -120,7 +119,7 @@ fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
 }
 
 /// Reports failing copies, with one finding per cause.
-fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
+fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) -> Vec<Finding> {
     let troubles = leader_view.liveness.troubles();
     let mut by_cause: BTreeMap<CopyFault, BTreeMap<&NodeId, String>> = BTreeMap::new();
     let mut all_shards: BTreeMap<CopyFault, Vec<ShardId>> = BTreeMap::new();
@@ -155,7 +154,15 @@ fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
         let shards = || all_shards.get(&cause).into_iter().flatten().copied();
         let status = if shards().any(|shard| is_active(state, shard)) { Degraded } else { Healthy };
         let detail = format!("data nodes {what}: {}; {fix}{}", some(nodes.values()), naming(state, shards()));
-        Finding::new(status, "copies_failing", detail).about(nodes.into_keys())
+        let finding = Finding::new(status, "copies_failing", detail).about(nodes.into_keys());
+        match cause {
+            // The same program and rows would fail on another node too.
+            CopyFault::Index => finding.remedy(
+                "Fix the program or the row, or let the index catch up. Then",
+                "health --wait healthy",
+            ),
+            _ => finding.drain("Repair them", blockers),
+        }
     };
     by_cause.into_iter().map(finding).collect()
 }

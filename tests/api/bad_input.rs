@@ -145,6 +145,13 @@ async fn bad_ids(served: &Served) {
         let answer = call(api, method, path, body, 404).await;
         assert_eq!(answer.body["code"], "not_found", "{method} {path}");
     }
+    for path in ["/v1/query", "/v1/collections/docs/search"] {
+        let answer = call(api, "POST", path, Some(json!({})), 404).await;
+        assert!(
+            answer.body["detail"].as_str().unwrap().contains("send the request to a data node"),
+            "{path}"
+        );
+    }
     call(api, "DELETE", "/v1/map", None, 405).await;
     let stale = json!({"incarnation": 999, "installed_revision": 0});
     let answer = call(api, "POST", "/v1/nodes/d1/heartbeat", Some(stale), 409).await;

@@ -135,6 +135,7 @@ def routes_of(crate: Path) -> set[tuple[str, str]]:
     source = (crate / "src/api.rs").read_text() + (ROOT / "crates/server/src/http.rs").read_text()
     routed = set()
     for is_per_collection, path, handlers in re.findall(r'\.route\(\s*(&path\()?"([^"]+)"(.*?)(?=\.route\(|\.with_state\(|;)', source, re.S):
+        path = path.replace("{*", "{")
         paths = [f"/v1/{path}", f"/v1/collections/{{collection}}/{path}"] if is_per_collection else [path]
         methods = re.findall(r"\b(get|put|post|patch|delete)\(", handlers)
         routed |= {(method.upper(), path) for method in methods for path in paths if not path.startswith("/peer/")}

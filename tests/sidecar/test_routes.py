@@ -42,6 +42,12 @@ class Routes(SidecarTest):
             self.assertEqual({key: api.get(key) for key in rows}, rows)
             self.assertEqual((api.rows(), api.indexed()), (rows, rows))
 
+    def test_slash_in_a_path_needs_no_escape(self) -> None:
+        self.api.write({"eu/de/berlin": 1})
+        self.assertEqual(self.api.call("GET", "rows/eu/de/berlin"), {"key": "eu/de/berlin", "value": 1})
+        self.api.call("DELETE", "rows/eu/de/berlin")
+        self.assertEqual(self.api.rows(), {})
+
     def test_value_and_query_may_span_lines(self) -> None:
         self.api.call("POST", "rows", b'{"rows": [{"key": "a", "value": {\r\n "b": [1,\n 2]}}]}')
         (described,) = self.api.call("POST", "query", b'{"keys": ["a"], "query": {\n"do":\r"describe"\n}}')["results"]

@@ -40,7 +40,7 @@ pub(crate) fn routes(node: DataNode<Rows>) -> Router {
         let path = |operation: &str| format!("{prefix}/{operation}");
         Router::new()
             .route(&path("rows"), post(rows::write))
-            .route(&path("rows/{key}"), get(rows::read).delete(rows::delete_one))
+            .route(&path("rows/{*key}"), get(rows::read).delete(rows::delete_one))
             .route(&path("delete"), post(rows::delete))
             .route(&path("scroll"), post(rows::scroll))
             .route(&path("query"), post(query::query))

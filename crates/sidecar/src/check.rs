@@ -146,10 +146,10 @@ impl Check<'_> {
                     .to_owned(),
             ));
         }
-        let kind = if self.has_kept_rows {
-            "keeps its rows across restarts"
-        } else {
-            "is rebuilt after each restart"
+        let kind = match (self.has_kept_rows, self.flags.rounds as usize >= FAULTS.len()) {
+            (true, _) => "keeps its rows across restarts",
+            (false, true) => "is rebuilt after each restart",
+            (false, false) => "has not been through every kind of fault",
         };
         let (rounds, recall) = (self.flags.rounds, self.recall.share());
         Ok(format!(

@@ -40,7 +40,7 @@ pub(crate) enum Command {
 
 ruvector_cluster_server::node_options! {
     pub(crate) struct StoreFlags {
-        /// A name for your kind of rows, such as faiss-384. Must be the same on all data nodes, and can't change once they have data.
+        /// A name for your kind of rows, such as faiss-384. Must be the same on all data nodes. A data directory keeps its first one.
         #[arg(long, value_parser = layout)]
         pub layout: String,
         /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
@@ -82,7 +82,7 @@ pub(crate) struct ProgramFlags {
     /// The same limit for opening an index.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = timeout)]
     pub(crate) open_timeout: Duration,
-    /// The program and its arguments. No shell interprets them.
+    /// The program and its arguments, after `--`. No shell interprets them.
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub(crate) command: Vec<OsString>,
 }

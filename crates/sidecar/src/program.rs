@@ -168,7 +168,7 @@ impl Program {
     fn watch(&self, mut process: Process) -> String {
         let link = match process.connect(&self.flags, || !self.is_stopping()) {
             Ok(link) => link,
-            Err(failure) => return format!("{} while starting", process.end_after(failure)),
+            Err(failure) => return process.end_after_start(failure),
         };
         tracing::info!(pid = process.id(), "the program has connected");
         self.update(|state| state.link = Some(Ok(link.clone())));

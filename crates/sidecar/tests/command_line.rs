@@ -12,6 +12,7 @@ fn usage_errors_name_their_cause() {
     for (flags, program, cause) in [
         (format!("{store} --layout a"), "no-such-program", r#"cannot start the program "no-such-program""#),
         (format!("{store} --layout a"), "python3 index.py", "give each argument separately"),
+        (format!("{store} --layout a"), "samples.json", "name its interpreter first"),
         (format!("{store} --layout b"), "true", "was created for the sidecar layout a"),
         (format!("{store} --layout a --call-timeout 5"), "true", "is not a duration"),
         ("check --samples missing.json".to_owned(), "true", "missing.json: No such file"),

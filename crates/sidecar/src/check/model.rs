@@ -138,7 +138,11 @@ impl Model {
         texts.clone().into_iter().try_for_each(|text| self.check_own(text, source))?;
         let is_absent =
             |text: &&str| !held.contains_key(*text) && self.history.iter().any(|(key, _)| key == text);
-        let why = if rule == "deletes" { "was removed or rejected" } else { "`stamps` does not list" };
+        let why = if rule == "deletes" {
+            "was removed or rejected"
+        } else {
+            "`stamps` does not list; an index that persists rows must list them"
+        };
         match texts.into_iter().find(is_absent) {
             Some(key) => Err(Stop::Broken(rule, format!("{source} the key {key:?}, which {why}"))),
             None => Ok(()),

@@ -36,8 +36,8 @@ impl Samples {
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {
-        if bytes.starts_with(b"\xFF\xFE") || bytes.starts_with(b"\xFE\xFF") {
-            return Err("the file is UTF-16: save it as UTF-8".to_owned());
+        if str::from_utf8(bytes).is_err() {
+            return Err("the file has another encoding, such as UTF-16: save it as UTF-8".to_owned());
         }
         let parsed = serde_json::from_slice(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes));
         let Self { config, values, queries } = parsed.map_err(|error| in_json_terms(&error))?;

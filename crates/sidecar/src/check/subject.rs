@@ -64,9 +64,7 @@ impl Subject {
         let mut process = Process::spawn(flags, &home, lock).map_err(Stop::Unusable)?;
         match process.connect(flags, || true) {
             Ok(link) => Ok(Self { process, link, open_timeout: flags.open_timeout, was_ended: false }),
-            Err(failure) => {
-                Err(Stop::Broken("protocol", format!("{} while starting", process.end_after(failure))))
-            }
+            Err(failure) => Err(Stop::Broken("protocol", process.end_after_start(failure))),
         }
     }
 

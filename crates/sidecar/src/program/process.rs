@@ -1,8 +1,9 @@
 //! Starts and ends one process of the program.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,10 +40,7 @@ impl Process {
         let mut command = Command::new(name);
         command.args(arguments).env(SOCKET_VARIABLE, &socket.path).env_remove("NOTIFY_SOCKET");
         let child = command.stdin(lock).stdout(io::stderr()).process_group(0).spawn().map_err(|error| {
-            let is_line = error.kind() == io::ErrorKind::NotFound && name.to_string_lossy().contains(' ');
-            let hint =
-                if is_line { "; give each argument separately, without quotes around them all" } else { "" };
-            format!("cannot start the program {name:?}: {error}{hint}")
+            format!("cannot start the program {name:?}: {error}{}", hint_for(Path::new(name), &error))
         })?;
         home.save_pid(child.id());
         Ok(Self { child, socket: Some(socket), is_reaped: false })
@@ -97,6 +95,16 @@ impl Process {
         }
     }
 
+    /// Like [`Process::end_after`], for a failure of [`Process::connect`].
+    pub(crate) fn end_after_start(&mut self, failure: Failure) -> String {
+        let why = self.end_after(failure);
+        let hint = "; it must connect to the sidecar (in Python, call `serve`), and stay in the foreground";
+        format!(
+            "{why} while starting{}",
+            if self.kill().is_some_and(|status| status.success()) { hint } else { "" }
+        )
+    }
+
     /// Asks the program to exit, and kills it after `timeout`. Returns whether it has exited by itself.
     pub(crate) fn finish(&mut self, link: &Link, timeout: Duration) -> bool {
         link.hang_up();
@@ -127,5 +135,23 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
+    }
+}
+
+/// Explains why the file `name` can't be executed.
+fn hint_for(name: &Path, error: &io::Error) -> &'static str {
+    let mut start = Vec::new();
+    let is_read =
+        name.is_file() && File::open(name).and_then(|file| file.take(256).read_to_end(&mut start)).is_ok();
+    let first_line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    match error.kind() {
+        _ if first_line.starts_with(b"#!") && first_line.ends_with(b"\r") => {
+            "; the file has Windows line endings"
+        }
+        _ if is_read => "; to run a script, name its interpreter first, as in `-- python3 index.py`",
+        io::ErrorKind::NotFound if name.to_string_lossy().contains(' ') => {
+            "; give each argument separately, without quotes around them all"
+        }
+        _ => "",
     }
 }
