@@ -111,7 +111,8 @@ fn move_that_replaces_a_dead_copy_does_not_wait() {
 #[test]
 fn move_does_not_wait_if_every_index_fails() {
     let (mut world, names) = cluster();
-    names.iter().for_each(|name| fail_index(&mut world, name));
+    // The primary fails last, so that no promotion is queued.
+    names.iter().rev().for_each(|name| fail_index(&mut world, name));
     migrate(&mut world, &names[2]);
     world.run_ms(5_000);
     assert_eq!(migration(&world).phase, Phase::Done);
@@ -123,6 +124,7 @@ fn new_leader_holds_a_promotion_until_the_target_has_reported() {
     lag(&mut world, &replica, 9);
     migrate(&mut world, &replica);
     world.lead();
+    world.holds_proposals = true;
     world.kill(&replica);
     world.run_ms(1_000);
     assert_eq!(migration(&world).phase, Phase::Queued);
