@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
+import sys
 import tempfile
 import unittest
 from pathlib import Path
 
-from sidecars import SCRIPTED_INDEX, run_check
+from sidecars import EXAMPLES, SCRIPTED_INDEX, run_check
 
 
 class Check(unittest.TestCase):
@@ -29,6 +31,13 @@ class Check(unittest.TestCase):
                 done = run_check(self.samples, [*SCRIPTED_INDEX, *arguments], "--seed", "7")
                 self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
                 self.assertIn("passed: ", done.stdout)
+
+    def test_example_in_the_python_readme_passes(self) -> None:
+        readme = (EXAMPLES.parents[1] / "clients" / "python" / "README.md").read_text("utf-8")
+        [code] = re.findall(r"```python\n(from ruvector_cluster\.sidecar .*?)```", readme, re.S)
+        self.samples.write_text(json.dumps({"values": ["red fox", "red hen", "dog"], "queries": ["red"]}))
+        done = run_check(self.samples, [sys.executable, "-c", code], "--rounds", "2", "--seed", "7")
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_index_in_memory_that_ignores_deletes(self) -> None:
         self.assert_fails("deletes", "--bug", "ignores-deletes")

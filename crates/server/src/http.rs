@@ -62,9 +62,7 @@ pub fn router<S: ShardStore>(
         .merge(monitoring)
         .merge(operations("/v1"))
         .merge(operations("/v1/collections/{collection}").route_layer(in_collection))
-        .fallback(async || {
-            ApiError::not_found("such path: `GET /v1/openapi.json` lists this data node's routes")
-        })
+        .fallback(async || ApiError::not_found("such path: /v1/openapi.json lists this data node's routes"))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::disable())
         .layer(from_fn_with_state(receiver, body::receive::<S>))

@@ -18,10 +18,11 @@ enum Printer {
     DataNode,
     /// `vector-node import` and `vector-node export`.
     FileCommands,
+    Sidecar,
     Any,
 }
 
-const FOLDERS: [(&str, Printer); 10] = [
+const FOLDERS: [(&str, Printer); 11] = [
     ("src", Printer::Any),
     ("raft/src", Printer::Server),
     ("storage/src", Printer::Server),
@@ -32,6 +33,7 @@ const FOLDERS: [(&str, Printer); 10] = [
     ("clients/python/src", Printer::Any),
     ("crates/vector-node/src", Printer::DataNode),
     ("crates/server/src", Printer::DataNode),
+    ("crates/sidecar/src", Printer::Sidecar),
 ];
 
 /// Flags and names of other software.
@@ -42,6 +44,7 @@ struct Known {
     grammar: clap::Command,
     data_node_help: String,
     file_commands_help: String,
+    sidecar_help: String,
     /// The words of all code, and the literals that are one word.
     names: BTreeSet<String>,
 }
@@ -121,13 +124,15 @@ impl Known {
     fn new(names: BTreeSet<String>) -> Self {
         let mut grammar = ruvector_cluster::cli::command();
         grammar.build();
-        let help = |command: Option<&str>| {
-            let output =
-                std::process::Command::new(program("vector-node")).args(command).arg("--help").output();
+        let help = |name: &str, command: Option<&str>| {
+            let output = std::process::Command::new(program(name)).args(command).arg("--help").output();
             String::from_utf8(output.unwrap().stdout).unwrap()
         };
-        let file_commands_help = ["import", "export", "backup", "restore"].map(Some).map(help).concat();
-        Self { grammar, data_node_help: help(None), file_commands_help, names }
+        let file_commands_help = ["import", "export", "backup", "restore"]
+            .map(|command| help("vector-node", Some(command)))
+            .concat();
+        let sidecar_help = ["store", "check"].map(|command| help("ruvector-sidecar", Some(command))).concat();
+        Self { grammar, data_node_help: help("vector-node", None), file_commands_help, sidecar_help, names }
     }
 
     /// Returns the things that `message` names but that don't exist.
@@ -146,6 +151,7 @@ impl Known {
                 Printer::Server => takes(self.grammar.find_subcommand("server").unwrap(), flag),
                 Printer::DataNode => of_data_node(),
                 Printer::FileCommands => flags(&self.file_commands_help).any(|known| known == *flag),
+                Printer::Sidecar => flags(&self.sidecar_help).any(|known| known == *flag),
                 Printer::Any => of_data_node() || is_anywhere(&self.grammar, &|command| takes(command, flag)),
             }
         };
@@ -236,8 +242,11 @@ fn messages_name_only_what_exists() {
     let (known, mut missing, mut count) = (Known::new(names), Vec::new(), 0);
     for (files, printer) in &all {
         for (path, literals, _) in files {
-            let printer =
-                if path.contains("vector-node/src/files") { Printer::FileCommands } else { *printer };
+            let printer = match path {
+                _ if path.contains("vector-node/src/files") => Printer::FileCommands,
+                _ if path.ends_with("/sidecar.py") => Printer::Sidecar,
+                _ => *printer,
+            };
             for message in literals.iter().filter(|literal| literal.contains(' ')) {
                 count += 1;
                 missing.extend(
