@@ -87,6 +87,7 @@ cluster_steps() {
     check "more clusters" cargo_test --test integration -- --test-threads 2 "${quick_tests[@]/#/--skip=}"
     # The demo runs in this lane, since it uses the same ports as the test of the manual.
     check demo scripts/demo.sh --built "$built"
+    check sidecar scripts/test-sidecar.sh "$built"
 }
 
 tool_steps() {
@@ -106,15 +107,20 @@ tool_steps() {
     check "damaged files" scripts/chaos.sh --built "$built" --seed "$seed" --sweep 12
 }
 
-# These use the CPU time that the other lanes leave. The first needs no Cargo, whose lock would hold up the cluster tests.
+# The next two lanes use the CPU time that the others leave. As one lane, their last steps would leave a core idle.
 computing_steps() {
+    renice -n 19 -p $BASHPID >/dev/null
+    check simulation scripts/simulate.sh --built "$built" --seeds 3 --from "$seed"
+    check migrations scripts/simulate.sh --built "$built" --table --every 6 --from "$seed"
+    check model scripts/simulate.sh --built "$built" --model
+}
+
+# The first step needs no Cargo, whose lock would hold up the cluster tests.
+compiling_steps() {
     renice -n 19 -p $BASHPID >/dev/null
     check "other lints" scripts/lint.sh
     check format cargo fmt --all --check
     check checkers cargo_test "${checkers[@]/#/--package=}"
-    check simulation scripts/simulate.sh --built "$built" --seeds 3 --from "$seed"
-    check migrations scripts/simulate.sh --built "$built" --table --every 6 --from "$seed"
-    check model scripts/simulate.sh --built "$built" --model
     # rustls gets other features here, so it and its dependents are compiled again.
     check "default rustls" cargo_test -p ruvector-cluster-interop --features rustls \
         --config=profile.dev.package.{rustls,ruvector-cluster-{data-node,protocol,security}}.opt-level=0
@@ -133,11 +139,10 @@ other_checks() {
     check "build of the tools" cargo build --locked --workspace --bins --tests
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
-    in_parallel cluster_steps tool_steps computing_steps
+    in_parallel cluster_steps tool_steps computing_steps compiling_steps
     # These allow no failed request, so they have the machine to themselves.
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
-    check sidecar scripts/test-sidecar.sh "$built"
     check overload cargo_test --test exclusive -- --skip upgrade::
     if [ "$RELEASES" = none ]; then
         check "rolling restart" cargo_test --test exclusive rolling_restart
