@@ -27,8 +27,14 @@ class Lifecycle(SidecarTest):
         self.addCleanup(self.node.set_fault, "")
         self.rows: dict[str, Any] = {f"k{number}": self.id() for number in range(120)}
         self.api.write(self.rows)
+        # Stamps are compared with the row file, so rows that are only in the journal would be sent again after a restart.
+        wait_for("the flush", lambda: self.count_flushed(self.id()) >= len(self.rows))
         self.assertEqual(self.api.indexed(), self.rows)
         self.node.take_calls()
+
+    def count_flushed(self, value: str) -> int:
+        files = [path for path in self.node.data_dir.glob("shards/*/database-*") if not path.suffix]
+        return sum(path.read_bytes().count(value.encode()) for path in files)
 
     def index_file(self) -> Path:
         (file,) = self.node.data_dir.rglob("rows.json")
