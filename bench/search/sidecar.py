@@ -7,13 +7,15 @@ goes to both, in alternating order, so that a change in the machine's speed affe
 from __future__ import annotations
 
 import argparse
+import base64
 import http.client
 import importlib
 import json
 import signal
+import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -36,6 +38,10 @@ _EXAMPLE = importlib.import_module("faiss_index")
 
 #: Keys and scores, nearest first.
 _Hits = list[tuple[str, float]]
+#: Sends a body to a path, and returns the response's body.
+_Post = Callable[[str, bytes], bytes]
+#: Returns a vector as it stands in a query.
+_Encode = Callable[[Floats], object]
 
 
 def _post(connection: http.client.HTTPConnection, path: str, body: bytes) -> bytes:
@@ -45,6 +51,29 @@ def _post(connection: http.client.HTTPConnection, path: str, body: bytes) -> byt
     if response.status != 200:
         raise Failure(f"POST {path} returned {response.status}: {text.decode()}")
     return text
+
+
+def _post_on_socket(stream: socket.socket, path: str, body: bytes) -> bytes:
+    """Like `_post`, without the time that `http.client` takes to parse headers, which the sidecar does not cause."""
+    head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
+    stream.sendall(head.encode() + body)
+    received = b""
+    while part := stream.recv(1 << 16):
+        received += part
+        headers, end, text = received.partition(b"\r\n\r\n")
+        if end and len(text) >= int(headers.partition(b"\r\ncontent-length:")[2].partition(b"\r")[0]):
+            if not headers.startswith(b"HTTP/1.1 200 "):
+                raise Failure(f"POST {path} returned {received.decode()}")
+            return text
+    raise Failure(f"the sidecar closed the connection during POST {path}")
+
+
+def _as_base64(vector: Floats) -> str:
+    return base64.b64encode(vector.astype("<f4").tobytes()).decode()
+
+
+def _as_list(vector: Floats) -> object:
+    return vector.tolist()
 
 
 def _load(cluster: Cluster, connection: http.client.HTTPConnection, vectors: Floats) -> Any:
@@ -69,34 +98,39 @@ def _search_in_process(local: Any, vector: Floats) -> tuple[_Hits, float]:
     return [(local.keys[id], score) for id, score in zip(ids[0].tolist(), scores[0].tolist())], elapsed_ms
 
 
-def _query_sidecar(connection: http.client.HTTPConnection, vector: Floats) -> tuple[_Hits, float, float]:
-    """Returns the hits, and the milliseconds without and with the client's encoding and decoding of JSON."""
+def _query_sidecar(post: _Post, encode: _Encode, vector: Floats) -> tuple[_Hits, float]:
+    """Times everything from the array to the decoded response. Returns the hits and the milliseconds."""
     started = time.perf_counter()
-    body = json.dumps({"query": {"vector": vector.tolist(), "k": _K}, "top": _K}).encode()
-    sent = time.perf_counter()
-    text = _post(connection, "/v1/query", body)
-    received = time.perf_counter()
-    results = json.loads(text)["results"]
-    ended = time.perf_counter()
-    return [(hit["key"], hit["score"]) for hit in results], 1e3 * (received - sent), 1e3 * (ended - started)
+    body = json.dumps({"query": {"vector": encode(vector), "k": _K}, "top": _K}).encode()
+    results = json.loads(post("/v1/query", body))["results"]
+    elapsed_ms = 1e3 * (time.perf_counter() - started)
+    return [(hit["key"], hit["score"]) for hit in results], elapsed_ms
 
 
-def _time_queries(local: Any, connection: http.client.HTTPConnection, queries: Floats, count: int) -> list[tuple[float, float, float]]:
-    """Returns the milliseconds of each query: in-process, through the sidecar, and the latter with the client's JSON."""
+def _time_queries(local: Any, post: _Post, encode: _Encode, queries: Floats, count: int) -> list[tuple[float, float]]:
+    """Returns the milliseconds of each query, in-process and through the sidecar."""
     times = []
     for turn in range(_WARM_UP_QUERIES + count):
         vector = queries[turn % len(queries)]
         if turn % 2:
             expected, local_ms = _search_in_process(local, vector)
-            hits, request_ms, total_ms = _query_sidecar(connection, vector)
+            hits, sidecar_ms = _query_sidecar(post, encode, vector)
         else:
-            hits, request_ms, total_ms = _query_sidecar(connection, vector)
+            hits, sidecar_ms = _query_sidecar(post, encode, vector)
             expected, local_ms = _search_in_process(local, vector)
         # Hits with equal scores may come in either order.
         if len(hits) != _K or sorted(hits) != sorted(expected):
             raise Failure(f"the sidecar returned {hits}, but faiss in this process {expected}")
-        times.append((local_ms, request_ms, total_ms))
+        times.append((local_ms, sidecar_ms))
     return times[_WARM_UP_QUERIES:]
+
+
+def _findings(client: str, times: list[tuple[float, float]], has_goal: bool = False) -> Iterator[Finding]:
+    for name, percent in (("median", 50), ("p99", 99)):
+        local_ms, ms = np.percentile(times, percent, axis=0).tolist()
+        measured = f"{ms:.3f} ms: {ms - local_ms:+.3f} ms, {ms / local_ms:.2f} x"
+        required = f"at most {_GOAL_MS:g} ms more" if has_goal and name == "median" else None
+        yield Finding(f"{client}, {name}", measured, f"faiss in-process: {local_ms:.3f} ms", required, ms - local_ms <= _GOAL_MS)
 
 
 def _measure(options: argparse.Namespace, data: Dataset) -> Iterator[Finding]:
@@ -105,16 +139,15 @@ def _measure(options: argparse.Namespace, data: Dataset) -> Iterator[Finding]:
         with closing(http.client.HTTPConnection(cluster.address_of(NODES[0]), timeout=60)) as connection:
             progress(f"writing {len(data.vectors):,} vectors")
             local = _load(cluster, connection, data.vectors)
-            # The node may have closed the idle connection. The first query opens the next.
+            # The node may have closed the idle connection.
             connection.close()
-            progress(f"sending {options.queries:,} queries")
-            times = _time_queries(local, connection, data.queries, options.queries)
-    for name, percent in (("median", 50), ("p99", 99)):
-        local_ms, request_ms, total_ms = np.percentile(times, percent, axis=0).tolist()
-        for what, ms in ((f"{name} of a request", request_ms), (f"{name} with the client's JSON", total_ms)):
-            measured = f"{ms:.3f} ms: {ms - local_ms:+.3f} ms, {ms / local_ms:.2f} x"
-            required = f"at most {_GOAL_MS:g} ms more" if name == "median" else None
-            yield Finding(what, measured, f"faiss in-process: {local_ms:.3f} ms", required, ms - local_ms <= _GOAL_MS)
+            connection.connect()
+            progress(f"sending {options.queries:,} queries in each of three ways")
+            run = partial(_time_queries, local, queries=data.queries, count=options.queries)
+            on_socket = partial(_post_on_socket, connection.sock)
+            yield from _findings("base64, socket", run(on_socket, _as_base64), has_goal=True)
+            yield from _findings("base64, http.client", run(partial(_post, connection), _as_base64))
+            yield from _findings("list, http.client", run(partial(_post, connection), _as_list))
 
 
 def _parse() -> argparse.Namespace:
@@ -131,8 +164,8 @@ def _run(options: argparse.Namespace) -> bool:
     report.note(f"Vectors of {DIMENSIONS} dimensions: {dataset.SOURCES['synthetic']}")
     report.note(f"{options.queries:,} exact searches for the {_K} nearest, one at a time, on one thread; both sides return the same hits")
     report.note("In-process: only the call of faiss, with the query as a float32 array")
-    report.note("A request: Python's http.client on a kept-alive loopback connection without TLS, from the encoded body to the response's bytes")
-    report.note("With the client's JSON: also encodes the array and decodes the response. The sidecar's and the program's JSON is in both")
+    report.note("Through the sidecar: from that array to the decoded response, on a kept-alive loopback connection without TLS")
+    report.note("The query has its vector as base64 or as a list of numbers. The client uses a plain socket, or Python's http.client")
     for size in options.vectors:
         data = dataset.prepare("synthetic", size, options.cache_dir / "data")
         for finding in guarded("the sidecar", _measure(options, data)):

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import base64
+import math
+import struct
 import sys
 import unittest
 from contextlib import closing
@@ -48,6 +51,20 @@ class Examples(unittest.TestCase):
         self.check("faiss_index", FAISS)
         rows = {key: {"vector": [x, 0, 0]} for key, x in [("a", 1), ("b", 2), ("c", 3), ("d", 0)]}
         self.serve(FAISS, rows, {"vector": [0, 0, 0], "k": 2})
+
+    def test_faiss_index_takes_vectors_as_base64(self) -> None:
+        def packed(*numbers: float) -> dict[str, str]:
+            return {"vector": base64.b64encode(struct.pack(f"<{len(numbers)}f", *numbers)).decode()}
+
+        with closing(SidecarCluster(FAISS, nodes=1, num_shards=1)) as cluster:
+            cluster.start()
+            api = cluster.primary(0).api
+            api.write({"packed": packed(1, 0, 0), "list": {"vector": [0, 2, 0]}})
+            for query in (packed(0, 0, 1), {"vector": [0, 0, 1]}):
+                self.assertEqual(api.query(query, top=2), [{"key": "packed", "score": 2}, {"key": "list", "score": 5}])
+            for bad in (packed(1, 0), packed(math.nan, 0, 0), packed(1e30, 0, 0), {"vector": "AAAA"}, {"vector": "[1, 0, 0]"}):
+                self.assertEqual(api.send("POST", "rows", write_request({"a": bad})).status, 422, bad)
+                self.assertEqual(api.send("POST", "query", {"query": bad}).status, 422, bad)
 
     def test_fts5_index(self) -> None:
         command = [sys.executable, str(EXAMPLES / "fts5_index.py")]
