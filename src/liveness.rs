@@ -47,7 +47,7 @@ use reach::LastContact;
 use suspicion::Contact;
 
 pub(crate) use reach::{Complaint, Unreached};
-pub(crate) use suspicion::{Suspicion, Suspicions};
+pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicion, Suspicions};
 pub(crate) use trouble::{Failing, Troubles};
 
 /// The maximum number of grants retained per node. Beyond that, the oldest are merged conservatively.

@@ -15,11 +15,14 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Report;
 
 use crate::leader_view::{Fitness, LeaderView};
-use crate::liveness::Suspicions;
+use crate::liveness::{IN_FLIGHT_MS, Suspicions};
 use crate::metadata::{Metadata, ShardRow};
 
 /// A primary that drops an unresponsive replica sends a heartbeat about it, which arrives within this time of the proposal.
 const REPORT_LAG_MS: u64 = 600;
+/// The same if the links between the control nodes are slow. The leader records a heartbeat only after a round with its quorum,
+/// and the primary may have had to wait for the response to its previous heartbeat.
+const SLOW_REPORT_LAG_MS: u64 = 1_500;
 /// The longest wait, whatever the heartbeat interval. It is half of the deadline of a client's request.
 const MAX_WAIT_MS: u64 = 5_000;
 
@@ -52,6 +55,12 @@ pub(crate) fn must_wait(
             && !suspicions.is_suspected_without(node, other)
             && leader_view.fitness(other, shard.id) != Fitness::Unfit
     };
+    // A new leader has no reports until the primary's first heartbeat.
+    let may_yet_report = !leader_view.nodes.contains_key(node)
+        || match leader_view.liveness.is_heard_after(node, arrived_ms.saturating_add(IN_FLIGHT_MS)) {
+            true => waited_ms < REPORT_LAG_MS,
+            false => waited_ms < SLOW_REPORT_LAG_MS,
+        };
     let dropped =
         shard.in_sync.iter().filter(|other| proposal.members.iter().all(|kept| kept.node != **other));
     dropped.filter(could_take_over).any(|other| {
@@ -60,9 +69,8 @@ pub(crate) fn must_wait(
             _ if suspicions.is_suspected(node) && !suspicions.is_suspected(other) => true,
             // Counted from the report, since the primary may time out and send the proposal again.
             Some(since_ms) => now_ms.saturating_sub(since_ms) < decides_within_ms.min(MAX_WAIT_MS),
-            // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk. But a new
-            // leader has no reports until the primary's first heartbeat.
-            None => waited_ms < REPORT_LAG_MS || !leader_view.nodes.contains_key(node),
+            // Without a report, the link works, and the copy is dropped for its own fault, such as a slow disk.
+            None => may_yet_report,
         }
     })
 }

@@ -36,7 +36,7 @@ use super::reach::Reach;
 use crate::metadata::{Metadata, NodeRow};
 
 /// A heartbeat that arrives this soon after a sign may have been sent before the failure, and so doesn't refute the sign.
-const IN_FLIGHT_MS: u64 = 100;
+pub(crate) const IN_FLIGHT_MS: u64 = 100;
 
 /// Data nodes probe each other once a second, so the reports about one fault arrive within this time of each other.
 const REPORT_SPREAD_MS: u64 = 1_000;

@@ -145,6 +145,19 @@ fn inconclusive_proposal_goes_ahead_after_a_bounded_time() {
 }
 
 #[test]
+fn proposal_waits_for_a_heartbeat_that_the_leader_records_late() {
+    let mut world = fenced();
+    let (d1, shard) = (id("d1"), led_by_d1(&world));
+    let (arrived_ms, report) = (world.now_ms, proposal(&world, &shard, &[]));
+    let is_held_after = |world: &World, ms| {
+        must_wait(&world.metadata, &world.leader_view, (&d1, &report), (arrived_ms, arrived_ms + ms))
+    };
+    assert!(is_held_after(&world, 1_499) && !is_held_after(&world, 1_500));
+    world.tick();
+    assert!(is_held_after(&world, 599) && !is_held_after(&world, 600), "the heartbeat reports no link");
+}
+
+#[test]
 fn late_heartbeat_behind_a_broken_link_causes_no_failover() {
     let mut world = fenced();
     break_link(&mut world, &id("d2"), &id("d1"));
