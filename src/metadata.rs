@@ -45,7 +45,7 @@ pub mod view;
 mod wall_clock;
 
 pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, end_the_drain};
-pub(crate) use apply::{Reader, apply_for, apply_log_entry, check_collection};
+pub(crate) use apply::{CREATE_FAILED, Reader, apply_for, apply_log_entry, check_collection};
 pub use checkpoints::RaiseCheckpoints;
 pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{

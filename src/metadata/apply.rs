@@ -49,6 +49,7 @@ use tx::{About, Tx};
 
 pub(crate) use collections::check_row as check_collection;
 pub use nodes::{DRAIN_OUTLASTS_MAINTENANCE, end_the_drain};
+pub(crate) use reports::CREATE_FAILED;
 
 /// Maximum number of changes, migrations or reports in one command (docs/internals/design.md, "Commands and batches").
 pub const MAX_BATCH: usize = 1_000;
@@ -67,7 +68,8 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 7: the replication factor can change, and shards can split.
 /// - Version 8: the state has the settings `min_in_sync` and `memory_watermark`. Graceful stops,
 ///   verifications and damage are events. Tables have their own rows.
-/// - Version 9: the state has named collections.
+/// - Version 9: the state has named collections. An initializing shard starts another epoch if its primary can't
+///   create its copy.
 pub const COMMAND_VERSION: u32 = 9;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.

@@ -149,6 +149,15 @@ async fn a_shard_that_does_not_open_and_each_useless_report_name_what_is_missing
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn primary_that_cannot_create_its_copy_gets_another_epoch() {
+    let world = World::start().await;
+    let result = world.report("a", json!({"lost": true, "error": "create_failed"})).await;
+    assert_eq!(result, json!({"accepted": true}));
+    assert_eq!(world.get("/v1/shards/0").await["epoch"], 2);
+    assert_eq!(world.propose(&["a"]).await, json!({"accepted": true}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_phase_names_its_report_and_a_move_ends_without_a_list_of_copies() {
     let (world, migration) = (World::start().await, "/v1/migrations/1");
     world.propose(&["a"]).await;

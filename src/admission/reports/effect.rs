@@ -6,13 +6,13 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};
 
-use crate::metadata::Metadata;
+use crate::metadata::{CREATE_FAILED, Metadata};
 
 /// Returns the fields of the report that have no effect, and why.
 pub(super) fn unused(report: &Report) -> Option<(Vec<&'static str>, String)> {
-    // These two errors qualify another field, and are not a separate action.
+    // These errors qualify another field, and are not a separate action.
     let is_qualifier = match report.error.as_deref() {
-        Some(SET_BACK) => report.lost,
+        Some(SET_BACK | CREATE_FAILED) => report.lost,
         Some(PEER_AHEAD) => report.in_sync_set.is_some() && !report.lost,
         Some(_) | None => false,
     };
@@ -60,7 +60,7 @@ pub(super) fn no_progress(state: &Metadata, node: &NodeId, report: &Report) -> O
     }
     if report.lost {
         let why = "the report changes nothing, because the shard is being initialized: create an empty copy";
-        return shard.founding.then(|| why.to_owned());
+        return (shard.founding && !state.restarts_initialization(node, report)).then(|| why.to_owned());
     }
     if let Some(proposal) = &report.in_sync_set {
         let row = state

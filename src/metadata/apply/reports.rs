@@ -15,8 +15,21 @@ use crate::metadata::state::Metadata;
 
 /// Errors that reset a migration to `preparing`. Any other error aborts it.
 const RESTART_ERRORS: [&str; 2] = ["gap", "no_answer"];
+/// The `error` of a `lost` report from a primary that has failed to create the copy of an initializing shard.
+pub(crate) const CREATE_FAILED: &str = "create_failed";
+/// The command version from which that report restarts the initialization.
+const RESTARTS_INITIALIZATION: u32 = 9;
 
 impl Metadata {
+    /// Returns whether a `lost` report says that the primary of an initializing shard can't create its copy in this epoch. A plain
+    /// `lost` doesn't, since some nodes send it while they create the copy.
+    pub(crate) fn restarts_initialization(&self, node: &NodeId, report: &Report) -> bool {
+        let is_led = |shard: &ShardRow| shard.founding && shard.primary.as_ref() == Some(node);
+        report.error.as_deref() == Some(CREATE_FAILED)
+            && self.command_version() >= RESTARTS_INITIALIZATION
+            && self.shard(report.shard).is_some_and(is_led)
+    }
+
     /// Applies a report to a copy of the state, to find out why it is rejected. The outcome in the log has only the code.
     pub(crate) fn check_report(
         &self,
@@ -93,12 +106,16 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Handles a missing or unreadable copy. While the shard is initializing, the node just creates the copy again.
+    /// Handles a missing or unreadable copy.
     fn lost(&mut self, node: &NodeId, report: &Report) -> Result<(), Rejection> {
         let mut shard = self.shard_at(report.shard, report.epoch)?;
         if shard.role_of(node).is_none() {
             let detail = format!("{node} has no copy of shard {}", shard.id);
             return Err(reject(RejectionCode::Conflict, detail));
+        }
+        if self.state.restarts_initialization(node, report) {
+            self.restart_initialization(shard, node);
+            return Ok(());
         }
         // An initializing shard has nothing to lose, and a lost primary is only repeating itself.
         if shard.founding || (shard.lost && shard.primary.as_ref() == Some(node)) {
@@ -111,6 +128,17 @@ impl Tx<'_> {
         self.note_set_back(node, report);
         self.put_shard(shard);
         Ok(())
+    }
+
+    /// Starts another epoch of an initializing shard whose `primary` has no copy.
+    ///
+    /// A data node replaces a lost copy only in a later epoch, since the shard may have opened in this one. Its disk may also be
+    /// broken for good, so the live copies take turns as the primary.
+    fn restart_initialization(&mut self, mut shard: ShardRow, primary: &NodeId) {
+        let heirs = shard.heirs(|node| self.state.is_alive(node));
+        let next = heirs.min_by_key(|node| (*node < primary, *node)).unwrap_or(primary).clone();
+        self.promote(&mut shard, &next, "the primary has no copy");
+        self.put_shard(shard);
     }
 
     /// Applies the primary's proposed in-sync set. This opens an initializing shard, ends `admitting`, and drops or readmits

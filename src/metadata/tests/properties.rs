@@ -82,6 +82,7 @@ fn report(state: &Metadata, dice: &mut Dice) -> Command {
     match (dice.below(8), migration) {
         (0, _) if dice.one_in(3) => {
             report.lost = true;
+            report.error = row.founding.then(|| "create_failed".to_owned());
             node = dice.node();
         }
         (1, _) if !retiring.is_empty() => {

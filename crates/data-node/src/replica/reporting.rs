@@ -95,7 +95,13 @@ impl Replica {
         if missing && assignment.role == Role::Retiring {
             wanted.insert((Kind::Retired, assignment.epoch, None), Report { retired: true, ..report() });
         } else if missing && needs_copy {
-            wanted.insert((Kind::Lost, assignment.epoch, None), Report { lost: true, ..report() });
+            // This epoch won't create the copy again, so a shard that has not opened needs another. Only a repeat asks for it,
+            // which limits the rate of epochs if no copy's disk works.
+            let about = (Kind::Lost, assignment.epoch, None);
+            let blocks_opening = assignment.founding && assignment.role == Role::Primary;
+            let error = (blocks_opening && self.reports.sent.contains_key(&about))
+                .then(|| "create_failed".to_owned());
+            wanted.insert(about, Report { lost: true, error, ..report() });
         } else if self.is_set_back() && needs_copy {
             let error = Some(SET_BACK.to_owned());
             wanted.insert((Kind::Lost, assignment.epoch, None), Report { lost: true, error, ..report() });

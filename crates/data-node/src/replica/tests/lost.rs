@@ -96,6 +96,36 @@ fn primary_resets_peer_after_learning_late_of_lost_copy() {
 }
 
 #[test]
+fn primary_that_fails_to_create_its_copy_asks_for_another_epoch() {
+    let n1 = node("n1");
+    let founding = coordinator::Coordinator::new(std::slice::from_ref(&n1), 1).assignment(&n1).unwrap();
+    let creation = |outputs: Vec<Output>| {
+        outputs.into_iter().find_map(|output| match output {
+            Output::Store { op, action: StoreAction::Create } => Some(op),
+            _ => None,
+        })
+    };
+    let loss = |outputs: Vec<Output>| {
+        outputs.into_iter().find_map(|output| match output {
+            Output::Report { report, body } if body.lost => Some((report, body.error)),
+            _ => None,
+        })
+    };
+    let mut replica = Replica::new(n1, ShardId(0), Limits::default(), None);
+    let op = creation(replica.handle(0, assigned_input(founding.clone()))).unwrap();
+    let (report, error) =
+        loss(replica.handle(0, Input::Stored { op, result: store::StoreResult::Failed })).unwrap();
+    assert_eq!(error, None, "a broken disk would start epochs without a pause");
+    assert_eq!(loss(replica.handle(10, Input::Reported { report, outcome: ReportOutcome::Accepted })), None);
+    let (_, error) = loss(replica.handle(1_000, Input::Tick)).unwrap();
+    assert_eq!(error.as_deref(), Some("create_failed"));
+
+    assert_eq!(creation(replica.handle(1_000, assigned_input(founding.clone()))), None);
+    let next = Assignment { epoch: Epoch(2), ..founding };
+    assert!(creation(replica.handle(1_000, assigned_input(next))).is_some());
+}
+
+#[test]
 fn failed_learner_is_recreated_only_in_preparing() {
     let world = opened(2, 1);
     let (n1, n2) = (node("n1"), node("n2"));
