@@ -18,6 +18,7 @@ use ruvector_cluster::server::{self, Parts};
 use ruvector_cluster::{admin, unstable};
 use ruvector_cluster_data_node::node::raise_open_files;
 use ruvector_cluster_process::{Format, Log, filter, signals, supervisor};
+use ruvector_cluster_storage::unstable::{Verifier, verified_rows};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Handle, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +35,7 @@ const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     use_small_pages();
+    Verifier::run_if_child();
     // If the log can't get a thread or a file descriptor, nothing else would work either, and the error can't be printed.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
     let args: Vec<OsString> = std::env::args_os().collect();
@@ -216,7 +218,10 @@ async fn run(
             config.listen
         )
     })?;
-    let parts = Parts { clients: Some(clients), ..Parts::with_security(&config, security.as_deref())? };
+    // The argument only labels the process in `ps`.
+    let verifier = Verifier::this_program(&["verify-stored-state"]);
+    let rows = Arc::new(verified_rows(config.data_dir.join("rows"), verifier));
+    let parts = Parts { rows, clients: Some(clients), ..Parts::with_security(&config, security.as_deref())? };
     let scheme = if security.is_some() { "https" } else { "http" };
     let listening = |addr| {
         supervisor::notify_ready();

@@ -22,6 +22,7 @@ use prometheus_client::registry::{Registry, Unit};
 use ruvector_cluster_process::log;
 use ruvector_cluster_protocol::metrics::latencies;
 use ruvector_cluster_protocol::wire::ShardCounts;
+use ruvector_cluster_raft::unstable::{Loaded, StateSource};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Request {
@@ -118,6 +119,8 @@ pub(crate) struct Work {
     splits_done: Counter,
     splits_cancelled: Counter,
     last_backup_s: Count,
+    state_source: Family<[(&'static str, &'static str); 1], Count>,
+    loaded_index: Count,
 }
 
 impl Work {
@@ -134,7 +137,13 @@ impl Work {
             splits_done: splits.get_or_create_owned(&[("end", "done")]),
             splits_cancelled: splits.get_or_create_owned(&[("end", "cancelled")]),
             last_backup_s: Count::default(),
+            state_source: Family::default(),
+            loaded_index: Count::default(),
         };
+        let help = "1 for the source from which this process loaded its state: sled, snapshot or log";
+        registry.register("state_source", help, work.state_source.clone());
+        let help = "Log index of the state that this process loaded; it replayed only later entries";
+        registry.register("state_loaded_index", help, work.loaded_index.clone());
         let help = "Time to write and sync one frame of the Raft log";
         registry.register_with_unit("raft_log_sync_duration", help, Unit::Seconds, work.sync_seconds.clone());
         let help = "Time from proposing a request's change until it is committed and applied";
@@ -311,6 +320,15 @@ impl Metrics {
         self.request_seconds.get_or_create(&Route { method, route: route.clone() }).observe(seconds);
         let request = Request { method, route, status: u64::from(status.as_u16()) };
         self.requests.get_or_create(&request).inc();
+    }
+
+    /// Records where this process got its state.
+    pub(crate) fn observe_start(&self, loaded: Loaded) {
+        for source in StateSource::ALL {
+            let is_used = source == loaded.source;
+            self.work.state_source.get_or_create(&[("source", source.name())]).set(is_used.into());
+        }
+        self.work.loaded_index.set(loaded.index);
     }
 
     /// Counts an event of the replicated state.

@@ -24,6 +24,7 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
+use ruvector_cluster_raft::unstable::loaded_state;
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
@@ -108,6 +109,7 @@ pub async fn start_with(
     let node =
         Node::start(node_config, storage, Box::new(state_machine), parts.transport, forwarding.clone())
             .await?;
+    metrics.observe_start(loaded_state(&node));
     let checked = enforcement::check(security.as_deref(), &state.borrow());
     if let Err(error) = checked {
         node.shutdown().await;

@@ -26,6 +26,7 @@ mod rolling_restart;
 mod set_back;
 mod splits;
 mod state_hash;
+mod stored_state;
 mod unfit;
 mod vector_backups;
 mod wiped_node;

@@ -16,7 +16,7 @@ pub mod scripted;
 pub mod wait;
 pub mod watch;
 
-pub use control::{ControlCluster, Options};
+pub use control::{ControlCluster, Options, loaded_state};
 pub use data::DataNode;
 pub use http::Api;
 pub use ruvector_cluster_local::ports;

@@ -41,6 +41,8 @@ mod runtime;
 mod timeouts;
 pub mod transport;
 mod types;
+#[doc(hidden)]
+pub mod unstable;
 mod voters;
 mod wire;
 

@@ -1,7 +1,7 @@
 //! Adapts [`StateMachine`] to openraft. The adapter applies committed entries, and builds and installs snapshots.
 //!
-//! The state is in memory, and the log is the source of truth. As a second copy, the state is also stored on disk as key-value
-//! pairs, called *rows*, which lag behind the log.
+//! The state is in memory, and the log is the source of truth. The state is persisted as key-value pairs, called *rows*, which
+//! lag behind the log.
 //!
 //! Invariants:
 //! - After a batch of entries is applied, the state becomes visible to readers before any command in that batch gets its

@@ -42,7 +42,7 @@ pub use self::core::AppHandler;
 pub use propose::Committed;
 pub use status::Status;
 
-/// How long shutdown waits for the rows to be flushed. They are only a cache.
+/// How long shutdown waits for the rows to be flushed. The log has whatever they lack.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long shutdown waits for the Raft core, and then for the log, since a disk may be full or hang. Giving up on either is
 /// equivalent to a crash, which all files are designed to survive.
@@ -158,13 +158,10 @@ impl Node {
             Err(_) => tracing::warn!("timed out waiting for the Raft core to stop"),
         }
         if tokio::time::timeout(FLUSH_TIMEOUT, core.rows_writer.flush()).await.is_err() {
-            tracing::warn!(
-                "timed out updating the stored state, which is only a cache; the next start will replay more \
-                 of the log"
-            );
+            tracing::warn!("timed out updating the stored state; the next start will replay more of the log");
         }
         match tokio::time::timeout(CLOSE_TIMEOUT, core.wal.close()).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => core.rows_writer.close(CLOSE_TIMEOUT).await,
             Ok(Err(error)) => tracing::warn!(%error, "cannot close the log"),
             Err(_) => {
                 tracing::warn!("timed out closing the log; the next start will truncate any incomplete write")

@@ -33,6 +33,42 @@ pub(crate) struct Recovered {
     pub(crate) log: LogStore,
     pub(crate) machine: MachineStore,
     pub(crate) rows_writer: RowsWriter,
+    pub(crate) loaded: Loaded,
+}
+
+/// Where a starting node got its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateSource {
+    /// The stored key-value pairs.
+    Sled,
+    /// The latest snapshot.
+    Snapshot,
+    /// Nowhere: the state starts empty, and the whole log is replayed.
+    Log,
+}
+
+impl StateSource {
+    /// All sources, in order of preference.
+    pub const ALL: [Self; 3] = [Self::Sled, Self::Snapshot, Self::Log];
+
+    /// Returns the name for logs and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sled => "sled",
+            Self::Snapshot => "snapshot",
+            Self::Log => "log",
+        }
+    }
+}
+
+/// The state that a node started with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loaded {
+    /// Where it came from.
+    pub source: StateSource,
+    /// Its applied index. Only later entries are replayed.
+    pub index: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -89,12 +125,13 @@ pub(crate) async fn recover(
     let rows_writer =
         RowsWriter::new(storage.rows.clone(), base.as_ref().map_or(0, |(position, _)| position.index()));
     let purged = log.purged().map_err(failed("read the log"))?.map(|purged| purged.index());
-    let position = match (&base, &snapshot) {
-        (Some((position, _)), _) => position.clone(),
+    let (source, position) = match (&base, &snapshot) {
+        (Some((position, _)), _) => (StateSource::Sled, position.clone()),
         (None, Some(snapshot)) => {
-            Position::decode(&snapshot.meta).map_err(failed("read the snapshot's position"))?
+            let position = Position::decode(&snapshot.meta);
+            (StateSource::Snapshot, position.map_err(failed("read the snapshot's position"))?)
         }
-        (None, None) => Position::default(),
+        (None, None) => (StateSource::Log, Position::default()),
     };
     check_reaches_log(&position, purged, storage)?;
     match (base, snapshot) {
@@ -108,6 +145,9 @@ pub(crate) async fn recover(
     }
     drop_conflicting_log(&log, &position).await.map_err(failed("truncate the log"))?;
     machine.publish(position.index(), position.time_ms);
+    let loaded = Loaded { source, index: position.index() };
+    let entries_to_replay = storage.wal.last_index().unwrap_or(0).saturating_sub(loaded.index);
+    tracing::info!(source = %source.name(), index = loaded.index, entries_to_replay, "loaded the state");
     let (snapshots, wal) = (storage.snapshots.clone(), storage.wal.clone());
     let mut machine = MachineStore::new(machine, position, snapshots, wal, rows_writer.clone());
     if purged > storage.snapshots.latest().map(|snapshot| snapshot.index) {
@@ -118,7 +158,7 @@ pub(crate) async fn recover(
         let mut builder = machine.get_snapshot_builder().await;
         builder.build_snapshot().await.map_err(failed("write a snapshot"))?;
     }
-    Ok(Recovered { log, machine, rows_writer })
+    Ok(Recovered { log, machine, rows_writer, loaded })
 }
 
 /// Rejects a vote that is missing or has a lower term than the log. Such a vote was lost, so this node could vote twice in a

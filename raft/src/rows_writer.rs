@@ -1,5 +1,5 @@
-//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background. With the rows on disk, a node can
-//! restart even if its snapshot is damaged.
+//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background. A starting node loads its state
+//! from those rows.
 //!
 //! After applying entries, the node queues three things: the changed keys, the last applied log index, and the state at that
 //! index. The node doesn't wait for the write. One background task takes all queued keys, and waits until the log is synced up to
@@ -64,7 +64,7 @@ struct Pending {
     pushed: u64,
     /// Incremented whenever all rows are replaced. A batch with an older value is not written.
     replacement: u64,
-    /// Set once a batch was lost. Later batches would be inconsistent with the rows on disk.
+    /// Set once the rows are closed or a batch was lost. Later batches would be inconsistent with the rows on disk.
     is_disabled: bool,
 }
 
@@ -187,6 +187,19 @@ impl RowsWriter {
         let mut stored = self.shared.stored.subscribe();
         // The sender lives in `self`, so that the wait cannot fail.
         drop(stored.wait_for(|stored| *stored >= target).await);
+    }
+
+    /// Closes the rows, so that the next start can trust them. Waits at most `timeout` for a batch that is being written.
+    pub(crate) async fn close(&self, timeout: Duration) {
+        let Ok(rows) = tokio::time::timeout(timeout, self.shared.rows.lock()).await else {
+            return tracing::warn!("timed out closing the stored state; the next start may rebuild it");
+        };
+        let has_failed = self.shared.lock().is_disabled;
+        self.disable();
+        if !has_failed && let Err(error) = rows.close().await {
+            let error: &dyn std::error::Error = &error;
+            tracing::warn!(error, "cannot close the stored state; the next start may rebuild it");
+        }
     }
 
     fn disable(&self) {

@@ -8,7 +8,8 @@ use ruvector_cluster_protocol::resolve;
 use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::Transport;
-use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
+use ruvector_cluster_storage::unstable::verified_rows;
+use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows};
 use tokio::runtime::Handle;
 
 use super::error::ServerError;
@@ -59,7 +60,7 @@ impl Parts {
     pub fn with_security(config: &Config, security: Option<&Security>) -> Result<Self, ServerError> {
         Ok(Self {
             disk: Arc::new(RealDisk::new(config.data_dir.clone())),
-            rows: Arc::new(SledRows::fallback(config.data_dir.join("rows"))),
+            rows: Arc::new(verified_rows(config.data_dir.join("rows"), None)),
             transport: Arc::new(transport(security)?),
             clock: Arc::new(SystemClock),
             gossip: config.gossip.then(Reach::default),

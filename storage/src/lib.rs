@@ -2,8 +2,8 @@
 //! pairs (*rows*).
 //!
 //! **The state lives in memory, the log is the source of truth, and the rows on disk lag behind the log.** A log record ([`wal`])
-//! is acknowledged only after the `fdatasync` that covers it. The rows ([`rows`]) are a cache: the same state can be rebuilt from
-//! the latest snapshot ([`snapshot`]) and the log. The rows can replace a damaged snapshot, or shorten a restart.
+//! is acknowledged only after the `fdatasync` that covers it. A start loads the rows ([`rows`]), and replays only the log behind
+//! them. If they are damaged, it rebuilds them from the latest snapshot ([`snapshot`]) and the log.
 //! Messages for operators call the rows the "stored state".
 //!
 //! This crate deals in indices, keys, bytes and files. It knows nothing about shards or the rules of Raft. No other crate uses
@@ -12,11 +12,6 @@
 //!
 //! Log entries that arrive during a sync share the next `pwrite` and `fdatasync`. A snapshot is synced, read back, and then
 //! durably renamed into place.
-//!
-//! A power failure can corrupt sled's files, and the node can't distinguish a power failure from a clean reboot of the machine.
-//! So after every reboot, the node rebuilds the rows. The node detects a reboot by comparing the operating system's boot id with
-//! the id in the file `rows.boot`. A bad disk can corrupt the files at any time, so the control node rebuilds the rows at every
-//! start ([`SledRows::fallback`]).
 //!
 //! Invariants:
 //! - Nothing is reported as durable before it is on disk.
@@ -29,6 +24,8 @@ pub mod identity;
 pub mod open;
 pub mod rows;
 pub mod snapshot;
+#[doc(hidden)]
+pub mod unstable;
 pub mod vote;
 pub mod wal;
 

@@ -211,7 +211,10 @@ impl LoadedRows {
     async fn load(rows: &dyn Rows, snapshot: Option<u64>) -> Result<Self, RowsError> {
         let image = Self::unless_full(rows.load().await)?;
         let is_full = image.is_none();
-        let image = image.flatten().filter(|image| Some(image.applied) >= snapshot);
+        let mut image = image.flatten();
+        if let Some(RowsImage { applied, .. }) = image.take_if(|image| Some(image.applied) < snapshot) {
+            tracing::info!(applied, snapshot, "the snapshot is newer than the stored state, and replaces it");
+        }
         Ok(Self { image, is_full })
     }
 

@@ -11,9 +11,13 @@ use bytes::Bytes;
 
 mod folder;
 mod mem;
+mod progress;
+mod seal;
 mod sled;
 #[cfg(test)]
 mod tests;
+mod tree;
+pub(crate) mod verifier;
 
 #[doc(hidden)] // Public only for tests and the simulation.
 pub use mem::MemRows;
@@ -141,6 +145,15 @@ pub trait Rows: Send + Sync + 'static {
     /// # Errors
     /// [`RowsError`]. The rows are then invalid, or unchanged if even marking them failed.
     async fn replace_all(&self, rows: RowsIter, applied: u64, position: Bytes) -> Result<(), RowsError>;
+
+    /// Makes the rows durable at a graceful stop, so that the next start can load them even after a reboot. No write may follow.
+    /// An implementation must return even if its disk hangs.
+    ///
+    /// # Errors
+    /// [`RowsError::Full`] or [`RowsError::Failed`]. The next start then treats the rows as after a crash.
+    async fn close(&self) -> Result<(), RowsError> {
+        Ok(())
+    }
 }
 
 pub(crate) fn check_size(key: &[u8], value: &[u8]) -> Result<(), RowsError> {

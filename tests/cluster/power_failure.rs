@@ -33,6 +33,7 @@ async fn control_nodes_recover_their_rows_at_the_first_start_after_a_power_failu
         let registered = async || api.get_as::<Value>("/v1/nodes?limit=1000").await;
         let registered = wait_for("the nodes", DEADLINE, registered).await;
         assert_eq!(registered["nodes"].as_array().unwrap().len(), NODES);
+        cluster.process(node).wait_for_log("the machine rebooted without a graceful stop").await;
         cluster.process(node).wait_for_log("rebuilding the stored state from the snapshot and the log").await;
         let log = cluster.process(node).log();
         assert!(!log.contains("panicked"), "{log}");

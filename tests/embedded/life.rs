@@ -6,7 +6,7 @@ use std::time::Duration;
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardId};
 
 use crate::embedded::{Layout, settled};
-use crate::support::{DEADLINE, wait_for};
+use crate::support::{DEADLINE, loaded_state, wait_for};
 
 /// Returns the configuration of a single-node cluster.
 fn alone(layout: &Layout) -> ClusterConfig {
@@ -101,6 +101,18 @@ async fn start_waits_for_a_cancelled_stop_to_finish() {
     cluster.wait_for_stable().await.unwrap();
     assert_eq!(cluster.nodes().await.unwrap().len(), 1);
     cluster.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopped_cluster_loads_its_state_from_sled() {
+    let layout = Layout::new(1);
+    let cluster = Cluster::new(alone(&layout)).await.unwrap();
+    for source in ["log", "sled", "sled"] {
+        cluster.start().await.unwrap();
+        cluster.wait_for_stable().await.unwrap();
+        assert_eq!(loaded_state(&layout.addr(0).to_string()).await.0, source);
+        cluster.stop().await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

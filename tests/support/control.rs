@@ -273,3 +273,16 @@ impl ControlCluster {
         wait_for("the map", DEADLINE, async || self.any().get_as("/v1/map").await).await
     }
 }
+
+/// Returns the source from which the control node at `addr` loaded its state, and that state's log index.
+pub async fn loaded_state(addr: &str) -> (String, u64) {
+    let url = format!("http://{addr}/metrics");
+    let scrape = async || reqwest::get(&url).await?.error_for_status()?.text().await;
+    let metrics = wait_for("the metrics", DEADLINE, scrape).await;
+    let find = |prefix: &str, suffix: &str| {
+        let found = metrics.lines().find_map(|line| line.strip_prefix(prefix)?.strip_suffix(suffix));
+        found.unwrap_or_else(|| panic!("no {prefix} in {metrics}")).to_owned()
+    };
+    let index = find("ruvector_cluster_state_loaded_index ", "").parse().unwrap();
+    (find("ruvector_cluster_state_source{source=\"", "\"} 1"), index)
+}

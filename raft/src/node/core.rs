@@ -30,6 +30,7 @@ use crate::log_store::SavedVote;
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
 use crate::network::Links;
+use crate::recover::Loaded;
 use crate::rows_writer::RowsWriter;
 use crate::runtime::Scope;
 use crate::transport::{Listening, RpcKind, TransportError};
@@ -82,6 +83,7 @@ pub(crate) struct Core {
     pub(super) batcher: mpsc::Sender<batcher::Proposal>,
     pub(super) read_queue: ReadQueue,
     pub(super) rows_writer: RowsWriter,
+    pub(crate) loaded: Loaded,
     pub(super) files: Mutex<Option<Files>>,
     pub(super) wal: Wal,
     pub(super) space: watch::Receiver<Space>,

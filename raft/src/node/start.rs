@@ -143,6 +143,7 @@ impl Node {
             batcher,
             read_queue,
             rows_writer: recovered.rows_writer,
+            loaded: recovered.loaded,
             wal: storage.wal.clone(),
             space: storage.wal.space(),
             files: Mutex::new(Some(Files { _listening: listening, _storage: storage })),

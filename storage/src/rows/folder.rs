@@ -5,12 +5,12 @@
 //! killed, since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them. A
 //! panic ends the process. To detect a possible power failure, this module uses the operating system's *boot id*, which changes
 //! with every boot. The file `rows.boot`, next to sled's directory, holds the boot id from the time of sled's last write. If the
-//! current boot id differs, the machine has rebooted, and sled's files may be corrupt. `rows.boot` needs no sync: whatever the
+//! current boot id differs, the machine has rebooted, and unsealed files may be corrupt. `rows.boot` needs no sync: whatever the
 //! file contains after a power failure, that content can't match the new boot id.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::FlockOperation;
@@ -29,15 +29,13 @@ pub(super) struct Folder {
     pub(super) path: PathBuf,
     /// `None` if the system has no boot id. Every start is then treated as if it followed a power failure.
     pub(super) boot: Option<String>,
-    /// Whether existing files are always suspect.
-    pub(super) is_fallback: bool,
 }
 
 impl Folder {
     pub(super) fn new(path: PathBuf) -> Self {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id");
         let boot = boot.ok().map(|id| id.trim().to_owned()).filter(|id| !id.is_empty());
-        Self { path, boot, is_fallback: false }
+        Self { path, boot }
     }
 
     fn boot_mark(&self) -> PathBuf {
@@ -49,25 +47,63 @@ impl Folder {
         self.path.with_extension("opening")
     }
 
-    /// Returns why the files may be corrupt, or `None` if they are safe to open.
-    pub(super) fn why_suspect(&self) -> Option<&'static str> {
-        if !self.path.exists() {
-            return None;
-        }
-        if self.opening_mark().exists() {
-            return Some("an earlier attempt to open the stored state did not finish");
-        }
-        let written_under = fs::read_to_string(self.boot_mark()).ok();
-        if self.boot.is_none() || written_under != self.boot {
-            return Some(
-                "the machine rebooted since the stored state was written, possibly after a power failure",
-            );
-        }
-        (self.is_fallback && self.has_files()).then_some("its files can't be verified before they are opened")
+    pub(super) fn seal_path(&self) -> PathBuf {
+        self.path.with_extension("seal")
     }
 
-    fn has_files(&self) -> bool {
-        fs::read_dir(&self.path).map_or(true, |entries| entries.flatten().any(|entry| entry.path().is_file()))
+    /// Returns the directory for a new database that is to replace this one.
+    pub(super) fn copy_path(&self) -> PathBuf {
+        self.path.with_extension("new")
+    }
+
+    pub(super) fn has_unfinished_open(&self) -> bool {
+        self.opening_mark().exists()
+    }
+
+    /// Returns whether the machine may have rebooted since sled last wrote.
+    pub(super) fn has_rebooted(&self) -> bool {
+        self.boot.is_none() || fs::read_to_string(self.boot_mark()).ok() != self.boot
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files().is_ok_and(|files| files.is_empty())
+    }
+
+    /// Returns the directories that hold sled's files.
+    pub(super) fn directories(&self) -> [PathBuf; 2] {
+        [self.path.join("blobs"), self.path.clone()]
+    }
+
+    /// Lists sled's files, sorted.
+    pub(super) fn files(&self) -> io::Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        for dir in self.directories().iter().filter(|dir| dir.exists()) {
+            for entry in fs::read_dir(dir)? {
+                files.push(entry?.path());
+            }
+        }
+        files.retain(|path| path.is_file());
+        files.sort();
+        Ok(files)
+    }
+
+    /// Removes what an interrupted open or close has left. Also removes the seal, since opening changes the files.
+    pub(super) fn prepare_open(&self) -> io::Result<()> {
+        self.wait_closed()?;
+        ignore_not_found(fs::remove_file(self.seal_path()))?;
+        self.remove_copy()?;
+        self.remove_half_snapshots()
+    }
+
+    pub(super) fn remove_copy(&self) -> io::Result<()> {
+        ignore_not_found(fs::remove_dir_all(self.copy_path()))
+    }
+
+    /// Replaces the files with those in [`Self::copy_path`]. If this is interrupted, the next start rebuilds the rows.
+    pub(super) fn adopt_copy(&self) -> io::Result<()> {
+        wait_closed(&self.copy_path())?;
+        fs::remove_dir_all(&self.path)?;
+        fs::rename(self.copy_path(), &self.path)
     }
 
     /// Records the start of an open. Returns false if too many earlier opens never finished.
@@ -96,21 +132,10 @@ impl Folder {
         }
     }
 
-    /// Waits until sled's threads release the files, which happens some time after the database is dropped. No other process can
-    /// hold them, because the data directory is locked.
+    /// Waits until sled's threads release the files, which happens some time after the database is dropped. The data directory is
+    /// locked, so the only other process that can hold them is the verifier of a node that was just killed.
     pub(super) fn wait_closed(&self) -> io::Result<()> {
-        // NFS locks only files that are open for writing.
-        let db = fs::OpenOptions::new().read(true).write(true).open(self.path.join("db"));
-        let Ok(db) = db else { return Ok(()) };
-        for _ in 0..CLOSED_TRIES {
-            match rustix::fs::flock(&db, FlockOperation::NonBlockingLockExclusive) {
-                Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(CLOSED_PAUSE),
-                Err(error) => return Err(error.into()),
-                // Closing the file is not enough while a child process is being spawned.
-                Ok(()) => return db.unlock(),
-            }
-        }
-        Err(io::Error::new(ErrorKind::WouldBlock, "the stored state is still open"))
+        wait_closed(&self.path)
     }
 
     /// Removes the files, then the marker of unfinished opens.
@@ -122,7 +147,7 @@ impl Folder {
 
     /// Removes `snap.*.generating`. A process killed while opening can leave one, and the next open would treat it as a snapshot
     /// (sled issues 1527 and 1533).
-    pub(super) fn remove_half_snapshots(&self) -> io::Result<()> {
+    fn remove_half_snapshots(&self) -> io::Result<()> {
         if !self.path.is_dir() {
             return Ok(());
         }
@@ -136,4 +161,19 @@ impl Folder {
         }
         Ok(())
     }
+}
+
+fn wait_closed(dir: &Path) -> io::Result<()> {
+    // NFS locks only files that are open for writing.
+    let db = fs::OpenOptions::new().read(true).write(true).open(dir.join("db"));
+    let Ok(db) = db else { return Ok(()) };
+    for _ in 0..CLOSED_TRIES {
+        match rustix::fs::flock(&db, FlockOperation::NonBlockingLockExclusive) {
+            Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(CLOSED_PAUSE),
+            Err(error) => return Err(error.into()),
+            // Closing the file is not enough while a child process is being spawned.
+            Ok(()) => return db.unlock(),
+        }
+    }
+    Err(io::Error::new(ErrorKind::WouldBlock, "the stored state is still open"))
 }

@@ -1,8 +1,8 @@
 //! Implements [`Rows`] in memory, for simulations. [`Rows`] is the store of the state machine's key-value pairs. In a simulated
 //! crash, this implementation loses data in the same ways as sled, the real store.
 //!
-//! sled buffers the latest batches of changes in memory, so a killed process may lose them. After a power failure, opening the
-//! store may also fail permanently.
+//! sled buffers the latest batches of changes in memory, so a killed process may lose them. After a power failure, the rows are
+//! suspect. Neither happens to rows that were closed. So a start uses these rows whenever the server would use sled's.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,6 +41,8 @@ struct Inner {
     unopened: bool,
     /// Whether the power failed since the rows were written.
     is_suspect: bool,
+    /// Whether the rows were closed, and not opened since.
+    is_sealed: bool,
 }
 
 impl MemRows {
@@ -63,10 +65,10 @@ impl MemRows {
         self.inner().batched
     }
 
-    /// Simulates a power failure. Like [`MemRows::crash`], but the next process must treat the rows as suspect.
+    /// Simulates a power failure. Like [`MemRows::crash`], but the next process must treat unclosed rows as suspect.
     pub fn lose_power(&self, seed: u64) -> Self {
         let rows = self.crash(seed);
-        rows.inner().is_suspect = true;
+        rows.inner().is_suspect = !self.inner().is_sealed;
         rows
     }
 
@@ -79,7 +81,8 @@ impl MemRows {
             Some(at) if back > 0 => inner.earlier[at].clone(),
             _ => inner.content.clone(),
         };
-        Self { inner: Arc::new(Mutex::new(Inner { content, ..Inner::default() })) }
+        let (is_suspect, is_sealed) = (inner.is_suspect, inner.is_sealed);
+        Self { inner: Arc::new(Mutex::new(Inner { content, is_suspect, is_sealed, ..Inner::default() })) }
     }
 }
 
@@ -118,6 +121,7 @@ impl Rows for MemRows {
         let mut inner = self.inner();
         inner.unopened = inner.full;
         inner.check_space()?;
+        (inner.is_suspect, inner.is_sealed) = (false, false);
         let Some((applied, position)) = inner.content.meta.clone() else {
             inner.content = Content::default();
             inner.invalidated = false;
@@ -171,6 +175,14 @@ impl Rows for MemRows {
         inner.remember();
         inner.content = Content { rows: replaced, meta: Some((applied, position)) };
         inner.invalidated = false;
+        Ok(())
+    }
+
+    async fn close(&self) -> Result<(), RowsError> {
+        let mut inner = self.inner();
+        inner.check_space()?;
+        inner.earlier.clear();
+        inner.is_sealed = true;
         Ok(())
     }
 }

@@ -1,107 +1,82 @@
-//! Implements [`Rows`] on the embedded database sled. The state machine's key-value pairs (*rows*) are stored in one sled tree.
-//! This is the only module that uses sled.
+//! Implements [`Rows`] on the embedded database sled. This module opens and closes the database, and decides whether its files
+//! are safe to open. [`super::tree`] has the format.
 //!
-//! sled 0.34 has weak durability, which this module works around:
-//! - sled's `flush` is not an fsync on Linux. So this module verifies everything it reads against a checksum over all rows.
-//! - sled writes values over about 128 KiB to files that it never syncs. So this module splits large values into *pieces*.
-//! - If the process is killed while opening the database, one of sled's own snapshot files can be left half written, and the next
-//!   open would trust that file. So this module removes such files before opening.
+//! A checksum over all rows keeps damaged files from giving a wrong value. But sled may panic or hang before it returns any row,
+//! so the files are verified first:
 //!
-//! A power failure may corrupt sled's files, and opening corrupt files can abort the process. This crate can't distinguish a
-//! power failure from a clean reboot of the machine (see [`super::folder`]). After a reboot, the state is therefore rebuilt from
-//! a Raft snapshot and the Raft log. sled's files are then opened only if that rebuild is impossible.
+//! | The last process | With a [`Verifier`] | Without one |
+//! |---|---|---|
+//! | closed the rows | they must match their [seal](super::seal), and pass the verifier | they must match their seal |
+//! | was killed | they must pass the verifier | suspect |
+//! | ended in a power failure | suspect | suspect |
 //!
-//! The tree has one metadata key, "m", and a key for each piece of a row's value. In this table, bars separate the fields:
-//!
-//! ```text
-//! sled's key                                  sled's value
-//! "m"                                         format u8 | valid u8 | applied u64 | rows u64 | sum u64 | crc32 u32 | position
-//! "r" | length u16 BE | row key | 0 u16       format u8 | pieces u16 | piece 0
-//! "r" | length u16 BE | row key | n u16 BE    piece n
-//! ```
-//!
-//! Integers are little-endian unless marked BE. `length` is the length of the row's key. `n` is the number of the piece, counted
-//! from 0. `pieces` is how many pieces the row's value has. The metadata has these fields:
-//! - `valid`: 1 if the rows may be used. The field is 0 while all rows are being replaced.
-//! - `applied`: the index of the last log entry that was applied to the rows.
-//! - `rows`: the number of rows.
-//! - `sum`: the checksum over all rows.
-//! - `crc32`: the checksum of the other metadata fields.
-//! - `position`: all remaining bytes, which are opaque to this crate. The Raft layer stores the last applied log id, the
-//!   membership and the timestamp there. The field is unrelated to the position of a vector write.
+//! A seal can't reveal damage that happened before it was written. So without a verifier, closing first copies the rows into new
+//! files. Suspect rows are rebuilt from a Raft snapshot and the Raft log, and are opened only if that is impossible.
 
-use std::collections::BTreeMap;
-use std::hash::Hasher;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
-use bytes::{BufMut, Bytes};
-use twox_hash::XxHash64;
-
-use crate::disk::is_full;
+use bytes::Bytes;
 
 use super::folder::Folder;
-use super::{MAX_KEY_BYTES, Rows, RowsBatch, RowsError, RowsImage, RowsIter, check_size};
-
-pub(super) const FORMAT: u8 = 1;
-pub(super) const META_KEY: &[u8] = b"m";
-const META_BYTES: usize = 30;
-/// Well below the length at which sled moves a value to a file of its own.
-const PIECE_BYTES: usize = 48 << 10;
-/// The size of sled's cache.
-const CACHE_BYTES: u64 = 64 << 20;
-/// The number of rows per sled batch when all rows are replaced.
-const REPLACE_BATCH: usize = 1_000;
+use super::progress::{Progress, until_stalled};
+use super::seal::{self, Seal};
+use super::tree::{Tree, failed, failed_io, full};
+use super::verifier::{Verdict, Verifier};
+use super::{Rows, RowsBatch, RowsError, RowsImage, RowsIter};
 
 /// A row store in its own sled directory. Nothing is opened before [`Rows::load`].
 #[derive(Clone)]
 pub struct SledRows {
     folder: Folder,
+    trust: Trust,
     opened: Arc<Mutex<Opened>>,
+}
+
+/// Which existing files are safe to open.
+#[derive(Clone)]
+pub(super) enum Trust {
+    /// Those that are sealed, or were written since the machine booted.
+    SealedOrSameBoot,
+    /// The same, if they pass the verifier too.
+    Verified(Verifier),
+    Sealed,
+    Nothing,
 }
 
 #[derive(Default)]
 enum Opened {
     #[default]
     No,
+    /// Not open yet, but the verifier has accepted the files.
+    Verified,
     /// Opening failed because the disk was full.
     Full,
     Yes(Tree),
 }
 
-struct Tree {
-    tree: ::sled::Tree,
-    // Keeps the database open.
-    _db: ::sled::Db,
-    meta: Meta,
-}
-
-/// The meta row.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Meta {
-    pub(super) valid: bool,
-    pub(super) applied: u64,
-    pub(super) rows: u64,
-    pub(super) sum: u64,
-    pub(super) position: Bytes,
-}
-
 impl SledRows {
-    /// Creates a store in `dir`, which need not exist yet. Its parent must exist.
+    /// Creates a store in `dir`, which need not exist yet. Its parent must exist. It opens the files of a killed process without
+    /// verifying them, so sled may panic if they are damaged.
     pub fn new(dir: PathBuf) -> Self {
-        Self::on(Folder::new(dir))
+        Self::on(Folder::new(dir), Trust::SealedOrSameBoot)
     }
 
     /// Like [`SledRows::new`], but [`Rows::doubt`] reports all existing files, so they are loaded only if no snapshot has the
-    /// state. Use this if a panic aborts the process: sled panics on some damaged files, and can't verify them first.
+    /// state. Use this if a panic aborts the process.
     pub fn fallback(dir: PathBuf) -> Self {
-        Self::on(Folder { is_fallback: true, ..Folder::new(dir) })
+        Self::on(Folder::new(dir), Trust::Nothing)
     }
 
-    pub(super) fn on(folder: Folder) -> Self {
-        Self { folder, opened: Arc::default() }
+    /// Creates a store that verifies existing files before it opens them.
+    pub(crate) fn verifying(dir: PathBuf, verifier: Option<Verifier>) -> Self {
+        Self::on(Folder::new(dir), verifier.map_or(Trust::Sealed, Trust::Verified))
+    }
+
+    pub(super) fn on(folder: Folder, trust: Trust) -> Self {
+        Self { folder, trust, opened: Arc::default() }
     }
 
     async fn blocking<T, F>(&self, work: F) -> Result<T, RowsError>
@@ -133,60 +108,125 @@ impl SledRows {
         self.blocking(|folder, opened| match opened {
             Opened::Yes(tree) => work(&folder.path, tree),
             Opened::Full => Err(full(&folder.path)),
-            Opened::No => Err(RowsError::NoBase),
+            Opened::No | Opened::Verified => Err(RowsError::NoBase),
         })
         .await
     }
 }
 
 impl Opened {
-    fn load(&mut self, folder: &Folder) -> Result<Option<RowsImage>, RowsError> {
-        if !matches!(self, Self::Yes(_)) {
-            let Some(tree) = open(folder)? else { return Ok(None) };
-            *self = Self::Yes(tree);
+    /// Returns why the files may be corrupt, or `None` if they are safe to open.
+    fn why_suspect(&mut self, folder: &Folder, trust: &Trust) -> Option<&'static str> {
+        if matches!(self, Self::Yes(_) | Self::Verified) {
+            return None;
         }
-        match self {
-            Self::Yes(tree) => tree.load(&folder.path),
-            Self::No | Self::Full => Err(RowsError::NoBase),
+        if folder.has_unfinished_open() {
+            return Some("an earlier attempt to open the stored state did not finish");
         }
+        if folder.is_empty() {
+            return None;
+        }
+        match (seal::check(folder), trust) {
+            (Seal::Broken, _) => {
+                tracing::warn!(dir = %folder.path.display(), "the stored state does not match its checksum; check the disk");
+                Some("its files changed after the node stopped")
+            }
+            (Seal::Missing, _) if folder.has_rebooted() => {
+                Some("the machine rebooted without a graceful stop, possibly after a power failure")
+            }
+            (_, Trust::Nothing) => Some("its files can't be verified before they are opened"),
+            (Seal::Missing, Trust::Sealed) => {
+                Some("the node did not stop gracefully, so its files have no checksum")
+            }
+            (Seal::Intact, Trust::Sealed) | (_, Trust::SealedOrSameBoot) => None,
+            (_, Trust::Verified(verifier)) => match verifier.verify(folder) {
+                Verdict::Intact => {
+                    *self = Self::Verified;
+                    None
+                }
+                Verdict::Incomplete => Some("the node stopped before it had stored a complete state"),
+                Verdict::Full => Some("the disk is too full to verify its files"),
+                Verdict::Failed => Some("its files failed verification"),
+            },
+        }
+    }
+
+    /// Returns `None`, and keeps the files, if opening them would end the process.
+    fn load(&mut self, folder: &Folder, trust: &Trust) -> Result<Option<RowsImage>, RowsError> {
+        match (&mut *self, trust) {
+            (Self::Yes(tree), _) => tree.load(&folder.path),
+            // Suspect files are loaded as a last resort, but must not crash the node even then.
+            (Self::No | Self::Full, Trust::Verified(verifier)) if !folder.is_empty() => {
+                match verifier.verify(folder) {
+                    Verdict::Intact | Verdict::Incomplete => self.open(folder),
+                    Verdict::Full => Err(full(&folder.path)),
+                    Verdict::Failed => Ok(None),
+                }
+            }
+            (Self::No | Self::Full | Self::Verified, _) => self.open(folder),
+        }
+    }
+
+    fn open(&mut self, folder: &Folder) -> Result<Option<RowsImage>, RowsError> {
+        let dir = folder.path.as_path();
+        let io = |e: io::Error| failed_io(dir, e);
+        folder.prepare_open().map_err(io)?;
+        if !folder.begin_open().map_err(io)? {
+            tracing::error!(dir = %dir.display(),
+                "skipping the stored state, because every earlier attempt to open it killed the process");
+            return Ok(None);
+        }
+        let loaded = Tree::open(dir).and_then(|mut tree| Ok((tree.load(dir)?, tree)));
+        folder.end_open().map_err(io)?;
+        let (image, tree) = loaded?;
+        folder.mark_boot();
+        *self = Self::Yes(tree);
+        Ok(image)
     }
 
     fn reset(&mut self, folder: &Folder) -> Result<(), RowsError> {
         *self = Self::No;
         folder.remove().map_err(|e| failed_io(&folder.path, e))?;
-        self.load(folder).map(drop)
+        self.open(folder).map(drop)
+    }
+
+    fn close(&mut self, folder: &Folder, trust: &Trust, progress: &Progress) -> Result<(), RowsError> {
+        let Self::Yes(tree) = std::mem::take(self) else { return Ok(()) };
+        let io = |e: io::Error| failed_io(&folder.path, e);
+        tree.flush(&folder.path)?;
+        match trust {
+            Trust::Sealed => rewrite(tree, folder, progress)?,
+            Trust::SealedOrSameBoot | Trust::Verified(_) | Trust::Nothing => drop(tree),
+        }
+        progress.step().and_then(|()| folder.wait_closed()).map_err(io)?;
+        seal::write(folder, progress).map_err(io)
     }
 }
 
-fn full(dir: &Path) -> RowsError {
-    RowsError::Full { dir: dir.display().to_string() }
-}
-
-fn failed_sled(dir: &Path, error: ::sled::Error) -> RowsError {
-    match error {
-        ::sled::Error::Io(error) => failed_io(dir, error),
-        error => failed(dir, error),
+/// Replaces the tree's files with new ones that have the same content.
+fn rewrite(tree: Tree, folder: &Folder, progress: &Progress) -> Result<(), RowsError> {
+    let copied = tree.copy_to(&folder.copy_path(), progress);
+    drop(tree);
+    let io = |e: io::Error| failed_io(&folder.path, e);
+    // Once the caller has given up, the directory may belong to another node.
+    folder.wait_closed().and_then(|()| progress.step()).map_err(io)?;
+    match copied {
+        Ok(()) => folder.adopt_copy().map_err(io),
+        Err(error) => folder.remove_copy().map_err(io).and(Err(error)),
     }
-}
-
-fn failed_io(dir: &Path, error: io::Error) -> RowsError {
-    if is_full(&error) { full(dir) } else { failed(dir, error) }
-}
-
-fn failed(dir: &Path, source: impl std::error::Error + Send + Sync + 'static) -> RowsError {
-    RowsError::Failed { dir: dir.display().to_string(), source: Box::new(source) }
 }
 
 #[async_trait]
 impl Rows for SledRows {
     async fn doubt(&self) -> Option<&'static str> {
-        let folder = self.folder.clone();
-        // If the check itself fails, loading reports the cause.
-        tokio::task::spawn_blocking(move || folder.why_suspect()).await.ok().flatten()
+        let trust = self.trust.clone();
+        let checked = self.blocking(move |folder, opened| Ok(opened.why_suspect(folder, &trust))).await;
+        checked.unwrap_or(Some("its files could not be verified"))
     }
 
     async fn load(&self) -> Result<Option<RowsImage>, RowsError> {
-        let loaded = self.blocking(|folder, opened| opened.load(folder)).await;
+        let trust = self.trust.clone();
+        let loaded = self.blocking(move |folder, opened| opened.load(folder, &trust)).await;
         if let Err(RowsError::Failed { source, .. }) = &loaded
             && is_unreadable(source.as_ref())
         {
@@ -211,6 +251,14 @@ impl Rows for SledRows {
     async fn replace_all(&self, rows: RowsIter, applied: u64, position: Bytes) -> Result<(), RowsError> {
         self.with_tree(move |dir, tree| tree.replace_all(dir, rows, applied, position)).await
     }
+
+    async fn close(&self) -> Result<(), RowsError> {
+        let trust = self.trust.clone();
+        let closing = until_stalled(|progress| {
+            self.blocking(move |folder, opened| opened.close(folder, &trust, &progress))
+        });
+        closing.await.map_err(|e| failed_io(&self.folder.path, e))?
+    }
 }
 
 /// Returns whether the error indicates corrupt files, which sled either reports or panics on.
@@ -226,261 +274,4 @@ fn is_unreadable(error: &(dyn std::error::Error + 'static)) -> bool {
                 | ::sled::Error::Unsupported(_)
         )
     )
-}
-
-/// Opens the tree. Returns `None`, and leaves the files unchanged, if they abort every process that opens them.
-fn open(folder: &Folder) -> Result<Option<Tree>, RowsError> {
-    let dir = folder.path.as_path();
-    let io = |e: io::Error| failed_io(dir, e);
-    folder.wait_closed().map_err(io)?;
-    if !folder.begin_open().map_err(io)? {
-        tracing::error!(dir = %dir.display(),
-            "skipping the stored state, because every earlier attempt to open it killed the process");
-        return Ok(None);
-    }
-    folder.remove_half_snapshots().map_err(io)?;
-    let opened = open_sled(dir);
-    folder.end_open().map_err(io)?;
-    let (db, tree) = opened.map_err(|e| failed_sled(dir, e))?;
-    folder.mark_boot();
-    Ok(Some(Tree { tree, _db: db, meta: Meta::default() }))
-}
-
-fn open_sled(dir: &Path) -> Result<(::sled::Db, ::sled::Tree), ::sled::Error> {
-    let config =
-        ::sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).mode(::sled::Mode::HighThroughput);
-    let db = config.open()?;
-    let tree = db.open_tree("rows")?;
-    Ok((db, tree))
-}
-
-fn row_prefix(key: &[u8]) -> Vec<u8> {
-    let mut prefix = Vec::with_capacity(key.len() + 5);
-    prefix.put_u8(b'r');
-    prefix.put_u16(key.len() as u16);
-    prefix.put_slice(key);
-    prefix
-}
-
-fn piece_key(prefix: &[u8], piece: u16) -> Vec<u8> {
-    let mut key = prefix.to_vec();
-    key.put_u16(piece);
-    key
-}
-
-fn row_hash(key: &[u8], value: &[u8]) -> u64 {
-    let mut hash = XxHash64::with_seed(0);
-    hash.write(&(key.len() as u64).to_le_bytes());
-    hash.write(key);
-    hash.write(value);
-    hash.finish()
-}
-
-impl Meta {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(META_BYTES + self.position.len());
-        bytes.put_u8(FORMAT);
-        bytes.put_u8(u8::from(self.valid));
-        bytes.put_u64_le(self.applied);
-        bytes.put_u64_le(self.rows);
-        bytes.put_u64_le(self.sum);
-        let mut crc = crc32fast::Hasher::new();
-        crc.update(&bytes);
-        crc.update(&self.position);
-        bytes.put_u32_le(crc.finalize());
-        bytes.put_slice(&self.position);
-        bytes
-    }
-
-    /// Decodes the meta row. Returns `Err` with the format if a newer version wrote it, and `None` if it is corrupt.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, u8> {
-        let number = |at: usize| bytes[at..at + 8].iter().rev().fold(0_u64, |n, b| n << 8 | u64::from(*b));
-        match bytes.first() {
-            None | Some(0) => return Ok(None),
-            Some(&FORMAT) => {}
-            Some(newer) => return Err(*newer),
-        }
-        if bytes.len() < META_BYTES {
-            return Ok(None);
-        }
-        let meta = Self {
-            valid: bytes[1] == 1,
-            applied: number(2),
-            rows: number(10),
-            sum: number(18),
-            position: Bytes::copy_from_slice(&bytes[META_BYTES..]),
-        };
-        Ok((meta.encode() == bytes).then_some(meta))
-    }
-}
-
-impl Tree {
-    fn load(&mut self, dir: &Path) -> Result<Option<RowsImage>, RowsError> {
-        match self.read_valid(dir)? {
-            Ok(image) => Ok(Some(image)),
-            Err(why) => {
-                if let Some(why) = why {
-                    tracing::warn!(dir = %dir.display(), why, "the stored state is invalid; rebuilding it");
-                }
-                self.tree.clear().map_err(|e| failed_sled(dir, e))?;
-                self.meta = Meta { valid: true, ..Meta::default() };
-                Ok(None)
-            }
-        }
-    }
-
-    /// Returns the rows, or why they are unusable. The reason is `None` if the store is simply empty.
-    fn read_valid(&mut self, dir: &Path) -> Result<Result<RowsImage, Option<&'static str>>, RowsError> {
-        let meta = match self.tree.get(META_KEY) {
-            Ok(Some(meta)) => meta,
-            Ok(None) => {
-                return Ok(Err(
-                    (!self.tree.is_empty()).then_some("the record of the last applied log index is missing")
-                ));
-            }
-            Err(_) => return Ok(Err(Some("the record of the last applied log index is unreadable"))),
-        };
-        let meta = match Meta::decode(&meta) {
-            Ok(Some(meta)) => meta,
-            Ok(None) => return Ok(Err(Some("the record of the last applied log index is corrupt"))),
-            Err(found) => {
-                return Err(RowsError::Newer { dir: dir.display().to_string(), found, supported: FORMAT });
-            }
-        };
-        if !meta.valid {
-            return Ok(Err(Some("a snapshot installation or rebuild was interrupted")));
-        }
-        let Some(rows) = self.read_rows() else { return Ok(Err(Some("a row is unreadable"))) };
-        let sum = rows.iter().fold(0_u64, |sum, (key, value)| sum.wrapping_add(row_hash(key, value)));
-        if (rows.len() as u64, sum) != (meta.rows, meta.sum) {
-            return Ok(Err(Some("checksum mismatch in the rows")));
-        }
-        let image = RowsImage { rows, applied: meta.applied, position: meta.position.clone() };
-        self.meta = meta;
-        Ok(Ok(image))
-    }
-
-    fn read_rows(&self) -> Option<Vec<(Vec<u8>, Bytes)>> {
-        let mut rows: Vec<(Vec<u8>, Bytes)> = Vec::new();
-        let mut pieces = self.tree.scan_prefix(b"r");
-        while let Some(piece) = pieces.next() {
-            let (key, first) = piece.ok()?;
-            let key = key.get(3..key.len().checked_sub(2)?)?.to_vec();
-            let (count, start) = decode_first(&first)?;
-            let mut value = start.to_vec();
-            for _ in 1..count {
-                value.extend_from_slice(&pieces.next()?.ok()?.1);
-            }
-            rows.push((key, Bytes::from(value)));
-        }
-        rows.sort_unstable();
-        Some(rows)
-    }
-
-    /// Returns a row's number of pieces and its value.
-    fn get(&self, dir: &Path, key: &[u8]) -> Result<Option<(u16, Vec<u8>)>, RowsError> {
-        let prefix = row_prefix(key);
-        let unreadable = || failed(dir, io::Error::new(io::ErrorKind::InvalidData, "a row is unreadable"));
-        let get = |piece| self.tree.get(piece_key(&prefix, piece)).map_err(|e| failed_sled(dir, e));
-        let Some(first) = get(0)? else { return Ok(None) };
-        let (count, start) = decode_first(&first).ok_or_else(unreadable)?;
-        let mut value = start.to_vec();
-        for piece in 1..count {
-            value.extend_from_slice(&get(piece)?.ok_or_else(unreadable)?);
-        }
-        Ok(Some((count, value)))
-    }
-
-    fn write(&mut self, dir: &Path, batch: RowsBatch) -> Result<(), RowsError> {
-        if !self.meta.valid {
-            return Err(RowsError::NoBase);
-        }
-        let meta = Meta { applied: batch.applied, position: batch.position, ..self.meta.clone() };
-        self.change(dir, batch.rows, meta)
-    }
-
-    /// Changes rows and the meta row in one sled batch.
-    fn change(
-        &mut self,
-        dir: &Path,
-        rows: Vec<(Vec<u8>, Option<Bytes>)>,
-        mut meta: Meta,
-    ) -> Result<(), RowsError> {
-        let last: BTreeMap<Vec<u8>, Option<Bytes>> = rows.into_iter().collect();
-        let mut batch = ::sled::Batch::default();
-        for (key, value) in &last {
-            check_size(key, value.as_deref().unwrap_or_default())?;
-            let prefix = row_prefix(key);
-            let mut old_pieces = 0;
-            if let Some((pieces, old)) = self.get(dir, key)? {
-                old_pieces = pieces;
-                meta.sum = meta.sum.wrapping_sub(row_hash(key, &old));
-                meta.rows -= 1;
-            }
-            let mut pieces = 0;
-            if let Some(value) = value {
-                meta.sum = meta.sum.wrapping_add(row_hash(key, value));
-                meta.rows += 1;
-                pieces = insert_pieces(&mut batch, &prefix, value);
-            }
-            (pieces..old_pieces).for_each(|piece| batch.remove(piece_key(&prefix, piece)));
-        }
-        batch.insert(META_KEY, meta.encode());
-        self.tree.apply_batch(batch).map_err(|e| failed_sled(dir, e))?;
-        self.meta = meta;
-        Ok(())
-    }
-
-    fn invalidate(&mut self, dir: &Path) -> Result<(), RowsError> {
-        let meta = Meta { valid: false, ..self.meta.clone() };
-        self.change(dir, Vec::new(), meta)
-    }
-
-    fn replace_all(
-        &mut self,
-        dir: &Path,
-        rows: RowsIter,
-        applied: u64,
-        position: Bytes,
-    ) -> Result<(), RowsError> {
-        self.invalidate(dir)?;
-        self.tree.clear().map_err(|e| failed_sled(dir, e))?;
-        self.meta = Meta::default();
-        let mut part = Vec::with_capacity(REPLACE_BATCH);
-        for (key, value) in rows {
-            part.push((key, Some(value)));
-            if part.len() == REPLACE_BATCH {
-                self.change(dir, std::mem::take(&mut part), self.meta.clone())?;
-            }
-        }
-        let meta = Meta { valid: true, applied, position, ..self.meta.clone() };
-        // Write the valid mark last, in its own batch.
-        self.change(dir, part, self.meta.clone())?;
-        let meta = Meta { rows: self.meta.rows, sum: self.meta.sum, ..meta };
-        self.change(dir, Vec::new(), meta)?;
-        // Until sled writes its buffer, a kill would leave the snapshot as the only copy of this state.
-        self.tree.flush().map(drop).map_err(|e| failed_sled(dir, e))
-    }
-}
-
-fn decode_first(first: &[u8]) -> Option<(u16, &[u8])> {
-    let (format, pieces) = (*first.first()?, u16::from_le_bytes([*first.get(1)?, *first.get(2)?]));
-    (format == FORMAT && pieces > 0).then_some((pieces, &first[3..]))
-}
-
-fn insert_pieces(batch: &mut ::sled::Batch, prefix: &[u8], value: &Bytes) -> u16 {
-    const { assert!(MAX_KEY_BYTES <= u16::MAX as usize) };
-    let pieces = value.len().div_ceil(PIECE_BYTES).max(1) as u16;
-    for piece in 0..pieces {
-        let from = usize::from(piece) * PIECE_BYTES;
-        let part = &value[from..value.len().min(from + PIECE_BYTES)];
-        let mut stored = Vec::with_capacity(part.len() + 3);
-        if piece == 0 {
-            stored.put_u8(FORMAT);
-            stored.put_u16_le(pieces);
-        }
-        stored.put_slice(part);
-        batch.insert(piece_key(prefix, piece), stored);
-    }
-    pieces
 }

@@ -1,8 +1,11 @@
 use std::path::Path;
 
 use super::folder::Folder;
-use super::sled::{FORMAT, META_KEY, Meta};
+use super::sled::Trust;
+use super::tree::{FORMAT, META_KEY, Meta};
 use super::*;
+
+mod verification;
 
 fn row(key: &str, value: &str) -> (Vec<u8>, Option<Bytes>) {
     (key.as_bytes().to_vec(), Some(Bytes::copy_from_slice(value.as_bytes())))
@@ -165,7 +168,7 @@ async fn rows_are_suspect_after_unfinished_open_or_reboot() {
 
     for boot in [Some("another boot".to_owned()), None] {
         let folder = Folder { boot, ..Folder::new(dir.clone()) };
-        let why = SledRows::on(folder).doubt().await.unwrap();
+        let why = SledRows::on(folder, Trust::SealedOrSameBoot).doubt().await.unwrap();
         assert!(why.contains("power failure"), "{why}");
     }
     assert_eq!(reopened(&dir).await, Some(image(1, &[("a", "1")])));

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ruvector_cluster_storage::{MemRows, OpenError, OpenOptions, RealDisk, SimDisk, SledRows, Storage};
+use ruvector_cluster_storage::unstable::verified_rows;
+use ruvector_cluster_storage::{MemRows, OpenError, OpenOptions, RealDisk, SimDisk, Storage};
 use tokio::time::Instant;
 
 use super::delay::{Delayed, RoundTrips};
@@ -193,7 +194,7 @@ impl Cluster {
             ..OpenOptions::new(name)
         };
         if let Some(dir) = self.real.get(&at) {
-            let rows = Arc::new(SledRows::new(dir.join("rows")));
+            let rows = Arc::new(verified_rows(dir.join("rows"), None));
             return Storage::open(Arc::new(RealDisk::new(dir.clone())), rows, options).await;
         }
         let member = self.members.entry(at).or_insert_with(|| Member {

@@ -27,14 +27,13 @@ const VICTIM: usize = 2;
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// Counts panics, except sled's on its own corrupt files. Those are caught, and the rows are rebuilt.
+/// Counts panics, also sled's, since any panic ends a release build.
 fn count_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        let ours = info.location().is_some_and(|at| !at.file().contains("sled-"));
         // Skip test threads, which are named after their test. Such a panic already fails that test.
         let worker = std::thread::current().name().is_none_or(|name| name.starts_with("tokio"));
-        if ours && worker {
+        if worker {
             PANICS.fetch_add(1, Ordering::SeqCst);
         }
         before(info);

@@ -5,7 +5,7 @@ use std::fmt;
 use ruvector_cluster_witness::SharedRng;
 
 use super::damage::Damage;
-use super::files::{FileKind, LOG_PROGRESS, Plane};
+use super::files::{FileKind, LOG_PROGRESS, Plane, ROWS_SEAL};
 use crate::cluster::SHARDS;
 
 /// The state of the node when its file is damaged.
@@ -37,6 +37,8 @@ impl Case {
         let state = match [State::Running, State::Killed, State::Stopped][turn % 3] {
             // A graceful stop removes that file.
             State::Stopped if *kind == LOG_PROGRESS => State::Killed,
+            // Only a graceful stop writes that file.
+            _ if *kind == ROWS_SEAL => State::Stopped,
             state => state,
         };
         let (leads, shard) = (rng.per_mille(500), rng.between(0, u64::from(SHARDS) - 1) as u32);
@@ -64,10 +66,15 @@ mod tests {
     use crate::sweep::files::KINDS;
 
     #[test]
-    fn three_hundred_cases_give_each_kind_every_damage_in_every_state() {
+    fn twelve_passes_give_each_kind_every_damage_in_every_state() {
         let kinds: Vec<_> = KINDS.iter().filter(|kind| kind.is_in_use()).collect();
-        let cases = (0..300).map(|number| Case::new(7, number, &kinds));
+        let pass: usize = kinds.iter().map(|kind| kind.weight).sum();
+        let cases = (0..12 * pass).map(|number| Case::new(7, number, &kinds));
         let distinct: BTreeSet<_> = cases.map(|case| (case.kind.name, case.damage, case.state)).collect();
-        assert_eq!(distinct.len(), kinds.len() * 12 - 4, "all but the log's progress on a stopped node");
+        assert_eq!(
+            distinct.len(),
+            kinds.len() * 12 - 4 - 8,
+            "all but the states in which a file doesn't exist"
+        );
     }
 }

@@ -194,7 +194,7 @@ impl Cluster {
         self.control.host.kill();
         self.nodes.iter().for_each(DataNode::kill);
         self.control.disk = self.control.disk.crash(seed);
-        self.control.rows = self.control.rows.crash(seed);
+        self.control.rows = self.control.rows.lose_power(seed);
         self.control.host = Host::new("n1");
         tokio::time::sleep(Duration::from_millis(500)).await;
         self.control.start(&self.net, self.rng.bits()).await;

@@ -1,0 +1,10 @@
+//! Internals for the project's other crates. They are outside the compatibility promise, and any version may change or remove them.
+
+use crate::Node;
+pub use crate::recover::{Loaded, StateSource};
+
+/// Returns where the node got its state when it started.
+#[must_use]
+pub fn loaded_state(node: &Node) -> Loaded {
+    node.core.loaded
+}
