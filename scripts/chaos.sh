@@ -23,12 +23,12 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-built="" profile=() folder=debug revision="" packages=(-p ruvector-cluster) data=() binaries=(ruvector-cluster vector-node chaos) others=()
+built="" revision="" packages=(-p ruvector-cluster) data=() binaries=(ruvector-cluster vector-node chaos) others=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --help) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; exit 0 ;;
         --built) built=$2; shift 2 ;;
-        --release) profile=(--release) folder=release; shift ;;
+        --release) use_profile release; shift ;;
         --beside) revision=$2; shift 2 ;;
         --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
         --sidecars) packages+=(-p ruvector-sidecar); binaries+=(ruvector-sidecar); others+=("$1"); shift ;;
@@ -41,12 +41,12 @@ done
 if [ "${1-}" = -- ] && [ "${2-}" = --help ]; then shift; fi
 set -- ${others[@]+"${others[@]}"} "$@"
 
-[ -z "${RUVECTOR_CLUSTER_MUTANT-}" ] || [ "$folder" = debug ] || fail "a release build has no mutants"
-if [ -z "$built" ] && [ "$folder" = debug ]; then
+[ -z "${RUVECTOR_CLUSTER_MUTANT-}" ] || [ "$profile" != release ] || fail "a release build has no mutants"
+if [ -z "$built" ] && [ "$profile" != release ]; then
     build_programs "${binaries[@]}"
 elif [ -z "$built" ]; then
     need_toolchain
-    built="${CARGO_TARGET_DIR:-target}/release"
+    built=$profile_dir
     cargo build --quiet --locked --release "${packages[@]}" -p ruvector-cluster-chaos || fail "the build failed"
 fi
 
@@ -68,9 +68,11 @@ elif [ -n "$revision" ]; then
     other="$PWD/target/beside"
     mkdir "$work/source"
     git archive "$revision" | tar -x -C "$work/source" || fail "there is no revision $revision"
-    (cd "$work/source" && CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$other" "${profile[@]}" "${packages[@]}") ||
+    # Up to 0.1.12, the optimized profile is `dev`.
+    grep -qF "[profile.$profile]" "$work/source/Cargo.toml" || use_profile dev
+    (cd "$work/source" && CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$other" --profile "$profile" "${packages[@]}") ||
         fail "revision $revision does not build"
-    beside=(--beside "$other/$folder/ruvector-cluster")
+    beside=(--beside "$other/${profile_dir##*/}/ruvector-cluster")
 fi
 ended=0
 run_program "$built/chaos" ${beside[@]+"${beside[@]}"} ${data[@]+"${data[@]}"} --bin-dir "$built" --work-dir "$work" "$@" || ended=$?

@@ -22,7 +22,8 @@ while [ $# -gt 0 ]; do
 done
 
 if [ -z "$bin" ]; then
-    say "building (the first build takes several minutes, and scripts/test.sh reuses it)"
+    say "building without optimization (the first build takes several minutes, and scripts/test.sh reuses it)"
+    use_profile dev
     build_programs ruvector-cluster vector-node demo-client
     bin=$built
 fi

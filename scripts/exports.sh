@@ -29,7 +29,7 @@ rm -f "$json"/*.json
 # The whole workspace, so that Cargo selects the features of other builds and reuses their dependencies. The wrapper skips the
 # crates that are not released. The flags are not in the wrapper, since Cargo must see that this output differs from HTML.
 RUSTDOC=$PWD/verify/released/rustdoc.sh RUSTDOCFLAGS="-Z unstable-options --output-format json --document-hidden-items" \
-    cargo doc --quiet --locked --workspace --no-deps --lib "$@"
+    cargo doc --quiet --locked --profile "$profile" --workspace --no-deps --lib "$@"
 
 export PYTHONDONTWRITEBYTECODE=1
 if [ -n "$release" ]; then

@@ -6,6 +6,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
+use_profile dev
 build_programs ruvector-cluster
 bin=$built/ruvector-cluster
 begin_work local

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Looks for rare faults with fresh simulation seeds, the model checker and each kind of chaos, and prints one summary.
 # If a part fails, the others still run. The script then keeps the logs, and exits with 1.
-#   scripts/soak.sh --minutes N     runs for about N minutes, after the build
+#   scripts/soak.sh --minutes N     runs for about N minutes, after the build; from 60 on, it then checks the mutants too
 #   --beside DIR                    adds chaos with every second node from DIR, whose binaries may be .xz files
 #   --seed S                        the first seed; by default the current time
 #   --built DIR                     uses the binaries in DIR instead of building
@@ -36,6 +36,8 @@ cd "$root"
 longest_chaos_s=180
 # The model checker is deterministic, so it finds something new only beyond the limits that scripts/test.sh uses.
 model_depth_factor=5
+# The mutants take as long as they need, which would dominate a shorter soak.
+mutants_from_minutes=60
 
 # Each of these runs for $1 seconds, and returns whether it passed.
 simulation() {
@@ -83,6 +85,15 @@ part() {
         }' "$log" >>"$work/summary"
 }
 
+# whole_part TITLE COMMAND...: like `part`, for a check without a time limit. Its last line says what it checked.
+whole_part() {
+    local started=$SECONDS log=$work/${1//[^a-zA-Z]/-}.log result=passed violations=0
+    say "== $1"
+    run_program "${@:2}" >"$log" 2>&1 || { result=FAILED violations=1 failed=1 && tail -n 30 "$log"; }
+    printf '%-24s %7d %10d  %-6s  %s\n' "$1" $((SECONDS - started)) $violations $result "$(sed -n '${s/^passed: //;p}' "$log")" \
+        >>"$work/summary"
+}
+
 begin_work soak
 failed=0 total_s=$((minutes * 60)) kinds=7
 if [ -n "$beside" ]; then kinds=8; fi
@@ -96,8 +107,14 @@ part "chaos with TLS" chaos $chaos_s --vector-nodes --secure
 part "chaos with collections" chaos $chaos_s --vector-nodes --collections
 part "chaos with sidecars" chaos $chaos_s --sidecars --collections
 part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
-part "damaged files" chaos $chaos_s --sweep 300
+part "damaged files" chaos $chaos_s --sweep 312
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
+whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"
+if [ "$minutes" -ge $mutants_from_minutes ]; then
+    whole_part mutants verify/mutants.sh "$built"
+else
+    say "left out: the mutants, which run from --minutes $mutants_from_minutes on" >>"$work/summary"
+fi
 
 printf '\n%-24s %7s %10s  %-6s  %s\n' part seconds violations result checked
 cat "$work/summary"

@@ -1,16 +1,15 @@
 #!/usr/bin/env bash
 # Uses strace to check that a write is durable on a majority before it is acknowledged. It traces one registration at the leader and
 # one follower. The third control node is killed first, so that these two are the majority. Exits with 1 if the check fails.
-# scripts/strace.sh [BINARY]: BINARY is a built ruvector-cluster. Without it, the script makes a debug build.
+# scripts/strace.sh [BINARY]: BINARY is a built ruvector-cluster. Without it, the script builds one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 for tool in strace curl; do command -v "$tool" >/dev/null || apt_install "$tool"; done
 bin=${1:-}
 if [ -z "$bin" ]; then
-    need_toolchain
-    cargo build --locked -p ruvector-cluster
-    bin="${CARGO_TARGET_DIR:-target}/debug/ruvector-cluster"
+    build_programs ruvector-cluster
+    bin=$built/ruvector-cluster
 fi
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/ruvector-strace.XXXXXX")

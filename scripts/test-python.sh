@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Tests the Python client, installed with pip into a fresh virtual environment, against real clusters. The binaries come from the
-# directory in RUVECTOR_CLUSTER_BIN, or else from target/debug, where they are built if they are missing.
+# directory in RUVECTOR_CLUSTER_BIN, or else from target/optimized, where they are built if they are missing.
 # Arguments are passed to unittest: scripts/test-python.sh -v -k Hashing
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 
 need_python
-bin="${RUVECTOR_CLUSTER_BIN:-${CARGO_TARGET_DIR:-target}/debug}"
+bin="${RUVECTOR_CLUSTER_BIN:-$profile_dir}"
 if [ ! -x "$bin/ruvector-cluster" ] || [ ! -x "$bin/data-node" ] || [ ! -x "$bin/vector-node" ]; then
     if [ -n "${RUVECTOR_CLUSTER_BIN:-}" ]; then fail "$bin lacks ruvector-cluster, data-node or vector-node"; fi
     build_programs ruvector-cluster data-node vector-node

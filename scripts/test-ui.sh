@@ -2,6 +2,7 @@
 # The dashboard's checks: eslint, tsc, and tests in Chromium against real clusters of the binaries in BIN_DIR.
 #
 #   scripts/test-ui.sh BIN_DIR [NAME...]    NAME runs tests/ui/NAME.test.js alone
+#   scripts/test-ui.sh --lint               only eslint and tsc
 #
 #   UI_FROM_DISK=1   serves the page from src/ui instead of the binary, so that a change needs no build
 #   UI_SHOTS=DIR     writes screenshots there: dark and light, wide and narrow
@@ -12,20 +13,16 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 . "$root/scripts/toolchain.sh"
 
 [ $# -ge 1 ] || fail "usage: scripts/test-ui.sh BIN_DIR [NAME...]"
-if [ ! -x "$1/ruvector-cluster" ] || [ ! -x "$1/vector-node" ]; then fail "$1 lacks ruvector-cluster or vector-node"; fi
-RUVECTOR_CLUSTER_BIN=$(cd "$1" && pwd)
-shift
+if [ "$1" != --lint ]; then
+    if [ ! -x "$1/ruvector-cluster" ] || [ ! -x "$1/vector-node" ]; then fail "$1 lacks ruvector-cluster or vector-node"; fi
+    RUVECTOR_CLUSTER_BIN=$(cd "$1" && pwd)
+fi
 if [ -n "${UI_SHOTS:-}" ]; then UI_SHOTS=$(realpath -m "$UI_SHOTS"); fi
 cd "$root"
 
 PATH="$PATH:/usr/sbin"
 command -v npm >/dev/null || apt_install nodejs npm
-command -v nginx >/dev/null || apt_install nginx-light
-command -v flock >/dev/null || apt_install util-linux
-command -v "${CHROMIUM:-chromium}" >/dev/null || apt_install chromium fonts-liberation fonts-dejavu-core
 [ "$(node -p 'parseInt(process.versions.node)')" -ge 20 ] || fail "the dashboard's tests need Node.js 20 or newer"
-CHROMIUM=$(command -v "${CHROMIUM:-chromium}")
-export CHROMIUM RUVECTOR_CLUSTER_BIN
 
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/ui")
 mkdir -p "$tools"
@@ -47,7 +44,14 @@ cd "$work"
 say "== eslint and tsc"
 eslint --config tests/ui/eslint.config.js --max-warnings 0 src/ui tests/ui || fail "eslint found problems"
 tsc --allowJs --checkJs --strict --noEmit --skipLibCheck --target es2024 --module nodenext src/ui/*.js || fail "tsc found problems"
+[ "$1" != --lint ] || exit 0
+shift
 
+command -v nginx >/dev/null || apt_install nginx-light
+command -v flock >/dev/null || apt_install util-linux
+command -v "${CHROMIUM:-chromium}" >/dev/null || apt_install chromium fonts-liberation fonts-dejavu-core
+CHROMIUM=$(command -v "${CHROMIUM:-chromium}")
+export CHROMIUM RUVECTOR_CLUSTER_BIN
 say "== tests, with the binaries of $RUVECTOR_CLUSTER_BIN"
 files=()
 for name in "$@"; do files+=("tests/ui/$name.test.js"); done

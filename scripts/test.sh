@@ -1,23 +1,25 @@
 #!/usr/bin/env bash
 # Tests the product: its unit, golden and property tests, and real clusters. Needs only what the build needs, and no root.
-#   scripts/test.sh --full    then runs all other checks too, and installs their tools; a skipped test fails it, so it needs
-#                             root and the whole git history
-#   TEST_SEED=N               the seed of property tests, simulation and chaos; derived from the commit by default
-#   RELEASES=DIR              with --full: the releases to upgrade from (scripts/test-upgrade.sh), or `none` to leave those tests out
+#   scripts/test.sh           uses the demo's build, without optimization; slow tests run fewer cases
+#   scripts/test.sh --ci      uses an optimized build, and adds all other tests and linters, and a share of the long checks; installs
+#                             their tools; a skipped test fails it, so it needs root and the whole git history
+#   scripts/test.sh --full    the same, with all long checks
+#   TEST_SEED=N               the seed of property tests, simulation, chaos and that share; derived from the commit by default
+#   RELEASES=DIR              with --ci or --full: the releases to upgrade from (scripts/test-upgrade.sh), or `none`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 
 case "$*" in
-    "") full="" ;;
-    --full) full=yes ;;
+    "") tier=quick && use_profile dev ;;
+    --ci | --full) tier=${1#--} && use_profile optimized ;;
     *) sed -n '2,/^set /s/^# //p' scripts/test.sh; [ "$*" = --help ] && exit 0; exit 2 ;;
 esac
 need_toolchain
 commit=$(git rev-parse --verify --quiet HEAD 2>/dev/null) || commit=0
 seed=${TEST_SEED:-$((16#${commit:0:10}))}
 [[ $seed =~ ^(0|[1-9][0-9]{0,17})$ ]] || fail "TEST_SEED takes a whole number, not '$seed'"
-built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
+built=$(realpath -m "$profile_dir")
 export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
 
 # The workspace's default members, except the root package.
@@ -27,12 +29,32 @@ libraries=(
 )
 # The tools whose tests only compute.
 checkers=(ruvector-cluster-{check,model,simulation})
-# The part of tests/integration.rs that runs without --full.
+# The part of tests/integration.rs that runs without --ci.
 quick_tests=(
     placement:: api::{bad_input,contract,drains,routes,semantics}:: manual::readme
-    cluster::{bootstrap,fencing,hundred_lines,leader_kill,members,power_failure,restart,rolling_restart}::
+    cluster::{bootstrap,fencing,hundred_lines,leader_kill,members,power_failure,restart,rolling_restart,stored_state}::
     cluster::splits::{shards_split,restore_of} restores::any_backup security::{restored,roles}:: embedded::origin::
 )
+# Single scenarios that need too much CPU time without optimization, and have no cases to leave out. They run with --ci.
+slow_tests=(
+    coordinator::tests::{day::,load::{a_burst,both_halves,steady_skew},bytes::{byte_moves_are_explained,bytes_are_balanced}}
+    many_small_collections_stay_even change_log_is_bounded_by_bytes
+    store::tests::recall::{overwrites_hide,quantized_index,split_vectors}
+    limits::{excess_searches,oversized_point,large_points_are_read,a_batch_of_large} update_covers_several_pages
+)
+if [ "$tier" != quick ]; then slow_tests=(); fi
+
+declare -A left_out=()
+# share N NAME...: --ci runs only N of these checks, which the seed chooses.
+share() {
+    local names=("${@:2}") at
+    [ "$tier" = ci ] || return 0
+    for ((at = $1; at < ${#names[@]}; at++)); do left_out[${names[(seed + at) % ${#names[@]}]}]=yes; done
+}
+share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link"} "chaos without control nodes" "damaged files"
+share 1 simulation migrations model
+share 1 demo openapi dashboard deploy "default rustls"
+runs() { [ -z "${left_out[$1]-}" ]; }
 
 step() {
     local started=$SECONDS name=$1
@@ -44,10 +66,11 @@ step() {
 
 # Runs an independent step. If it fails, the run continues, so that one run shows all failures.
 check() {
+    runs "$1" || return 0
     (step "$@") 2>&1 | tee -a "$logs/output" || say "$1" >>"$logs/failed"
 }
 
-cargo_test() { cargo test --locked --no-fail-fast "$@"; }
+cargo_test() { cargo test --locked --profile "$profile" --no-fail-fast "$@"; }
 
 # in_parallel LANE...: runs the functions at once. Shows the output of the first as it comes, and that of the others at the end.
 in_parallel() {
@@ -68,7 +91,7 @@ in_parallel() {
 }
 
 library_tests() {
-    check libraries cargo_test "${libraries[@]/#/--package=}" -- --test-threads 3
+    check libraries cargo_test "${libraries[@]/#/--package=}" -- --test-threads 3 "${slow_tests[@]/#/--skip=}"
 }
 
 quick_cluster_tests() {
@@ -80,7 +103,7 @@ quick_cluster_tests() {
 
 control_node_tests() {
     check clusters quick_cluster_tests
-    check "control node" cargo_test -p ruvector-cluster --lib --test tidy
+    check "control node" cargo_test -p ruvector-cluster --lib --test tidy -- "${slow_tests[@]/#/--skip=}"
 }
 
 cluster_steps() {
@@ -94,6 +117,7 @@ tool_steps() {
     check python scripts/test-python.sh -v
     check "secure set-up" scripts/test-security.sh "$built"
     check openapi scripts/test-openapi.sh "$built"
+    runs dashboard || check "dashboard's lints" scripts/test-ui.sh --lint
     check dashboard scripts/test-ui.sh "$built"
     check deploy scripts/test-deploy.sh "$built"
     check chaos scripts/chaos.sh --built "$built" --seed "$seed" --seconds 15
@@ -117,26 +141,28 @@ computing_steps() {
 
 # The first step needs no Cargo, whose lock would hold up the cluster tests.
 compiling_steps() {
+    local features=()
     renice -n 19 -p $BASHPID >/dev/null
     check "other lints" scripts/lint.sh
     check format cargo fmt --all --check
     check checkers cargo_test "${checkers[@]/#/--package=}"
     # rustls gets other features here, so it and its dependents are compiled again.
     check "default rustls" cargo_test -p ruvector-cluster-interop --features rustls \
-        --config=profile.dev.package.{rustls,ruvector-cluster-{data-node,protocol,security}}.opt-level=0
-    check lints cargo clippy --workspace --all-targets --locked --features=ruvector-cluster-interop/rustls -- -D warnings
+        --config=profile.optimized.package.{rustls,ruvector-cluster-{data-node,protocol,security}}.opt-level=0
+    # That feature adds only the test above, but needs its slow build.
+    if runs "default rustls"; then features=(--features=ruvector-cluster-interop/rustls); fi
+    check lints cargo clippy --workspace --all-targets --locked --profile "$profile" "${features[@]}" -- -D warnings
     # The same features as for the lints, whose dependencies it reuses.
-    RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked \
-        --features=ruvector-cluster-interop/rustls
+    RUSTDOCFLAGS="-D warnings" check documentation cargo doc --workspace --no-deps --locked --profile "$profile" "${features[@]}"
     check "export check" verify/released/test_exports.py
     # Reuses what the documentation has compiled, and only runs rustdoc again on the released crates.
-    check exports scripts/exports.sh --features=ruvector-cluster-interop/rustls
+    check exports scripts/exports.sh "${features[@]}"
     check packages scripts/package.sh --no-build
 }
 
 other_checks() {
-    local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}")
-    check "build of the tools" cargo build --locked --workspace --bins --tests
+    local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
+    check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
     check tools cargo_test --workspace "${tested[@]/#/--exclude=}"
     check "examples in the documentation" cargo_test -p ruvector-cluster --doc
     in_parallel cluster_steps tool_steps computing_steps compiling_steps
@@ -144,11 +170,10 @@ other_checks() {
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
     check overload cargo_test --test exclusive -- --skip upgrade::
-    if [ "$RELEASES" = none ]; then
-        check "rolling restart" cargo_test --test exclusive rolling_restart
-    else
-        check upgrades scripts/test-upgrade.sh "$RELEASES"
-    fi
+    # A rolling upgrade covers the same steps.
+    if [ "$RELEASES" = none ] || [ "$tier" = full ]; then check "rolling restart" cargo_test --test exclusive rolling_restart; fi
+    if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi
+    if [ "$RELEASES" != none ]; then check upgrades scripts/test-upgrade.sh "${sample[@]}" "$RELEASES"; fi
 }
 
 summarize() {
@@ -157,13 +182,18 @@ summarize() {
     mapfile -t skipped < <(grep -aoE "SKIPPED \S+: needs .*|.*\.\.\. skipped .*" "$logs/output")
     passed=$(awk '/^test result:/ { n += $4 } /SKIPPED [^ ]*::/ { n-- } END { print n + 0 }' "$logs/output")
     printf '%s\n' "" "${skipped[@]}" "Rust tests passed: $passed; tests skipped: ${#skipped[@]}"
+    if [ "$tier" = quick ]; then say "scripts/test.sh --ci adds the other cluster tests, and the slowest scenarios"; fi
+    if [ "$tier" = ci ]; then
+        printf 'left out: %s\n' "${!left_out[@]}" | sort
+        grep -a '^left out: ' "$logs/output" || true
+    fi
     [ ! -e "$logs/failed" ] || fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
-    [ -z "$full" ] || [ ${#skipped[@]} = 0 ] || fail "--full allows no skipped test"
-    if [ -n "$full" ] && [ "$RELEASES" = none ]; then say "upgrades were NOT tested, since RELEASES=none"; fi
+    [ "$tier" = quick ] || [ ${#skipped[@]} = 0 ] || fail "--$tier allows no skipped test"
+    if [ "$tier" != quick ] && [ "$RELEASES" = none ]; then say "upgrades were NOT tested, since RELEASES=none"; fi
     say "passed in $SECONDS s"
 }
 
-if [ -n "$full" ]; then
+if [ "$tier" != quick ]; then
     [ -d "${RELEASES:-}" ] || [ "${RELEASES:-}" = none ] ||
         fail "set RELEASES to the directory of the releases (CONTRIBUTING.md, \"Release\"), or to none to leave out the upgrade tests"
     need_toolchain fmt clippy
@@ -177,7 +207,7 @@ trap 'exit 130' INT TERM HUP
 
 say "seed $seed"
 # The programs in verify/released are built too, so a break of a released API fails here.
-step build cargo test --locked --no-run
+step build cargo_test --no-run
 in_parallel library_tests control_node_tests
-if [ -n "$full" ]; then other_checks; fi
+if [ "$tier" != quick ]; then other_checks; fi
 summarize

@@ -33,13 +33,21 @@ need_toolchain() {
     done
 }
 
+# use_profile NAME: selects Cargo's profile, also for the scripts that this one calls. Sets $profile, and $profile_dir to the
+# directory of its binaries.
+use_profile() {
+    export BUILD_PROFILE=$1
+    profile=$1 profile_dir=${CARGO_TARGET_DIR:-target}/${1/#dev/debug}
+}
+use_profile "${BUILD_PROFILE:-optimized}"
+
 # build_programs NAME...: builds these binaries as the tests do, and sets $built to their directory.
 build_programs() {
     need_toolchain
     # Cargo enables the tests' dependency features only if it builds a test. verify/local/tests/scripts.rs is a small one.
-    cargo build --locked --workspace --test scripts "${@/#/--bin=}" || fail "the build failed"
+    cargo build --locked --profile "$profile" --workspace --test scripts "${@/#/--bin=}" || fail "the build failed"
     # shellcheck disable=SC2034
-    built=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
+    built=$(realpath -m "$profile_dir")
 }
 
 # need_python [MINOR]: Python 3.MINOR or newer, by default 3.9, that can create virtual environments.

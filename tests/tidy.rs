@@ -37,6 +37,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("verify/chaos", &["check", "data-node", "protocol", "witness"]),
     ("verify/check", &["protocol"]),
     ("verify/demo", &["check", "protocol", "witness"]),
+    ("verify/effort", &[]),
     ("verify/features", &["client", "protocol"]),
     ("verify/interop", &["client"]),
     ("verify/local", &[]),

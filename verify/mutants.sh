@@ -50,9 +50,9 @@ MUTANTS
 
 say "== tests"
 # The cluster tests need the data node's binary.
-cargo test --locked --quiet --no-run || fail "the tests do not build"
+cargo test --locked --profile "$profile" --quiet --no-run || fail "the tests do not build"
 # run_test PACKAGE TARGET NAME: runs the tests whose name contains NAME. The nodes that they start inherit the mutant.
-run_test() { cargo test --locked --package "$1" "$2" "$3" >"$output" 2>&1 </dev/null; }
+run_test() { cargo test --locked --profile "$profile" --package "$1" "$2" "$3" >"$output" 2>&1 </dev/null; }
 while read -r mutant package target name; do
     run_test "$package" "$target" "$name" || true
     grep -q '^test result: ok. 1 passed' "$output" || fail "$name is not one test that passes: $(tail -n 30 "$output")"

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
     CopyFault, FailingCopy, Intent, MigrationKind, Phase, Trouble, UnreachableNode,
@@ -161,7 +162,7 @@ fn unfit_node_gets_no_copies_or_primaries_until_it_recovers() {
 #[test]
 fn flapping_store_does_not_regain_its_primaries() {
     let mut world = settled();
-    for _ in 0..40 {
+    for _ in 0..quick_or_full(10, 40) {
         fill_disk(&mut world, "d1");
         world.run_ms(3_000);
         heal(&mut world, "d1");

@@ -1,5 +1,7 @@
 //! On healthy nodes, repairs reach a correct placement from every initial placement, at every replication factor.
 
+use ruvector_cluster_effort::quick_or_full;
+
 use super::*;
 
 /// For each cluster: the rack of each node, and the zone of each rack.
@@ -61,7 +63,7 @@ fn placements() -> impl Iterator<Item = Problem> {
 
 #[test]
 fn every_placement_is_repaired() {
-    for problem in placements() {
+    for problem in placements().step_by(quick_or_full(23, 1)) {
         // The coordinator plans again after each step of a shard.
         assert_converges(&problem, None, 1);
         assert_converges(&problem, Some(Balancing::FULL), usize::MAX);
@@ -90,7 +92,9 @@ fn working_copies_are_not_removed_in_favor_of_one_that_is_out_of_sync() {
 
 #[test]
 fn no_plan_leaves_fewer_working_copies_than_the_factor() {
-    for mut start in placements().filter(|problem| problem.shards[0].copies.len() > 1) {
+    for mut start in
+        placements().step_by(quick_or_full(23, 1)).filter(|problem| problem.shards[0].copies.len() > 1)
+    {
         start.shards[0].copies[1].in_sync = false;
         for balancing in [None, Some(Balancing::FULL)] {
             let mut problem = start.clone();

@@ -1,6 +1,7 @@
 //! Tests of load balancing: it keeps the rules and the counts, needs few moves, and converges.
 
 use proptest::prelude::*;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::super::balance::Targets;
@@ -85,7 +86,8 @@ fn noisy(loads: &Loads, round: u64) -> Loads {
 
 #[test]
 fn zipf_load_converges_within_a_fifth_of_the_lower_bound() {
-    for (nodes, racks, shards) in [(8, 8, 256), (9, 3, 256), (10, 5, 512), (10, 3, 1_000)] {
+    let clusters = [(8, 8, 256), (9, 3, 256), (10, 5, 512), (10, 3, 1_000)];
+    for (nodes, racks, shards) in clusters.into_iter().take(quick_or_full(1, clusters.len())) {
         for parts in [(1, 1), (1, 3), (4, 1), (0, 1), (1, 0)] {
             for scattered in [true, false] {
                 let mut problem =

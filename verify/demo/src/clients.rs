@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_witness::ledger::{Ledger, WriteResult};
 use ruvector_cluster_witness::requests::Kind;
 use ruvector_cluster_witness::vectors::Found;
@@ -25,7 +26,8 @@ pub(crate) const HOT_READERS: usize = 6;
 /// Keys of each writer.
 const KEYS: usize = 100;
 /// The delay between two operations of one worker, because the demo shares its machine with nine nodes.
-const PACE: Pace = Pace::Pause(Duration::from_millis(2));
+const PACE: Pace = Pace::Pause(Duration::from_millis(quick_or_full(100, 2)));
+const HOT_PACE: Pace = quick_or_full(Pace::Pause(Duration::from_millis(10)), Pace::Unpaced);
 /// Added to the version. A digit's components are at most 16.
 const VERSION_OFFSET: f32 = 1_000.0;
 /// Distances that differ by less are equal.
@@ -66,11 +68,11 @@ pub(crate) fn start(client: &DataClient, ledger: &Ledger<String>, digits: &[Digi
     workload
 }
 
-/// Adds readers that read only `digits`, without pausing.
+/// Adds readers that read only `digits`, much faster than the others.
 pub(crate) fn add_hot_readers(workload: &mut Workload, client: &DataClient, digits: &[Digit]) {
     for number in 0..HOT_READERS {
         let worker = Worker { number, client: client.clone(), digits: digits.into() };
-        workload.spawn(Pace::Unpaced, async move |mut turns| {
+        workload.spawn(HOT_PACE, async move |mut turns| {
             while let Some(turn) = turns.next().await {
                 worker.read_digit(turn).await?;
             }

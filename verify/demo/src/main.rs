@@ -69,6 +69,10 @@ async fn run(args: Args) -> Result<ExitCode> {
     let digits = digits::read(&args.digits)?;
     let mut processes = Processes::new(&args.bin_dir, &args.work_dir, setup())?;
     let progress = ProgressLog::start();
+    if !ruvector_cluster_effort::IS_OPTIMIZED {
+        progress
+            .print("all timings below are those of a debug build; scripts/bench.sh measures a release build");
+    }
     let credentials = args.secure.then(|| secure(&mut processes, progress)).transpose()?;
     let run_steps =
         async { Demo::start(progress, &digits, &mut processes, credentials).await?.run_steps().await };

@@ -1,7 +1,7 @@
 //! Reports the tests that can't run on this machine.
 //!
 //! Rust's test harness can't skip a test at run time, and counts it as passed. `scripts/test.sh` counts the lines that this module
-//! prints, and fails on any with `--full`.
+//! prints, and fails on any with `--ci` or `--full`.
 
 use std::io::Write;
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_storage::rows::RowsIter;
 use ruvector_cluster_storage::{Rows, RowsBatch, RowsError, RowsImage, Storage};
 use tokio::time::Instant;
@@ -18,10 +19,10 @@ use tokio::time::Instant;
 use super::*;
 use crate::config::Compaction;
 
-const CASES: u64 = 520;
+const CASES: u64 = quick_or_full(80, 520);
 /// The minimum number of cases with each outcome for the run to be meaningful.
-const MIN_REFUSED: u64 = 100;
-const MIN_REJOINED: u64 = 80;
+const MIN_REFUSED: u64 = quick_or_full(15, 100);
+const MIN_REJOINED: u64 = quick_or_full(12, 80);
 /// The node that is damaged.
 const VICTIM: usize = 2;
 

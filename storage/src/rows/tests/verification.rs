@@ -5,12 +5,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ruvector_cluster_effort::quick_or_full;
 use twox_hash::XxHash64;
 
 use super::*;
 use crate::rows::verifier::Verifier;
 
-const DAMAGE_CASES: u64 = 60;
+const DAMAGE_CASES: u64 = quick_or_full(8, 64);
 
 /// Must be a test's first call, since the child runs the same test up to here.
 fn verifier() -> Verifier {

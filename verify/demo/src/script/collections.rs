@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use reqwest::Method;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::wire::{AliasChange, Collection, CollectionState};
 use ruvector_cluster_witness::control::write;
@@ -16,8 +17,9 @@ use crate::digits::DIMENSIONS;
 
 const FIRST: &str = "digits-v1";
 const SECOND: &str = "digits-v2";
-/// Far more than the digits need, so that copies and load can be balanced finely.
-pub(super) const FIRST_SHARDS: u32 = 64;
+/// Far more than the digits need, so that copies and load can be balanced finely. The hot node needs at least five
+/// primaries, one for each node.
+pub(super) const FIRST_SHARDS: u32 = quick_or_full(25, 64);
 const SECOND_SHARDS: u32 = 5;
 
 impl Demo<'_> {

@@ -1,6 +1,7 @@
 //! Tests with random schedules. Any message may be delayed, lost or duplicated. Any node may crash between two steps, and any
 //! store may fail temporarily. Meanwhile the coordinator fails over and migrates. Seeds make each run repeatable.
 
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::world::*;
@@ -158,12 +159,13 @@ fn explore(seed: u64, steps: usize) -> (usize, usize, u64) {
 #[test]
 fn random_schedules_lose_no_data_and_have_one_primary() {
     let (mut acknowledged, mut reads, mut epochs) = (0, 0, 0);
-    for seed in 0..150 {
+    for seed in 0..quick_or_full(25, 150) {
         let (a, r, e) = explore(seed, 3_000);
         acknowledged += a;
         reads += r;
         epochs += e;
     }
     // The schedules prove something only if they make enough progress.
-    assert!(acknowledged > 2_000 && reads > 300 && epochs > 300, "{acknowledged} {reads} {epochs}");
+    let least = quick_or_full((200, 30, 30), (2_000, 300, 300));
+    assert!(acknowledged > least.0 && reads > least.1 && epochs > least.2, "{acknowledged} {reads} {epochs}");
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use ruvector_cluster_effort::quick_or_full;
 use serde_json::value::RawValue;
 
 use super::*;
@@ -139,7 +140,7 @@ fn check(store: &Kept<Points>, model: &Model, metric: Metric, search: Search) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(36))]
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(4, 36)))]
 
     #[test]
     fn search_count_and_scroll_equal_the_model(

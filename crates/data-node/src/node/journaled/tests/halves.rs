@@ -1,6 +1,7 @@
 //! A cut divides exactly the copy's content, whatever happens while the halves are built.
 
 use proptest::prelude::*;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::hashing::Cut;
 
 use super::*;
@@ -50,7 +51,7 @@ fn files(dir: &Path) -> usize {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(2, 8)))]
 
     #[test]
     fn halves_follow_writes_deletes_and_flushes(steps in prop::collection::vec((0..6, 0..50_u8), 30)) {
