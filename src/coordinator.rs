@@ -5,6 +5,8 @@
 //! operations. A single task, the *driver*, calls `decide` and proposes them. Each proposal is fenced: it is
 //! appended to the Raft log only if this node still leads in the term in which it was decided.
 //!
+//! `handle_heartbeat` is pure too. It records a heartbeat in the soft state, and returns the complete response.
+//!
 //! Between decisions, the coordinator remembers only soft state, which heartbeats rebuild. So a new leader needs
 //! only the committed state to continue.
 
@@ -16,6 +18,7 @@ mod damage;
 mod decide;
 mod driver;
 mod explain;
+mod heartbeat;
 pub(crate) mod minority;
 mod restored_cuts;
 mod resume;
@@ -30,11 +33,11 @@ pub use crate::leader_view::{HeardOf, LastHeartbeat, LeaderView, Now, Progress};
 #[allow(deprecated, reason = "released paths")]
 pub use crate::leader_view::{Soft, SoftNode};
 #[allow(deprecated, reason = "released paths")]
-pub use compat::{Decision, Scope, decide, observe_heartbeat};
+pub use compat::{Decision, Scope, decide, observe_heartbeat, record_heartbeat};
 pub(crate) use driver::Host;
 #[allow(deprecated, reason = "a released path")]
 pub use driver::compat::Control;
-pub use driver::{Coordinator, HeartbeatError, aside, record_heartbeat};
+pub use driver::{Coordinator, HeartbeatError, aside};
 pub use explain::explain;
 pub use restored_cuts::cuts_to_restore;
 pub use resume::{ResumePlan, plan_resume};
@@ -45,6 +48,8 @@ pub use splits::plan_split_steps;
 /// What `crate::unstable` exports.
 pub(crate) mod for_tools {
     pub use crate::coordinator::decide::{Decision, Lane, decide};
+    pub use crate::coordinator::heartbeat::{Heartbeat, HeartbeatOutcome, handle_heartbeat};
+    pub use crate::coordinator::routine::Observed;
 }
 
 #[cfg(test)]

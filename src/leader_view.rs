@@ -10,7 +10,7 @@ mod indexes;
 mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Phase, Report};
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::liveness::Liveness;
 use crate::load::{LoadWatch, NodeLoad, ShardLoad, ShardRates};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
+use crate::node_report::NodeReport;
 pub(crate) use memory::MemoryRatios;
 
 pub(crate) use crate::liveness::Unreached;
@@ -82,7 +83,7 @@ pub struct LeaderView {
 /// so one slow or fast report has at most a sixth of its unsmoothed effect on the ETA.
 const RATE_MS: u64 = 5_000;
 
-/// What a data node has reported in its heartbeats.
+/// What a data node has reported in its heartbeats about its copies and its free space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastHeartbeat {
     /// The incarnation that sent them.
@@ -162,6 +163,12 @@ impl LastHeartbeat {
 }
 
 impl LeaderView {
+    /// Returns what the node has reported about itself. The report is empty until its first heartbeat.
+    pub(crate) fn report(&self, node: &NodeId) -> &NodeReport {
+        static EMPTY: LazyLock<NodeReport> = LazyLock::new(NodeReport::default);
+        self.liveness.report(node).unwrap_or_else(|| &EMPTY)
+    }
+
     /// Returns whether the shard's primary has reported its copy since it got its current assignment, `idle_ms` ago. A node that
     /// lists no copies at all gives no evidence. It is trusted once it has had `failure_timeout_ms` to report the copy as lost.
     ///
@@ -180,7 +187,7 @@ impl LeaderView {
             let migration = shard.migration.and_then(|id| metadata.migration(id));
             let has_copy = match reported.held.get(&shard.id) {
                 Some(held) => !held.filling && !held.begins,
-                None if self.liveness.never_lists_copies(primary) && migration.is_some_and(was_filled) => {
+                None if self.report(primary).never_lists_copies() && migration.is_some_and(was_filled) => {
                     true
                 }
                 None => lists_none() && idle_ms >= timeout_ms,

@@ -124,6 +124,7 @@ pub mod metadata;
 pub mod metrics;
 #[doc(hidden)]
 pub mod migration;
+mod node_report;
 #[doc(hidden)]
 pub mod placement;
 #[doc(hidden)]

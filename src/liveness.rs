@@ -28,14 +28,12 @@
 //! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
 //! no lease depends on those reports.
 
-mod indexes;
-mod limits;
 mod reach;
-mod splits;
 mod suspicion;
 mod trouble;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
@@ -43,6 +41,7 @@ use ruvector_cluster_protocol::wire::Trouble;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
+use crate::node_report::NodeReport;
 use reach::LastContact;
 use suspicion::Contact;
 
@@ -96,20 +95,9 @@ struct NodeLease {
     /// The incarnation has released its lease, so there is nothing to wait for.
     #[serde(default)]
     has_stopped: bool,
-    /// The size of the incarnation's disk.
-    #[serde(default)]
-    disk_total_bytes: Option<u64>,
-    #[serde(default)]
-    limits: limits::ReportedLimits,
-    /// Present once the incarnation has reported that its searches need an index.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    indexes: Option<indexes::Backlogs>,
-    /// Whether any heartbeat of the incarnation had the field `shards`. `None` before the first one.
-    #[serde(default)]
-    lists_copies: Option<bool>,
-    /// `None` unless the node has reported that it can split its copies.
-    #[serde(default)]
-    splits: Option<splits::ReportedSplits>,
+    /// Opaque to this module. It is stored here because it ends with the lease entry, and `LeaderView` is frozen.
+    #[serde(flatten)]
+    report: Arc<NodeReport>,
     /// When a connection last broke while the node waited for assignments.
     #[serde(default)]
     poll_broke_ms: Option<u64>,
@@ -162,11 +150,7 @@ impl NodeLease {
             returned_ms: None,
             held_until_ms: 0,
             has_stopped: false,
-            disk_total_bytes: None,
-            limits: limits::ReportedLimits::default(),
-            indexes: None,
-            lists_copies: None,
-            splits: None,
+            report: Arc::default(),
             poll_broke_ms: None,
         }
     }
@@ -361,27 +345,24 @@ impl Liveness {
         );
     }
 
-    /// Records the size of an incarnation's disk.
-    pub(crate) fn observe_disk(&mut self, node: &NodeId, incarnation: Incarnation, total_bytes: u64) {
-        if let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation) {
-            lease.disk_total_bytes = Some(total_bytes);
-        }
+    /// Returns the report of the node's tracked incarnation.
+    pub(crate) fn report(&self, node: &NodeId) -> Option<&NodeReport> {
+        Some(&self.nodes.get(node)?.report)
     }
 
-    pub(crate) fn disk_total_bytes(&self, node: &NodeId) -> Option<u64> {
-        self.nodes.get(node)?.disk_total_bytes
+    /// Returns the node's report for replacement, if `incarnation` is the tracked one.
+    pub(crate) fn report_mut(
+        &mut self,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) -> Option<&mut Arc<NodeReport>> {
+        let lease = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation)?;
+        Some(&mut lease.report)
     }
 
-    /// Records whether a heartbeat had the field `shards`.
-    pub(crate) fn observe_listing(&mut self, node: &NodeId, incarnation: Incarnation, lists_copies: bool) {
-        if let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation) {
-            lease.lists_copies = lease.lists_copies.max(Some(lists_copies));
-        }
-    }
-
-    /// Returns whether the node's incarnation has sent heartbeats, and none had the field `shards`.
-    pub(crate) fn never_lists_copies(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|lease| lease.lists_copies == Some(false))
+    /// Iterates over the tracked incarnations and their reports, sorted by node.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = (&NodeId, Incarnation, &Arc<NodeReport>)> {
+        self.nodes.iter().map(|(node, lease)| (node, lease.incarnation, &lease.report))
     }
 
     /// Returns the faults that data nodes report.

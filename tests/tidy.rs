@@ -68,12 +68,16 @@ const GUARDED: &[&str] = &[
 /// The arrows between the modules of src: each may name those listed, and itself. No circle: see the test below.
 const ARROWS: &[(&str, &[&str])] = &[
     ("metadata", &["text"]),
-    ("liveness", &["metadata"]),
+    ("node_report", &["metadata"]),
+    ("liveness", &["metadata", "node_report"]),
     ("load", &[]),
-    ("leader_view", &["metadata", "liveness", "load"]),
+    ("leader_view", &["metadata", "node_report", "liveness", "load"]),
     ("placement", &["metadata", "leader_view", "load", "text"]),
     ("migration", &["metadata", "leader_view"]),
-    ("coordinator", &["metadata", "liveness", "load", "leader_view", "placement", "migration", "text"]),
+    (
+        "coordinator",
+        &["metadata", "node_report", "liveness", "load", "leader_view", "placement", "migration", "text"],
+    ),
     ("text", &[]),
     ("health", &["metadata", "leader_view", "placement", "coordinator", "text"]),
     ("admission", &["metadata", "leader_view", "placement", "coordinator", "health", "text"]),
@@ -128,6 +132,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// The modules of src that hold no I/O of any kind, and the exceptions within.
 const PURE: &[&str] = &[
     "metadata",
+    "node_report",
     "liveness",
     "load",
     "leader_view",

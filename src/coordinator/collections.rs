@@ -6,65 +6,48 @@ use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionsReport, FullHeartbeat};
+use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_COLLECTIONS, MAX_COLLECTIONS};
-use crate::metadata::{Metadata, ShardRow, check_collection, view};
+use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_COLLECTIONS};
+use crate::metadata::{Metadata, ShardRow};
+use crate::node_report::{MAX_LISTED, NodeReport, ReportedCollections};
 
-/// The most entries that are retained of each list in a report. A node may also have purged and orphaned collections.
-const MAX_LISTED: usize = 4 * MAX_COLLECTIONS;
-const MAX_ERROR_BYTES: usize = 256;
+/// The nodes that support collections, although the state doesn't say so.
+#[derive(Debug, Default)]
+pub(super) struct PendingSupport(BTreeMap<NodeId, Incarnation>);
 
-/// What the data nodes' heartbeats say about collections. Cloning copies a pointer for each node that has any.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CollectionReports {
-    /// Omits empty reports.
-    by_node: BTreeMap<NodeId, (Incarnation, Arc<CollectionsReport>)>,
-    /// The nodes that support collections, although the state doesn't say so.
-    unrecorded: BTreeMap<NodeId, Incarnation>,
+impl PendingSupport {
+    /// Records that an incarnation of `node` supports collections.
+    pub(super) fn observe(&mut self, state: &Metadata, node: &NodeId, incarnation: Incarnation) {
+        if state.supports_collections(node) {
+            self.0.remove(node);
+        } else {
+            self.0.insert(node.clone(), incarnation);
+        }
+        // Bounds the map while nodes come and go.
+        if self.0.len() > state.num_nodes() {
+            self.0.retain(|node, _| state.node(node).is_some());
+        }
+    }
 }
 
+/// What the data nodes' current incarnations report about collections.
+#[derive(Debug, Default)]
+pub(crate) struct CollectionReports(Vec<(NodeId, Arc<NodeReport>)>);
+
 impl CollectionReports {
-    /// Records an accepted heartbeat.
-    pub(crate) fn observe(&mut self, state: &Metadata, node: &NodeId, heartbeat: &FullHeartbeat) {
-        let Some(new) = heartbeat.collections.as_ref().filter(|_| heartbeat.splits.is_some()) else { return };
-        if state.supports_collections(node) {
-            self.unrecorded.remove(node);
-        } else {
-            self.unrecorded.insert(node.clone(), heartbeat.incarnation);
-        }
-        let old = self.by_node.remove(node).filter(|(incarnation, _)| *incarnation == heartbeat.incarnation);
-        let mut report = CollectionsReport::default();
-        report.stored = new.stored.iter().take(MAX_LISTED).copied().collect();
-        report.errors = new.errors.iter().take(MAX_LISTED).cloned().collect();
-        for error in &mut report.errors {
-            error.detail = error.detail[..error.detail.floor_char_boundary(MAX_ERROR_BYTES)].to_owned();
-        }
-        if state.is_suspended() {
-            // Only full heartbeats have them.
-            let earlier = old.as_ref().filter(|_| new.records.is_empty()).map(|(_, old)| &old.records);
-            let records = earlier.unwrap_or(&new.records).iter().take(MAX_LISTED);
-            // An invalid record must not hide an older, valid one.
-            let is_valid =
-                |record: &&CollectionRecord| check_collection(&view::collections::row(record)).is_ok();
-            report.records = records.filter(is_valid).cloned().collect();
-        }
-        if report != CollectionsReport::default() {
-            self.by_node.insert(node.clone(), (heartbeat.incarnation, Arc::new(report)));
-        }
+    /// Copies a pointer for each node that reports any collection.
+    pub(crate) fn new(state: &Metadata, view: &LeaderView) -> Self {
+        let current = view.liveness.reports().filter(|(node, incarnation, report)| {
+            report.details.collections.as_ref().is_some_and(|collections| !collections.is_empty())
+                && state.node(node).is_some_and(|row| row.incarnation == *incarnation)
+        });
+        Self(current.map(|(node, _, report)| (node.clone(), report.clone())).collect())
     }
 
-    /// Drops the reports of deleted nodes and of earlier incarnations.
-    pub(super) fn retain_current(&mut self, state: &Metadata) {
-        let is_current =
-            |node: &NodeId, incarnation| state.node(node).is_some_and(|row| row.incarnation == incarnation);
-        self.by_node.retain(|node, (incarnation, _)| is_current(node, *incarnation));
-        self.unrecorded.retain(|node, incarnation| is_current(node, *incarnation));
-    }
-
-    fn iter(&self) -> impl Iterator<Item = (&NodeId, &CollectionsReport)> {
-        self.by_node.iter().map(|(node, (_, report))| (node, &**report))
+    fn iter(&self) -> impl Iterator<Item = (&NodeId, &ReportedCollections)> {
+        self.0.iter().filter_map(|(node, report)| Some((node, report.details.collections.as_ref()?)))
     }
 
     /// Iterates over the live nodes that can't create their copies of a collection, each with the cause.
@@ -96,7 +79,7 @@ impl CollectionReports {
     /// Returns the newest record of each collection, among the nodes that `view` has heard.
     pub(crate) fn newest_records(&self, view: &LeaderView) -> Vec<&CollectionRecord> {
         let heard = self.iter().filter(|(node, _)| view.nodes.contains_key(*node));
-        let mut records: Vec<_> = heard.flat_map(|(_, report)| &report.records).collect();
+        let mut records: Vec<_> = heard.flat_map(|(_, report)| report.records()).collect();
         records.sort_by_key(|record| (record.id, std::cmp::Reverse(record.revision)));
         records.dedup_by_key(|record| record.id);
         records.truncate(MAX_LISTED);
@@ -130,7 +113,7 @@ pub(crate) fn unsettled_primaries(state: &Metadata, view: &LeaderView, row: &Col
 pub(super) fn due(
     state: &Metadata,
     view: &LeaderView,
-    reports: &CollectionReports,
+    pending: &PendingSupport,
     now: Now,
 ) -> Vec<CollectionCommand> {
     if state.command_version() < KNOWS_COLLECTIONS {
@@ -140,7 +123,7 @@ pub(super) fn due(
         state.node(node).is_some_and(|row| row.incarnation == **incarnation)
             && !state.supports_collections(node)
     };
-    let unrecorded = reports.unrecorded.iter().filter(is_unrecorded);
+    let unrecorded = pending.0.iter().filter(is_unrecorded);
     let enable = unrecorded.map(|(node, incarnation)| CollectionCommand::Enable {
         node: node.clone(),
         incarnation: *incarnation,

@@ -6,7 +6,9 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{FullHeartbeat, HeartbeatRequest, HeartbeatResponse};
 
 use super::decide::{self as current, Lane};
-use super::{HeartbeatError, LeaderView, Now, record_heartbeat};
+use super::heartbeat::{Heartbeat, handle_heartbeat};
+use super::routine::Observed;
+use super::{HeartbeatError, LeaderView, Now};
 use crate::liveness::Grant;
 use crate::load::LoadWatch;
 use crate::metadata::{Command, Metadata, Op};
@@ -54,11 +56,45 @@ pub(super) fn as_command(op: &Op) -> Option<Command> {
     Some(Command::Coordinate { changes: op.changes()?.to_vec() })
 }
 
+/// Prepares a heartbeat without the parts that the released functions ignore. Their callers report faults through
+/// `observe_trouble`, which a renewal must not undo.
+pub(super) fn lease_request<'a>(
+    metadata: &Metadata,
+    node: &'a NodeId,
+    request: &FullHeartbeat,
+    received: Now,
+) -> Heartbeat<'a> {
+    let mut request = request.clone();
+    (request.disk_total_bytes, request.stored_incarnation, request.fenced_by_copies) = (None, None, false);
+    let mut heartbeat = Heartbeat::new(metadata, node, request, received);
+    (heartbeat.trouble, heartbeat.report.lists_copies, heartbeat.report.details.storage) = (None, None, None);
+    heartbeat
+}
+
+/// Records a confirmed heartbeat, and returns the lease and the grant. The caller must have had a quorum confirm the
+/// leadership of `leader_view` after the heartbeat arrived.
+///
+/// # Errors
+/// [`HeartbeatError`], in which case no lease is extended.
+#[deprecated(note = "internal to the control node")]
+pub fn record_heartbeat(
+    metadata: &Metadata,
+    leader_view: &mut LeaderView,
+    node: &NodeId,
+    request: &FullHeartbeat,
+    received: Now,
+) -> Result<(HeartbeatResponse, Grant), HeartbeatError> {
+    let heartbeat = lease_request(metadata, node, request, received);
+    let outcome =
+        handle_heartbeat(metadata, leader_view, &mut Observed::default(), heartbeat, received.boot_ms)?;
+    Ok((outcome.response.lease, outcome.grant))
+}
+
 /// Calls [`record_heartbeat`] with a superseded request type.
 ///
 /// # Errors
 /// [`HeartbeatError`], in which case no lease is extended.
-#[deprecated(note = "use `record_heartbeat` with a `FullHeartbeat`")]
+#[deprecated(note = "internal to the control node")]
 pub fn observe_heartbeat(
     metadata: &Metadata,
     leader_view: &mut LeaderView,

@@ -1,63 +1,61 @@
-//! Collects the heartbeats' reports about stored data, and decides what to commit: new damage, repairs, and the
+//! Decides what to commit of the heartbeats' reports about stored data: new damage, repairs, and the
 //! end of a verification. No lease waits for such a commit.
 //!
 //! Invariant: a verification ends only after the damage in the reports that complete it is committed.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{CopyIntegrity, IntegrityReport, NodeFiles};
 
-use super::storage_reports::{StorageReport, StorageReports};
+use super::storage_reports::StorageReports;
+use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, KNOWS_INTEGRITY};
+use crate::node_report::NodeReport;
 use crate::text::row_ids;
 
-/// The last report of each data node, and what is new in it.
+/// The damage that data nodes have reported, and that is not committed yet.
 #[derive(Debug, Default)]
-pub(super) struct DamageReports {
-    reports: BTreeMap<NodeId, Arc<StorageReport>>,
+pub(super) struct PendingDamage {
     /// The latest uncommitted record of each copy. The shard is `None` for a node's own files.
     unrecorded: BTreeMap<(NodeId, Incarnation), BTreeMap<Option<ShardId>, DamageRecord>>,
 }
 
-impl DamageReports {
-    /// Stores the report of an accepted heartbeat.
-    pub(super) fn observe(&mut self, state: &Metadata, node: &NodeId, report: StorageReport) {
-        let report = Arc::new(report.bounded(state));
-        let previous = self.reports.insert(node.clone(), report.clone());
-        // A node's counters restart with its process.
-        let previous = previous.filter(|previous| previous.incarnation == report.incarnation);
+impl PendingDamage {
+    /// Records what is new in `report`. Both reports are of one incarnation, since counters restart with the process.
+    pub(super) fn observe(
+        &mut self,
+        state: &Metadata,
+        (node, incarnation): (&NodeId, Incarnation),
+        previous: &NodeReport,
+        report: &NodeReport,
+    ) {
+        let Some(report) = &report.details.storage else { return };
         let (known_copies, known_files) = previous
+            .details
+            .storage
             .as_deref()
             .map_or((&[][..], None), |previous| (previous.copies(), previous.node_files()));
         let copies = report.copies().iter().filter(|copy| !known_copies.contains(copy)).map(record_of_copy);
         let files = report.node_files().filter(|files| known_files != Some(files)).map(record_of_files);
         for record in copies.chain(files) {
-            self.unrecorded
-                .entry((node.clone(), report.incarnation))
-                .or_default()
-                .insert(record.shard, record);
+            self.unrecorded.entry((node.clone(), incarnation)).or_default().insert(record.shard, record);
         }
-        // Bounds both maps while nodes come and go, and while the command version allows no records.
-        if self.reports.len().max(self.unrecorded.len()) > state.num_nodes() {
-            self.reports.retain(|node, _| state.node(node).is_some());
+        // Bounds the map while nodes come and go, and while the command version allows no records.
+        if self.unrecorded.len() > state.num_nodes() {
             self.unrecorded
                 .retain(|(node, run), _| state.node(node).is_some_and(|row| row.incarnation <= *run));
         }
     }
 
-    /// Returns the reports of the nodes that are alive, and have not restarted since.
-    pub(super) fn current(&self, state: &Metadata) -> StorageReports {
-        let current = self.reports.iter().filter(|(node, report)| {
-            state.node(node).is_some_and(|row| !row.is_down() && row.incarnation <= report.incarnation)
-        });
-        StorageReports(current.map(|(node, report)| (node.clone(), report.clone())).collect())
-    }
-
     /// Returns the commands that are due. They must be proposed in order, and none after one that failed or was left out.
-    pub(super) fn due(&self, state: &Metadata, round: usize) -> impl Iterator<Item = IntegrityChange> {
+    pub(super) fn due(
+        &self,
+        state: &Metadata,
+        view: &LeaderView,
+        round: usize,
+    ) -> impl Iterator<Item = IntegrityChange> {
         let unrecorded = self.unrecorded.iter().filter(|_| state.command_version() >= KNOWS_INTEGRITY);
         let records = unrecorded.flat_map(|((node, incarnation), records)| {
             let records: Vec<DamageRecord> = records.values().cloned().collect();
@@ -72,7 +70,7 @@ impl DamageReports {
         let running = state.running_verifications().count();
         let in_turn = round.checked_rem(running).and_then(|turn| state.running_verifications().nth(turn));
         records.chain(in_turn.into_iter().filter_map(|row| {
-            let (result, waiting_for) = self.current(state).progress(state, row);
+            let (result, waiting_for) = StorageReports::new(state, view).progress(state, row);
             waiting_for.is_empty().then_some(IntegrityChange::Finish { id: row.id, result })
         }))
     }

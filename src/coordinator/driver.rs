@@ -26,18 +26,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, HeartbeatResponse, Phase, Report, ReportResult, Trouble,
-};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, Report, ReportResult, Trouble};
 use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeError, ReadError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, Lane, decide};
+use super::heartbeat::{Heartbeat, HeartbeatOutcome, bounded_trouble, handle_heartbeat};
 use super::routine::{LocalFacts, Observed};
 use crate::leader_view::{HeardOf, LeaderView, Now};
-use crate::liveness::{Beat, Committed, Grant};
-use crate::metadata::{LogEntry, Metadata, MigrationRow, Op, Outcome};
+use crate::metadata::{LogEntry, Metadata, Op, Outcome};
 use rounds::Driver;
 
 pub use blocking::aside;
@@ -184,18 +182,27 @@ impl Coordinator {
         (Self { shared }, task)
     }
 
-    /// Records a data node's heartbeat and grants its lease, after a quorum has confirmed this leadership.
-    ///
-    /// The response has `lease_ms` 0 if nothing is granted, for example while the node is committed as down or its lease is
-    /// expiring.
+    /// Returns the complete response to a data node's heartbeat, after a quorum has confirmed this leadership.
     ///
     /// # Errors
     /// [`HeartbeatError`], in which case no lease is extended.
-    pub async fn renew_lease(
+    pub(crate) async fn respond_to_heartbeat(
         &self,
         node: &NodeId,
-        request: &FullHeartbeat,
-    ) -> Result<HeartbeatResponse, HeartbeatError> {
+        request: FullHeartbeat,
+    ) -> Result<FullHeartbeatResponse, HeartbeatError> {
+        if request.trouble.stopped {
+            // Releasing a lease needs no quorum. So the failover starts now, even if this request fails or is dropped.
+            self.observe_trouble(node, request.incarnation, request.trouble.clone());
+        }
+        self.confirm_and_handle(|state, received| Heartbeat::new(state, node, request, received)).await
+    }
+
+    /// The I/O around [`handle_heartbeat`]: the quorum's confirmation, the locks, the clock and the wake-ups.
+    async fn confirm_and_handle<'a>(
+        &self,
+        prepare: impl FnOnce(&Metadata, Now) -> Heartbeat<'a>,
+    ) -> Result<FullHeartbeatResponse, HeartbeatError> {
         let shared = &self.shared;
         let received = shared.now();
         let leadership = shared.leading().as_ref().map(|leading| leading.leadership);
@@ -203,47 +210,32 @@ impl Coordinator {
         if !mutants::is_on(mutants::Mutant::LeaseWithoutRound) {
             shared.host.confirm(leadership).await.map_err(HeartbeatError::Unconfirmed)?;
         }
-        let mut leading = shared.leading();
+        let heartbeat = prepare(&shared.state(), received);
+        let mut guard = shared.leading();
         // The node may have lost and regained the leadership meanwhile. The confirmation says nothing about the
         // new term's timers.
-        let Some(leading) = leading.as_mut().filter(|leading| leading.leadership == leadership) else {
+        let Some(leading) = guard.as_mut().filter(|leading| leading.leadership == leadership) else {
             return Err(shared.not_leader());
         };
-        leading.observe_confirmation(shared.clock.boot_ms());
-        let metadata = shared.state();
-        let is_progress = leading.leader_view.may_complete_migration(node, request);
-        let (answer, grant) = record_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
-        let mut observed = shared.observed();
-        observed.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
-        // Under the same lock as the view, so that a resume never sees a node's copies without its records.
-        observed.collections.observe(&metadata, node, request);
-        drop(observed);
-        let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
-        // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
-        let may_suspect = leading.leader_view.liveness.suspicions().has_open_reports();
-        if grant == Grant::Returning
-            || may_suspect
-            || (is_progress && metadata.active_migrations().any(may_end))
-        {
+        let (state, now_ms) = (shared.state(), shared.clock.boot_ms());
+        leading.observe_confirmation(now_ms);
+        let HeartbeatOutcome { response, has_new_trouble, wakes_driver, .. } =
+            handle_heartbeat(&state, &mut leading.leader_view, &mut shared.observed(), heartbeat, now_ms)?;
+        drop(guard);
+        if has_new_trouble {
+            shared.reported.notify_one();
+        }
+        if wakes_driver {
             shared.wake_up.notify_one();
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Records the problems that a data node's heartbeat reports. Wakes the driver if they changed, since they may affect a
     /// decision.
-    pub fn observe_trouble(&self, node: &NodeId, incarnation: Incarnation, mut trouble: Trouble) {
+    pub fn observe_trouble(&self, node: &NodeId, incarnation: Incarnation, trouble: Trouble) {
         let boot_ms = self.shared.clock.boot_ms();
-        if !trouble.is_none() {
-            // Drop unknown shards and nodes, to bound the retained data.
-            let metadata = self.shared.state();
-            trouble.failing.retain(|copy| metadata.shard(copy.shard).is_some());
-            trouble.unreachable.retain(|report| metadata.node(&report.node).is_some());
-            trouble.unreachable.dedup_by(|one, other| one.node == other.node);
-            trouble
-                .suspected
-                .retain(|report| metadata.node(&report.node).is_some_and(|row| row.addr == report.addr));
-        }
+        let trouble = bounded_trouble(&self.shared.state(), trouble);
         let is_new = self.shared.leading().as_mut().is_some_and(|leading| {
             leading.leader_view.liveness.observe_trouble(node, incarnation, trouble, boot_ms)
         });
@@ -259,23 +251,6 @@ impl Coordinator {
         let observe = |leading: &mut Leading| leading.leader_view.liveness.observe_broken_poll(node, boot_ms);
         if self.shared.leading().as_mut().is_some_and(observe) {
             self.shared.wake_up.notify_one();
-        }
-    }
-
-    /// Records whether a heartbeat has listed copies, and the size of the node's disk.
-    pub(crate) fn observe_inventory(
-        &self,
-        node: &NodeId,
-        incarnation: Incarnation,
-        lists_copies: bool,
-        disk_total_bytes: Option<u64>,
-    ) {
-        if let Some(leading) = self.shared.leading().as_mut() {
-            let liveness = &mut leading.leader_view.liveness;
-            liveness.observe_listing(node, incarnation, lists_copies);
-            if let Some(total_bytes) = disk_total_bytes {
-                liveness.observe_disk(node, incarnation, total_bytes);
-            }
         }
     }
 
@@ -371,61 +346,6 @@ impl Coordinator {
         let run = leading.leader_view.liveness.hold_if_over(node, is_down, boot_ms)?;
         Some((leading.leadership, run))
     }
-}
-
-/// Records a confirmed heartbeat, and returns the response and the grant. This is pure, and public for the protocol model. The
-/// caller must have had a quorum confirm the leadership of `leader_view` after the heartbeat arrived.
-///
-/// # Errors
-/// [`HeartbeatError`], in which case no lease is extended.
-pub fn record_heartbeat(
-    metadata: &Metadata,
-    leader_view: &mut LeaderView,
-    node: &NodeId,
-    request: &FullHeartbeat,
-    received: Now,
-) -> Result<(HeartbeatResponse, Grant), HeartbeatError> {
-    let (Some(founded), Some(row)) = (metadata.founded(), metadata.node(node)) else {
-        return Err(HeartbeatError::NotFound);
-    };
-    if row.incarnation != request.incarnation {
-        return Err(HeartbeatError::StaleIncarnation { current: row.incarnation });
-    }
-    if metadata.requires_splits() && request.splits.is_none() {
-        // The node registers again, and that error tells its operator what to do.
-        return Err(HeartbeatError::NotFound);
-    }
-    // A restored cluster may lack shards that were split off after its backup.
-    let lists_unknown = metadata.is_suspended() && !request.partial && request.splits.is_some();
-    let id_bound = if lists_unknown { u32::MAX } else { metadata.shard_id_bound() };
-    let is_incomplete = leader_view.record_heartbeat(node, request, id_bound, received.wall_ms);
-    let want_all = is_incomplete || leader_view.is_at_odds(metadata, node);
-    leader_view.observe_load(metadata, node, received.boot_ms);
-    let beat = Beat {
-        node,
-        incarnation: request.incarnation,
-        received_ms: received.boot_ms,
-        installed_revision: request.installed_revision,
-    };
-    let committed = Committed { down: row.is_down(), assigned_revision: row.assigned_revision };
-    let grant = leader_view.liveness.observe_heartbeat(&beat, committed);
-    leader_view.liveness.observe_splits(node, request, received.boot_ms);
-    leader_view.liveness.observe_limits(node, request);
-    leader_view.observe_indexes(metadata, node, request, received.boot_ms);
-    let lease_ms = match grant {
-        // After a restore the primaries are not chosen yet. The lease timer runs as if granted, which errs on the safe side.
-        Grant::Granted(_) if metadata.is_suspended() => 0,
-        Grant::Granted(_) => founded.settings.lease_ms,
-        Grant::Returning | Grant::Behind(_) | Grant::Expiring => 0,
-    };
-    let answer = HeartbeatResponse {
-        lease_ms,
-        assigned_revision: row.assigned_revision,
-        generation: founded.generation,
-        revision: metadata.revision(),
-        want_all,
-    };
-    Ok((answer, grant))
 }
 
 impl Shared {

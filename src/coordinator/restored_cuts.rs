@@ -14,7 +14,7 @@ use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
 fn cuts_of_copy(view: &LeaderView, node: &NodeId, shard: ShardId) -> Cuts {
-    view.liveness.splits_of(node).and_then(|splits| splits.cuts.get(&shard)).cloned().unwrap_or_default()
+    view.report(node).splits.as_ref().and_then(|splits| splits.cuts.get(&shard)).cloned().unwrap_or_default()
 }
 
 /// Returns the cuts that `state` lacks, for [`SplitCommand::Restore`](crate::metadata::SplitCommand::Restore).

@@ -4,8 +4,8 @@
 //! proposal needs no retry logic, and a new leader needs no hand-over.
 
 use super::checkpoints::PendingCheckpoints;
-use super::collections::{self, CollectionReports};
-use super::damage::DamageReports;
+use super::collections::{self, PendingSupport};
+use super::damage::PendingDamage;
 use super::security::SecurityDirectory;
 use super::splits::plan_split_steps;
 use crate::leader_view::{LeaderView, Now};
@@ -17,12 +17,12 @@ use crate::metadata::{Command, DayOffset, Metadata, Op};
 /// decision, whose record of fenced nodes a prompt failover needs.
 const MAX_PER_SUBJECT: usize = 16;
 
-/// The leader's soft state besides the [`LeaderView`]. Unlike the view, it is never sent to other nodes.
+/// What the leader has observed and has yet to commit. The data nodes' reports themselves are in the [`LeaderView`].
 #[derive(Debug, Default)]
 pub struct Observed {
     pub(super) checkpoints: PendingCheckpoints,
-    pub(super) damage: DamageReports,
-    pub(super) collections: CollectionReports,
+    pub(super) damage: PendingDamage,
+    pub(super) collections: PendingSupport,
     pub(super) local: LocalFacts,
     /// Counts the routine decisions, so that expensive checks can take turns.
     pub(super) round: usize,
@@ -42,7 +42,7 @@ pub(crate) struct LocalFacts {
 impl Observed {
     /// Forgets what heartbeats have reported, because another leader may have received later ones.
     pub(super) fn forget_reports(&mut self) {
-        (self.damage, self.collections) = (DamageReports::default(), CollectionReports::default());
+        (self.damage, self.collections) = (PendingDamage::default(), PendingSupport::default());
     }
 
     /// Records that `op` was applied. A rejection counts too, since proposing it again would not help.
@@ -62,7 +62,7 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     let Observed {
         checkpoints,
         damage,
-        collections: reports,
+        collections: support,
         round,
         local: LocalFacts { members, clock_offset, security },
     } = observed;
@@ -74,9 +74,9 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
     ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
-    ops.extend(damage.due(state, *round).take(MAX_PER_SUBJECT).map(Op::Integrity));
+    ops.extend(damage.due(state, view, *round).take(MAX_PER_SUBJECT).map(Op::Integrity));
     ops.extend(
-        collections::due(state, view, reports, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection),
+        collections::due(state, view, support, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection),
     );
     ops
 }

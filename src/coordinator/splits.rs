@@ -30,7 +30,7 @@ pub(crate) fn unable_nodes<'a>(state: &'a Metadata, view: &LeaderView) -> Vec<&'
     let counted = state
         .nodes()
         .filter(|row| !row.is_down() || (!state.requires_splits() && state.copies_of(&row.id) > 0));
-    counted.map(|row| &row.id).filter(|node| view.liveness.splits_of(node).is_none()).collect()
+    counted.map(|row| &row.id).filter(|node| view.report(node).splits.is_none()).collect()
 }
 
 /// Whether the shard's splits wait for [`unable_nodes`].
@@ -64,7 +64,7 @@ pub(crate) fn failed_splits(state: &Metadata) -> BTreeMap<ShardId, Vec<&EventRow
 }
 
 fn halves_of<'a>(view: &'a LeaderView, node: &NodeId, split: &ActiveSplit) -> Option<&'a HalvesReport> {
-    view.liveness.splits_of(node)?.halves.as_ref().filter(|halves| halves.into == split.into)
+    view.report(node).splits.as_ref()?.halves.as_ref().filter(|halves| halves.into == split.into)
 }
 
 /// Whether the node has built the halves.
@@ -177,7 +177,7 @@ fn failure(
     };
     shard.copies().find_map(error_of).or_else(|| {
         let changed_ms =
-            shard.copies().filter_map(|node| Some(view.liveness.splits_of(node)?.changed_ms)).max()?;
+            shard.copies().filter_map(|node| Some(view.report(node).splits.as_ref()?.changed_ms)).max()?;
         let phase_ms = now.wall_ms.saturating_sub(state.timeout_start_ms(split.since_ms));
         let timeout_ms = state.policy().phase_timeout_ms;
         let idle_ms = phase_ms.min(now.boot_ms.saturating_sub(changed_ms));

@@ -1,62 +1,32 @@
-//! Holds what the data nodes' heartbeats say about their stored data: damage, scrubs and blocked
+//! Combines what the data nodes' heartbeats say about their stored data: damage, scrubs and blocked
 //! compactions. Derives the progress of verifications from that. No placement decision uses these reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{
-    BlockedCompaction, CopyIntegrity, IntegrityReport, NodeFiles, VerifyRequest,
-};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::CopyIntegrity;
 
+use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 use crate::metadata::integrity::{UnresolvedRows, VerificationResult, VerificationRow};
+use crate::node_report::StorageReport;
 use crate::text::MAX_NAMED;
 
-/// The relevant part of one heartbeat.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct StorageReport {
-    pub(crate) incarnation: Incarnation,
-    /// `None` if the node can't verify its copies.
-    pub(crate) integrity: Option<IntegrityReport>,
-    pub(crate) blocked_compaction: Option<BlockedCompaction>,
-}
-
-impl StorageReport {
-    pub(crate) fn copies(&self) -> &[CopyIntegrity] {
-        self.integrity.as_ref().map_or(&[], |integrity| &integrity.copies)
-    }
-
-    pub(crate) fn node_files(&self) -> Option<&NodeFiles> {
-        self.integrity.as_ref()?.node_files.as_ref()
-    }
-
-    /// Drops unknown shards, and whatever exceeds the protocol's limits.
-    pub(crate) fn bounded(mut self, state: &Metadata) -> Self {
-        let Some(integrity) = &mut self.integrity else { return self };
-        integrity.verifying.truncate(VerifyRequest::MAX_PER_RESPONSE);
-        integrity.copies.retain(|copy| state.shard(copy.shard).is_some());
-        integrity.copies.truncate(IntegrityReport::MAX_COPIES);
-        for copy in &mut integrity.copies {
-            let mut lists = [&mut copy.damaged_ids, &mut copy.lost_ids, &mut copy.differing_ids];
-            lists.iter_mut().for_each(|ids| ids.truncate(CopyIntegrity::MAX_IDS));
-            for text in lists.into_iter().flatten().chain([&mut copy.detail]).chain(&mut copy.kept) {
-                text.truncate(text.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
-            }
-        }
-        if let Some(NodeFiles { detail, .. }) = &mut integrity.node_files {
-            detail.truncate(detail.floor_char_boundary(CopyIntegrity::MAX_TEXT_BYTES));
-        }
-        // Unlike the truncated values, a clone has no spare capacity.
-        Self { integrity: Some(integrity.clone()), ..self }
-    }
-}
-
 /// The last report of each live data node's current incarnation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct StorageReports(pub(crate) BTreeMap<NodeId, Arc<StorageReport>>);
 
 impl StorageReports {
+    /// Collects the reports of the nodes that are alive, and have not restarted since.
+    pub(crate) fn new(state: &Metadata, view: &LeaderView) -> Self {
+        let current = view.liveness.reports().filter_map(|(node, incarnation, report)| {
+            let (storage, row) = (report.details.storage.as_ref()?, state.node(node)?);
+            (!row.is_down() && row.incarnation <= incarnation).then(|| (node.clone(), storage.clone()))
+        });
+        Self(current.collect())
+    }
+
     /// Iterates over the copies that have damaged, lost or differing rows.
     pub(crate) fn unresolved(&self) -> impl Iterator<Item = (&NodeId, &CopyIntegrity)> {
         let all =

@@ -6,6 +6,7 @@ mod cool_down;
 mod cut_off;
 mod damage;
 mod day;
+mod heartbeat;
 mod indexes;
 mod limits;
 mod load;

@@ -55,7 +55,7 @@ pub(super) fn not_enforced(state: &Metadata, view: &LeaderView) -> Option<Findin
         eligible.map(|row| row.settings.min_in_sync).max()
     };
     let undrained = state.nodes().filter(|row| row.intent != Intent::Drained);
-    let ignoring = undrained.filter(|row| view.liveness.limits_of(&row.id).ignores_min_in_sync);
+    let ignoring = undrained.filter(|row| view.report(&row.id).limits.ignores_min_in_sync);
     let (nodes, minimums): (Vec<_>, Vec<u32>) =
         ignoring.filter_map(|row| Some((&row.id, minimum_on(row)?))).unzip();
     let minimum = minimums.into_iter().max()?;

@@ -15,6 +15,7 @@ use ruvector_cluster_protocol::wire::{
 use super::data_nodes::{self, findings};
 use super::state::assess;
 use super::targets::Targets;
+use crate::coordinator::tests::world::deliver;
 use crate::leader_view::{HeardOf, LeaderView};
 use crate::metadata::{
     COMMAND_VERSION, Change, Command, LogEntry, Metadata, Register, Settings, apply_log_entry,
@@ -74,16 +75,15 @@ fn beat(
 ) {
     for now_ms in [1_000, 2_000, 3_000, 4_000] {
         for row in state.nodes() {
-            let request = FullHeartbeat::new(
+            let mut request = FullHeartbeat::new(
                 Incarnation(1),
                 state.revision(),
                 vec![HeldShard { size_bytes, ..HeldShard::default() }],
             );
             let now = crate::leader_view::Now { boot_ms: now_ms, wall_ms: now_ms };
-            crate::coordinator::record_heartbeat(state, leader_view, &row.id, &request, now).unwrap();
             let reported = findings.iter().find(|(node, _)| *node == row.id.as_str());
-            let reported = reported.map(|(_, reported)| reported.clone()).unwrap_or_default();
-            leader_view.liveness.observe_trouble(&row.id, Incarnation(1), reported, now_ms);
+            request.trouble = reported.map(|(_, reported)| reported.clone()).unwrap_or_default();
+            deliver(state, leader_view, &row.id, request, now);
         }
         leader_view.observe_state(state, now_ms);
     }

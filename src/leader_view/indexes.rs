@@ -8,17 +8,19 @@ use ruvector_cluster_protocol::wire::{CopyFault, FullHeartbeat, MigrationKind, P
 
 use super::{Fault, Fitness, LeaderView};
 use crate::metadata::{Metadata, MigrationRow};
+use crate::node_report::NodeReport;
 
 impl LeaderView {
-    /// Records the index backlogs in a heartbeat that arrived at `boot_ms`.
+    /// Counts the progress of the node's indexes between two reports as that of the migrations that wait for them.
     pub(crate) fn observe_indexes(
         &mut self,
         metadata: &Metadata,
         node: &NodeId,
-        beat: &FullHeartbeat,
+        (previous, report): (&NodeReport, &NodeReport),
         boot_ms: u64,
     ) {
-        for shard in self.liveness.observe_indexes(node, beat, metadata.shard_id_bound()) {
+        let (Some(previous), Some(backlogs)) = (&previous.indexes, &report.indexes) else { return };
+        for shard in backlogs.progressed_since(previous) {
             let migration = metadata.shard(shard).and_then(|row| metadata.migration(row.migration?));
             let waiting = migration.filter(|row| target_that_may_index(row) == Some(node));
             if let Some(progress) = waiting.and_then(|row| self.progress.get_mut(&row.id)) {
@@ -31,7 +33,7 @@ impl LeaderView {
     pub(crate) fn awaited_index(&self, metadata: &Metadata, row: &MigrationRow) -> Option<String> {
         let (to, shard) = (target_that_may_index(row).filter(|_| !self.is_urgent(metadata, row))?, row.shard);
         let is_promotion = row.kind == MigrationKind::Promote;
-        let state = match self.liveness.index_backlog(to, shard) {
+        let state = match self.report(to).index_backlog(shard) {
             Some(1) => "it lacks 1 row".to_owned(),
             Some(rows) => format!("it lacks {rows} rows"),
             // A new leader doesn't know yet which nodes have indexes.
@@ -40,7 +42,7 @@ impl LeaderView {
             }
             // The copy was added after the last heartbeat, which therefore says nothing about its index.
             None if is_promotion
-                && self.liveness.needs_indexes(to)
+                && self.report(to).indexes.is_some()
                 && self.held(to, shard).is_none_or(|held| held.filling) =>
             {
                 "it is not reported yet".to_owned()

@@ -54,7 +54,7 @@ fn scaled(bytes: u64, ratio: Option<Thousandths>) -> u64 {
 
 impl LeaderView {
     pub(crate) fn memory_use(&self, state: &Metadata, node: &NodeId) -> Option<MemoryUse> {
-        let report = self.liveness.limits_of(node).memory.as_ref()?;
+        let report = self.report(node).limits.memory.as_ref()?;
         let watermark = u128::from(report.total_bytes) * u128::from(state.memory_watermark().0) / 1_000;
         Some(MemoryUse {
             used_bytes: report.total_bytes.saturating_sub(report.available_bytes),
@@ -67,7 +67,7 @@ impl LeaderView {
     pub(crate) fn memory_ratios(&self, state: &Metadata) -> MemoryRatios {
         let mut ratios = BTreeMap::new();
         let live = state.nodes().filter(|row| !row.is_down());
-        let reports = live.filter_map(|row| self.liveness.limits_of(&row.id).memory.as_ref());
+        let reports = live.filter_map(|row| self.report(&row.id).limits.memory.as_ref());
         for entry in reports.flat_map(|report| &report.collections) {
             let highest = ratios.entry(entry.id).or_insert(entry.ratio);
             *highest = entry.ratio.max(*highest);
@@ -78,7 +78,7 @@ impl LeaderView {
     /// Returns the memory that a copy takes on its node, by that node's own ratio.
     fn memory_of_copy(&self, state: &Metadata, node: &NodeId, shard: &ShardRow) -> u64 {
         let collection = state.collection_of(shard.id);
-        let mut entries = self.liveness.limits_of(node).memory.iter().flat_map(|report| &report.collections);
+        let mut entries = self.report(node).limits.memory.iter().flat_map(|report| &report.collections);
         let ratio = entries.find(|entry| entry.id == collection).map(|entry| entry.ratio);
         scaled(self.held(node, shard.id).map_or(0, |held| held.size_bytes), ratio)
     }

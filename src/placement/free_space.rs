@@ -237,7 +237,7 @@ impl<'a> Room<'a> {
 
 fn limits(node: &NodeRow, leader_view: &LeaderView) -> impl Iterator<Item = Limit> + use<> {
     let free = leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
-    let disk = leader_view.liveness.disk_total_bytes(&node.id).zip(free);
+    let disk = leader_view.report(&node.id).disk_total_bytes.zip(free);
     let disk = disk.map(|(total, free)| Limit { used: total.saturating_sub(free), total, is_disk: true });
     of_capacity(node, leader_view).into_iter().chain(disk)
 }

@@ -81,7 +81,7 @@ pub(crate) fn of_node(state: &Metadata, row: &NodeRow, leader_view: &LeaderView,
         Some(heartbeat.held.values().map(thousandths).fold(0, u64::saturating_add).div_ceil(1_000))
     };
     let mut usage = Usage::default();
-    usage.disk_total_bytes = leader_view.liveness.disk_total_bytes(&row.id);
+    usage.disk_total_bytes = leader_view.report(&row.id).disk_total_bytes;
     usage.disk_free_bytes = heartbeat.and_then(|heartbeat| heartbeat.disk_free_bytes);
     usage.reads_per_s = rate(|held| held.reads_per_s.0);
     usage.writes_per_s = rate(|held| held.writes_per_s.0);

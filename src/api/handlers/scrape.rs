@@ -123,7 +123,7 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
         Some(age_ms.or(led_for_ms)? as f64 / 1_000.0)
     });
     each("data_node_disk_size_bytes", "Size of a data node's disk", &|row| {
-        Some(leader_view.liveness.disk_total_bytes(&row.id)? as f64)
+        Some(leader_view.report(&row.id).disk_total_bytes? as f64)
     });
     each("data_node_disk_free_bytes", "Free space on a data node's disk", &|row| {
         Some(leader_view.nodes.get(&row.id)?.disk_free_bytes? as f64)

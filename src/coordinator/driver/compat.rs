@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::Host;
-use crate::coordinator::compat::as_command;
+use crate::coordinator::compat::{as_command, lease_request};
 use crate::coordinator::routine::LocalFacts;
 use crate::coordinator::{Coordinator, HeartbeatError, LeaderView};
 use crate::metadata::{Envelope, LogEntry, Metadata, Op, Outcome};
@@ -93,11 +93,29 @@ impl Coordinator {
         self.leader_view()
     }
 
+    /// Records a data node's heartbeat and grants its lease, after a quorum has confirmed this leadership.
+    ///
+    /// The response has `lease_ms` 0 if nothing is granted, for example while the node is committed as down or its
+    /// lease is expiring.
+    ///
+    /// # Errors
+    /// [`HeartbeatError`], in which case no lease is extended.
+    #[deprecated(note = "internal to the control node")]
+    pub async fn renew_lease(
+        &self,
+        node: &NodeId,
+        request: &FullHeartbeat,
+    ) -> Result<HeartbeatResponse, HeartbeatError> {
+        let response =
+            self.confirm_and_handle(|state, received| lease_request(state, node, request, received)).await?;
+        Ok(response.lease)
+    }
+
     /// Calls [`Coordinator::renew_lease`] with a superseded request type.
     ///
     /// # Errors
     /// [`HeartbeatError`], in which case no lease is extended.
-    #[deprecated(note = "use `renew_lease` with a `FullHeartbeat`")]
+    #[deprecated(note = "internal to the control node")]
     pub async fn heartbeat(
         &self,
         node: &NodeId,

@@ -182,8 +182,6 @@ impl Driver {
             );
         }
         let mut leading = self.shared.leading();
-        // A heartbeat of the previous term may have stored its report after that term ended.
-        self.shared.observed().forget_reports();
         leader_view.heard_of = self.shared.heard_of().clone();
         *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
     }

@@ -152,7 +152,7 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
         let (coordinator, node) = (coordinator.clone(), node.clone());
         tokio::spawn(async move {
             loop {
-                coordinator.renew_lease(&node, &request()).await.unwrap();
+                coordinator.respond_to_heartbeat(&node, request()).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         })
@@ -163,10 +163,10 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
     alone.until("b is down", |state| !state.is_alive(&b)).await;
     alone.until("a leads all", |state| state.primaries_of(&a) == 8).await;
     assert!(alone.published.borrow().is_alive(&a));
-    let returning = coordinator.renew_lease(&b, &request()).await.unwrap();
-    assert_eq!(returning.lease_ms, 0, "a node that is down is granted nothing");
+    let returning = coordinator.respond_to_heartbeat(&b, request()).await.unwrap();
+    assert_eq!(returning.lease.lease_ms, 0, "a node that is down is granted nothing");
     alone.until("b is back", |state| state.is_alive(&b)).await;
-    assert_eq!(coordinator.renew_lease(&b, &request()).await.unwrap().lease_ms, 1_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&b, request()).await.unwrap().lease.lease_ms, 1_000);
     beating_a.abort();
     shutdown.cancel();
 }
@@ -175,15 +175,15 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
 async fn unconfirmed_or_deposed_leader_grants_no_lease() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     let node = alone.register("a");
-    let not_leading = coordinator.renew_lease(&node, &request()).await;
+    let not_leading = coordinator.respond_to_heartbeat(&node, request()).await;
     assert!(matches!(not_leading, Err(HeartbeatError::NotLeader { .. })));
     alone.lead(Some(1));
     until_leading(&coordinator).await;
-    assert_eq!(coordinator.renew_lease(&node, &request()).await.unwrap().lease_ms, 60_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&node, request()).await.unwrap().lease.lease_ms, 60_000);
     alone.confirms.send_replace(false);
     let beat = {
         let (coordinator, node) = (coordinator.clone(), node.clone());
-        tokio::spawn(async move { coordinator.renew_lease(&node, &request()).await })
+        tokio::spawn(async move { coordinator.respond_to_heartbeat(&node, request()).await })
     };
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!beat.is_finished(), "it waits for the quorum");
@@ -200,6 +200,37 @@ async fn unconfirmed_or_deposed_leader_grants_no_lease() {
 }
 
 #[tokio::test]
+async fn stop_releases_the_lease_before_a_quorum_confirms() {
+    let (alone, coordinator, shutdown) = Alone::start(60_000);
+    let node = alone.register("a");
+    alone.confirms.send_replace(false);
+    alone.lead(Some(1));
+    until_leading(&coordinator).await;
+    let mut last = request();
+    last.trouble.stopped = true;
+    tokio::select! {
+        response = coordinator.respond_to_heartbeat(&node, last) => panic!("unconfirmed: {response:?}"),
+        () = alone.until("a is down", |state| !state.is_alive(&node)) => {}
+    }
+    shutdown.cancel();
+}
+
+#[tokio::test]
+#[allow(deprecated, reason = "tests a released method")]
+async fn released_renew_lease_leaves_a_stop_to_observe_trouble() {
+    let (alone, coordinator, shutdown) = Alone::start(60_000);
+    let node = alone.register("a");
+    alone.lead(Some(1));
+    until_leading(&coordinator).await;
+    let mut last = request();
+    last.trouble.stopped = true;
+    assert_eq!(coordinator.renew_lease(&node, &last).await.unwrap().lease_ms, 60_000);
+    coordinator.observe_trouble(&node, Incarnation(1), last.trouble);
+    assert_eq!(coordinator.renew_lease(&node, &request()).await.unwrap().lease_ms, 0);
+    shutdown.cancel();
+}
+
+#[tokio::test]
 async fn regaining_quorum_restarts_the_lease_timers() {
     let (alone, coordinator, shutdown) = Alone::start(1_000);
     let (live, dead) = (alone.register("live"), alone.register("dead"));
@@ -209,7 +240,7 @@ async fn regaining_quorum_restarts_the_lease_timers() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     alone.confirms.send_replace(true);
-    assert_eq!(coordinator.renew_lease(&live, &request()).await.unwrap().lease_ms, 1_000);
+    assert_eq!(coordinator.respond_to_heartbeat(&live, request()).await.unwrap().lease.lease_ms, 1_000);
     alone.until("the silent one is down after all", |state| !state.is_alive(&dead)).await;
     shutdown.cancel();
 }
@@ -220,10 +251,13 @@ async fn unknown_nodes_and_stale_incarnations_are_rejected() {
     alone.lead(Some(1));
     until_leading(&coordinator).await;
     let outsider = NodeId::new("z").unwrap();
-    assert!(matches!(coordinator.renew_lease(&outsider, &request()).await, Err(HeartbeatError::NotFound)));
+    assert!(matches!(
+        coordinator.respond_to_heartbeat(&outsider, request()).await,
+        Err(HeartbeatError::NotFound)
+    ));
     let node = alone.register("a");
     alone.register("a");
-    let stale = coordinator.renew_lease(&node, &request()).await;
+    let stale = coordinator.respond_to_heartbeat(&node, request()).await;
     assert!(matches!(stale, Err(HeartbeatError::StaleIncarnation { current: Incarnation(2) })));
     assert_eq!(coordinator.lease_over(&node), None, "its lease may last");
     shutdown.cancel();
@@ -309,7 +343,7 @@ fn beating(coordinator: &Coordinator, node: &NodeId) -> tokio::task::JoinHandle<
     let (coordinator, node) = (coordinator.clone(), node.clone());
     tokio::spawn(async move {
         loop {
-            coordinator.renew_lease(&node, &request()).await.unwrap();
+            coordinator.respond_to_heartbeat(&node, request()).await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
@@ -345,7 +379,9 @@ async fn failover_does_not_wait_for_a_routine_proposal() {
     let (beating_a, beating_b) = (beating(&coordinator, &a), beating(&coordinator, &b));
     alone.until("assigned", |state| state.copies_of(&a) == 8 && state.copies_of(&b) == 8).await;
     alone.commits_checkpoints.send_replace(false);
-    coordinator.observe_fenced(&a, Incarnation(1));
+    let mut fenced = request();
+    fenced.fenced_by_copies = true;
+    coordinator.respond_to_heartbeat(&a, fenced).await.unwrap();
     beating_b.abort();
     alone.until("a leads all", |state| !state.is_alive(&b) && state.primaries_of(&a) == 8).await;
     let is_raise = |op: &&Op| matches!(op, Op::RaiseCheckpoints(_));
@@ -362,7 +398,11 @@ async fn failover_does_not_wait_for_a_routine_proposal() {
 async fn pending_checkpoints_are_committed_in_the_next_term() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     let node = alone.register("a");
-    coordinator.observe_stored_incarnation(&node, Incarnation(1));
+    coordinator.shared.observed().checkpoints.observe_stored(
+        &coordinator.shared.state(),
+        &node,
+        Incarnation(1),
+    );
     assert_eq!(coordinator.checkpoints_of(&node).stored_incarnation, Incarnation(1));
     assert_eq!(alone.published.borrow().stored_incarnation(&node), Incarnation(0));
     alone.lead(Some(2));

@@ -56,7 +56,7 @@ impl World {
         }));
     }
 
-    fn drop_collection(&mut self, name: &str, grace_ms: u64) {
+    pub(super) fn drop_collection(&mut self, name: &str, grace_ms: u64) {
         self.apply(Op::Collection(CollectionCommand::Drop {
             collection: name.to_owned(),
             grace_ms,

@@ -1,12 +1,13 @@
 //! The leader's decisions about reported damage and verifications.
 
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
+use ruvector_cluster_protocol::wire::FullHeartbeat;
 use serde_json::{Value, json};
 
 use super::{World, id};
 use crate::coordinator::decide::{Lane, decide};
+use crate::coordinator::heartbeat::{Heartbeat, handle_heartbeat};
 use crate::coordinator::routine::Observed;
-use crate::coordinator::storage_reports::StorageReport;
 use crate::metadata::Op;
 use crate::metadata::integrity::IntegrityChange;
 
@@ -14,13 +15,16 @@ fn world() -> World {
     let mut world = World::founded(1, 1);
     world.join("d1", "r1");
     world.settle();
+    // The heartbeats so far say that the node can't verify its copies. A new leader has no report.
+    world.lead();
     world
 }
 
-fn report(world: &World, observed: &mut Observed, integrity: Value) {
-    let integrity = Some(serde_json::from_value(integrity).unwrap());
-    let report = StorageReport { incarnation: Incarnation(1), integrity, blocked_compaction: None };
-    observed.damage.observe(&world.metadata, &id("d1"), report);
+fn report(world: &mut World, observed: &mut Observed, integrity: Value) {
+    let (node, mut request) = (id("d1"), FullHeartbeat::new(Incarnation(1), world.revision(), Vec::new()));
+    request.integrity = Some(serde_json::from_value(integrity).unwrap());
+    let heartbeat = Heartbeat::new(&world.metadata, &node, request, world.now());
+    handle_heartbeat(&world.metadata, &mut world.leader_view, observed, heartbeat, world.now_ms).unwrap();
 }
 
 fn due(world: &World, observed: &Observed) -> Vec<Op> {
@@ -38,14 +42,14 @@ fn commit(world: &mut World, observed: &mut Observed, ops: Vec<Op>) {
 fn damage_is_due_until_its_latest_report_is_committed() {
     let (mut world, mut observed) = (world(), Observed::default());
     let found = |rows: u64| json!({"copies": [{"shard": 0, "found_rows": rows}]});
-    report(&world, &mut observed, found(1));
+    report(&mut world, &mut observed, found(1));
     let first = due(&world, &observed);
     assert_eq!(due(&world, &observed), first, "a failed proposal is decided again");
-    report(&world, &mut observed, found(2));
+    report(&mut world, &mut observed, found(2));
     commit(&mut world, &mut observed, first);
     let second = due(&world, &observed);
     commit(&mut world, &mut observed, second);
-    report(&world, &mut observed, found(2));
+    report(&mut world, &mut observed, found(2));
     assert_eq!((world.metadata.total_damage().found_rows, due(&world, &observed)), (2, Vec::new()));
 }
 
@@ -55,7 +59,11 @@ fn verification_ends_after_the_damage_that_it_found() {
     world.apply(Op::Integrity(IntegrityChange::Verify { shard: Some(ShardId(0)) }));
     assert_eq!(due(&world, &observed), []);
     let done = json!({"id": world.metadata.revision(), "copies": 1, "done": 1});
-    report(&world, &mut observed, json!({"copies": [{"shard": 0, "repaired_rows": 3}], "verifying": [done]}));
+    report(
+        &mut world,
+        &mut observed,
+        json!({"copies": [{"shard": 0, "repaired_rows": 3}], "verifying": [done]}),
+    );
     let ops = due(&world, &observed);
     commit(&mut world, &mut observed, ops);
     let row = &world.metadata.verifications()[0];
@@ -66,11 +74,8 @@ fn verification_ends_after_the_damage_that_it_found() {
 fn unfinished_verification_does_not_hold_back_a_later_one() {
     let (mut world, mut observed) = (world(), Observed::default());
     (0..2).for_each(|_| drop(world.apply(Op::Integrity(IntegrityChange::Verify { shard: None }))));
-    report(
-        &world,
-        &mut observed,
-        json!({"verifying": [{"id": world.metadata.revision(), "copies": 1, "done": 1}]}),
-    );
+    let done = json!({"id": world.metadata.revision(), "copies": 1, "done": 1});
+    report(&mut world, &mut observed, json!({"verifying": [done]}));
     for round in 0..2 {
         observed.round = round;
         let ops = due(&world, &observed);

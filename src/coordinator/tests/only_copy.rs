@@ -6,8 +6,8 @@ use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, MigrationKind, P
 
 use super::super::LeaderView;
 use super::super::decide::{Lane, decide};
-use super::super::driver::record_heartbeat;
 use super::world::World;
+use super::world::deliver;
 use crate::metadata::{Change, Command, NewMigration, Op, ShardRow};
 
 const SHARD: ShardId = ShardId(0);
@@ -126,8 +126,9 @@ fn only_a_filled_target_is_trusted_without_listing_copies() {
         let request = FullHeartbeat::new(incarnation, installed_revision, Vec::new());
         leader_view.observe_registration(node, incarnation, 0);
         for lists_copies in listings {
-            leader_view.record_heartbeat(node, &request, 1, 0);
-            leader_view.liveness.observe_listing(node, incarnation, *lists_copies);
+            let mut request = request.clone();
+            request.shards = lists_copies.then(Vec::new);
+            deliver(&world.metadata, &mut leader_view, node, request, world.now());
         }
         leader_view.has_heard_primary(&world.metadata, shard(world), 0)
     };
@@ -190,7 +191,7 @@ fn mismatch_with_assignments_requests_a_full_list() {
         let mut request =
             FullHeartbeat::new(world.nodes[node].incarnation, metadata.revision(), shards.to_vec());
         request.partial = partial;
-        record_heartbeat(&metadata, &mut world.leader_view, node, &request, now).unwrap().0.want_all
+        deliver(&metadata, &mut world.leader_view, node, request, now).response.lease.want_all
     };
     assert!(!wants_all(&to, false, &[held]) && !wants_all(&to, true, &[]));
     assert!(wants_all(&to, false, &[]), "without its copy");

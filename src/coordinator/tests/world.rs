@@ -10,7 +10,8 @@ use ruvector_cluster_protocol::wire::{
 };
 
 use super::super::decide::{Lane, decide};
-use super::super::driver::record_heartbeat;
+use super::super::heartbeat::{Heartbeat, HeartbeatOutcome, handle_heartbeat};
+use super::super::routine::Observed;
 use super::super::{LeaderView, Now};
 use crate::liveness::Grant;
 use crate::metadata::collections::CollectionCommand;
@@ -67,6 +68,18 @@ pub(crate) struct World {
 
 pub(crate) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
+}
+
+/// Handles a heartbeat that must be accepted, and discards what it leaves to commit.
+pub(crate) fn deliver(
+    state: &Metadata,
+    view: &mut LeaderView,
+    node: &NodeId,
+    request: FullHeartbeat,
+    now: Now,
+) -> HeartbeatOutcome {
+    let heartbeat = Heartbeat::new(state, node, request, now);
+    handle_heartbeat(state, view, &mut Observed::default(), heartbeat, now.boot_ms).unwrap()
 }
 
 impl World {
@@ -319,13 +332,12 @@ impl World {
         request.index_backlogs = self.indexes.get(node).cloned();
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
+        request.trouble = data.trouble.clone();
         let now = self.now();
-        let (answer, grant) =
-            record_heartbeat(&self.metadata, &mut self.leader_view, node, &request, now).unwrap();
-        let (incarnation, trouble) = (data.incarnation, data.trouble.clone());
-        self.leader_view.liveness.observe_trouble(node, incarnation, trouble, self.now_ms);
+        let HeartbeatOutcome { response, grant, .. } =
+            deliver(&self.metadata, &mut self.leader_view, node, request, now);
         let granted = matches!(grant, Grant::Granted(_)) && !self.metadata.is_suspended();
-        assert_eq!(answer.lease_ms > 0, granted);
+        assert_eq!(response.lease.lease_ms > 0, granted);
     }
 
     /// Carries out the node's assignments and reports them.

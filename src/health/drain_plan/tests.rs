@@ -133,7 +133,8 @@ fn shortfall_includes_the_excess_over_the_watermark() {
         let mut cluster = Cluster::of(&[("a", "r", None), ("b", "r", None)], &[&["a"]]);
         let (b, view) = (id("b"), &mut cluster.leader_view);
         view.liveness.observe_registration(&b, Incarnation(1), 0);
-        view.liveness.observe_disk(&b, Incarnation(1), 100 * GIB);
+        let report = view.liveness.report_mut(&b, Incarnation(1)).unwrap();
+        std::sync::Arc::make_mut(report).disk_total_bytes = Some(100 * GIB);
         std::sync::Arc::make_mut(view.nodes.get_mut(&b).unwrap()).disk_free_bytes = Some(free);
         cluster
     };

@@ -21,7 +21,6 @@ const NOW: Now = Now { boot_ms: 1_000, wall_ms: 1_000 };
 struct Cluster {
     state: Metadata,
     view: LeaderView,
-    reports: CollectionReports,
 }
 
 fn on_ssd() -> Rules {
@@ -30,11 +29,7 @@ fn on_ssd() -> Rules {
 
 impl Cluster {
     fn new() -> Self {
-        let mut cluster = Self {
-            state: Metadata::new(),
-            view: LeaderView::default(),
-            reports: CollectionReports::default(),
-        };
+        let mut cluster = Self { state: Metadata::new(), view: LeaderView::default() };
         let settings = Settings {
             num_shards: 4,
             replication_factor: 3,
@@ -43,6 +38,7 @@ impl Cluster {
             heartbeat_interval_ms: 1_000,
         };
         cluster.run(Command::Found { cluster_id: "c".to_owned(), settings });
+        cluster.view.liveness.begin_leading(NOW.boot_ms, 4_000, 1_000, std::iter::empty());
         for (name, disk) in [("d1", "ssd"), ("d2", "ssd"), ("d3", "hdd")] {
             let register = Register {
                 node: id(name),
@@ -131,8 +127,7 @@ impl Cluster {
         let mut heartbeat = FullHeartbeat::new(Incarnation(1), self.state.revision(), held);
         heartbeat.splits = Some(Default::default());
         heartbeat.collections = Some(serde_json::from_value(collections).unwrap());
-        self.view.record_heartbeat(&id(node), &heartbeat, self.state.shard_id_bound(), NOW.wall_ms);
-        self.reports.observe(&self.state, &id(node), &heartbeat);
+        deliver(&self.state, &mut self.view, &id(node), heartbeat, NOW);
     }
 
     /// Assesses health as a follower does, from the JSON of the leader's report.
@@ -141,7 +136,7 @@ impl Cluster {
             &self.state,
             &self.view,
             &BTreeMap::new(),
-            (&StorageReports(Default::default()), &self.reports),
+            (&StorageReports(Default::default()), &CollectionReports::new(&self.state, &self.view)),
             NOW,
         );
         let report = serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap();

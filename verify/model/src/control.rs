@@ -11,9 +11,11 @@ use ruvector_cluster::metadata::check::check;
 use ruvector_cluster::metadata::{
     Change, Command, Metadata, Outcome, RaiseCheckpoints, Settings, ShardRow, SplitCommand, SplitStep,
 };
-use ruvector_cluster::unstable::{Decision, Lane, LogEntry, Op, apply_log_entry, decide};
+use ruvector_cluster::unstable::{
+    Decision, Heartbeat, Lane, LogEntry, Observed, Op, apply_log_entry, decide, handle_heartbeat,
+};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::{PEER_AHEAD, RebalancePolicy};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, PEER_AHEAD, RebalancePolicy};
 
 use crate::ghost::{Ghost, Rule};
 use crate::node::SHARD;
@@ -181,6 +183,22 @@ impl Control {
             leader_view.liveness.begin_leading(leader_now(now_ms).boot_ms, lease_ms, beat_ms, nodes);
         }
         self.leader_view = leader_view;
+    }
+
+    /// Returns the leader's response to a heartbeat, unless it is refused.
+    pub(crate) fn heartbeat(
+        &mut self,
+        now_ms: u64,
+        node: &NodeId,
+        request: FullHeartbeat,
+    ) -> Option<FullHeartbeatResponse> {
+        let now = leader_now(now_ms);
+        let heartbeat = Heartbeat::new(&self.metadata, node, request, now);
+        // The model commits checkpoints and fenced nodes itself, so the pending ones are no part of its state.
+        let pending = &mut Observed::default();
+        let outcome =
+            handle_heartbeat(&self.metadata, &mut self.leader_view, pending, heartbeat, now.boot_ms);
+        outcome.ok().map(|outcome| outcome.response)
     }
 
     /// Returns the leader's next decision and its resulting soft state, or `None` if deciding would have no effect.

@@ -1,9 +1,9 @@
 //! A model checker that exhaustively explores the replication protocol, using the production code.
 //!
 //! The model has one shard, three data nodes, and the coordinator's leader and its successor. Production code makes every
-//! decision: the state machine's `apply`, the leader's `decide` with its leases, and the data node's `Replica` and `Lease`. The
-//! model supplies only their environment: the network, time, disks, crashes, and the order of events (`world`, `actions`).
-//! verify/README.md ("Model checker") says what the model leaves out.
+//! decision: the state machine's `apply`, the leader's `handle_heartbeat` and `decide`, and the data node's `Replica`
+//! and `Lease`. The model supplies only their environment: the network, time, disks, crashes, and the order of events
+//! (`world`, `actions`). verify/README.md ("Model checker") says what the model leaves out.
 //!
 //! The shard has two or three copies, and two keys. A data node runs either a released build, whose primaries rely on their
 //! leases, or the current build, whose primaries are *fenced* by their other copies. The leader's clock runs 5% fast, the worst

@@ -1,4 +1,5 @@
-//! `POST /v1/nodes/{id}/heartbeat`: validates a data node's heartbeat, and has the coordinator renew the node's lease.
+//! `POST /v1/nodes/{id}/heartbeat`: parses a heartbeat, checks it for a rollback of the control nodes, and renders the
+//! response that `coordinator/heartbeat.rs` decides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,10 +18,6 @@ use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::handlers::certificates::with_version;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
-use crate::coordinator::storage_reports::StorageReport;
-
-/// The maximum number of suspected nodes in a response. The list only saves data nodes a timeout.
-const MAX_SUSPECTED: usize = 64;
 
 /// The response to a heartbeat.
 #[derive(Serialize, schemars::JsonSchema)]
@@ -75,63 +72,23 @@ pub(crate) async fn heartbeat(
     HeartbeatWrite(write): HeartbeatWrite,
 ) -> HandlerResult {
     let node = node_id(&id)?;
-    let disk_total_bytes = write.body.disk_total_bytes.filter(|bytes| *bytes > 0);
-    let (lists_copies, stored_incarnation) = (write.body.lists_copies(), write.body.stored_incarnation);
-    let mut request = write.body;
-    let trouble = std::mem::take(&mut request.trouble);
-    if request.installed_revision > app.published().revision() {
-        Box::pin(check_revision(&app, &node, &mut request)).await?;
-    }
-    if app.nodes_ahead.stopping(&node).is_some() {
-        return Err(HttpError::rolled_back());
-    }
-    let storage = StorageReport {
-        incarnation: request.incarnation,
-        integrity: request.integrity.take(),
-        blocked_compaction: trouble.blocked_compaction,
-    };
+    let request = admit(&app, &node, write.body).await?;
     let split_off = request.splits.as_ref().and_then(|splits| splits.last_split_off());
-    let stops = trouble.stopped;
-    if stops {
-        // Record the stop first, so that the final heartbeat doesn't revive a node that is committed as down.
-        app.coordinator.observe_trouble(&node, request.incarnation, trouble.clone());
-    }
-    let mut response = app.coordinator.renew_lease(&node, &request).await?;
-    app.coordinator.observe_trouble(&node, request.incarnation, trouble);
+    let response = app.coordinator.respond_to_heartbeat(&node, request).await?;
     observe_split_off(&app, &node, split_off);
-    app.coordinator.observe_inventory(&node, request.incarnation, lists_copies, disk_total_bytes);
-    if let Some(incarnation) = stored_incarnation.filter(|stored| *stored == request.incarnation) {
-        app.coordinator.observe_stored_incarnation(&node, incarnation);
-    }
-    if request.fenced_by_copies {
-        app.coordinator.observe_fenced(&node, request.incarnation);
-    }
-    if stops {
-        // A zero lease acknowledges the stop: the cluster no longer waits for this node's lease.
-        response.lease_ms = 0;
-    }
-    let (revision, mut response, state) =
-        (response.revision, FullHeartbeatResponse::from(response), app.published());
-    if request.fenced_by_copies {
-        let suspected = app.coordinator.look(|view| view.suspected(&state).take(MAX_SUSPECTED).collect());
-        response.suspected = suspected.unwrap_or_default();
-    }
-    response.verify = app.coordinator.observe_storage(&state, &node, storage);
-    let stored = request.collections.iter().flat_map(|report| &report.stored);
-    response.purged = stored.filter(|stored| state.has_purged(**stored)).map(|stored| stored.id).collect();
-    if request.index_backlogs.as_ref().is_some_and(|backlogs| !backlogs.is_empty()) {
-        response.urgent_moves =
-            app.coordinator.look(|view| view.urgent_moves(&state, &request)).unwrap_or_default();
-    }
-    response.without_quorum = state.without_quorum();
-    response.pending_revision = state
-        .node(&node)
-        .map(|row| row.assignments_revision)
-        .filter(|latest| *latest > request.installed_revision);
+    let revision = response.lease.revision;
     // serde_ignored writes `?` for the inside of an `Option`.
     let renewal =
         LeaseRenewal { response, ignored: write.ignored.iter().map(|path| path.replace(".?", "")).collect() };
     response::ok(revision, &renewal).map(|response| with_version(&app, response))
+}
+
+/// Applies the rules of `admission/rollback.rs`. The coordinator must not see a heartbeat that they refuse.
+async fn admit(app: &App, node: &NodeId, mut request: FullHeartbeat) -> Result<FullHeartbeat, HttpError> {
+    if request.installed_revision > app.published().revision() {
+        Box::pin(check_revision(app, node, &mut request)).await?;
+    }
+    app.nodes_ahead.stopping(node).map_or(Ok(request), |_| Err(HttpError::rolled_back()))
 }
 
 /// Reports a cut that the cluster lacks. Older data nodes name their cuts only in heartbeats. A quorum must

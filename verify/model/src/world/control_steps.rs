@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::coordinator::record_heartbeat;
 use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register};
 use ruvector_cluster::unstable::{Lane, Op, full_assignments};
 use ruvector_cluster_data_node::replica::ReportId;
@@ -173,18 +172,11 @@ impl World {
         let mut request = FullHeartbeat::new(run, node.installed, node.held());
         request.disk_free_bytes = Some(1 << 40);
         request.splits = self.has_splits().then(|| self.nodes[at].split_report());
-        let control = self.control();
-        let answered = record_heartbeat(
-            &control.metadata,
-            &mut control.leader_view,
-            &name,
-            &request,
-            leader_now(now_ms),
-        );
-        if let Ok((answer, _)) = answered
-            && answer.lease_ms > 0
+        request.fenced_by_copies = self.nodes[at].is_fenced;
+        if let Some(response) = self.control().heartbeat(now_ms, &name, request)
+            && response.lease.lease_ms > 0
         {
-            let (lease_ms, assigned) = (answer.lease_ms, answer.assigned_revision);
+            let (lease_ms, assigned) = (response.lease.lease_ms, response.lease.assigned_revision);
             self.send(Message::Granted { to: at, run, sent_ms, lease_ms, assigned });
         }
         true

@@ -1,0 +1,168 @@
+//! What one incarnation of a data node has reported about itself. A new field of heartbeats is stored here.
+//!
+//! [`NodeReport::take_from`] builds a report from one heartbeat, and bounds it. That needs no lock. The report then
+//! replaces the previous one, except for what [`NodeReport::inherit`] carries over. Readers call `LeaderView::report`.
+//!
+//! Invariants:
+//! - A report is dropped with the node's lease entry: when the node registers again or is deleted, and when the leader
+//!   steps down.
+//! - No lease depends on a report.
+//!
+//! Caveat: the released `LeaderView` fixes the location of two other parts of a heartbeat. The copies and the free
+//! space are public fields of `LastHeartbeat`. Failing copies and peers are in `liveness`, which evaluates them across
+//! nodes.
+
+mod collections;
+mod indexes;
+mod splits;
+mod storage;
+
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::{FullHeartbeat, MemoryReport};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::metadata::Metadata;
+use indexes::Backlogs;
+use splits::ReportedSplits;
+
+pub(crate) use collections::{MAX_LISTED, ReportedCollections};
+pub(crate) use storage::StorageReport;
+
+/// The report of one incarnation. The default stands for no heartbeat yet.
+///
+/// The fields are part of the serialized `LeaderView`, so they keep their names, and a new one is skipped while empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeReport {
+    /// The size of the node's disk.
+    pub(crate) disk_total_bytes: Option<u64>,
+    pub(crate) limits: ReportedLimits,
+    /// Present once the node has reported that its searches need an index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) indexes: Option<Backlogs>,
+    /// Whether any heartbeat had the field `shards`. `None` before the first one.
+    pub(crate) lists_copies: Option<bool>,
+    /// Present once the node has reported that it can split its copies.
+    pub(crate) splits: Option<ReportedSplits>,
+    #[serde(skip)]
+    pub(crate) details: Details,
+}
+
+/// The inputs of the settings `memory_watermark` and `min_in_sync`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct ReportedLimits {
+    pub(crate) memory: Option<MemoryReport>,
+    pub(crate) ignores_min_in_sync: bool,
+}
+
+/// The part of a report that is not serialized. It is not compared or hashed either, so that a view equals its
+/// deserialized copy. The model checker therefore can't see it, and no failover or placement may depend on it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Details {
+    pub(crate) storage: Option<Arc<StorageReport>>,
+    /// Present once the node has reported that it supports collections.
+    pub(crate) collections: Option<ReportedCollections>,
+}
+
+impl NodeReport {
+    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `integrity` and the contents of
+    /// `splits` out of the heartbeat, instead of copying them.
+    pub(crate) fn take_from(beat: &mut FullHeartbeat, state: &Metadata, received_ms: u64) -> Self {
+        let storage = StorageReport {
+            integrity: beat.integrity.take(),
+            blocked_compaction: beat.trouble.blocked_compaction,
+        };
+        // A node that can't split doesn't count as supporting collections.
+        let collections = beat.collections.as_ref().filter(|_| beat.splits.is_some());
+        Self {
+            disk_total_bytes: beat.disk_total_bytes.filter(|bytes| *bytes > 0),
+            limits: ReportedLimits {
+                memory: beat.memory.take().filter(|memory| memory.total_bytes > 0),
+                ignores_min_in_sync: !beat.enforces_min_in_sync,
+            },
+            indexes: beat.index_backlogs.as_ref().map(|listed| Backlogs::new(listed, state.shard_id_bound())),
+            lists_copies: Some(beat.lists_copies()),
+            splits: beat
+                .splits
+                .as_mut()
+                .map(|splits| ReportedSplits::new(std::mem::take(splits), received_ms)),
+            details: Details {
+                storage: Some(Arc::new(storage.bounded(state))),
+                collections: collections.map(|report| ReportedCollections::new(report, state)),
+            },
+        }
+    }
+
+    /// Carries over what outlasts a single heartbeat. `beat` is the heartbeat of this report.
+    pub(crate) fn inherit(&mut self, previous: &Self, beat: &FullHeartbeat) {
+        // The pattern is exhaustive, so that each new field needs a choice. `_` means that every heartbeat replaces it.
+        let Self { disk_total_bytes, limits: _, indexes, lists_copies, splits, details } = self;
+        let Details { storage, collections } = details;
+        *disk_total_bytes = disk_total_bytes.or(previous.disk_total_bytes);
+        *lists_copies = previous.lists_copies.max(*lists_copies);
+        if let Some(known) = &previous.indexes {
+            indexes.get_or_insert_default().inherit(known);
+        }
+        match splits {
+            Some(splits) => splits.inherit(previous.splits.as_ref(), beat),
+            None => splits.clone_from(&previous.splits),
+        }
+        if storage.is_none() {
+            storage.clone_from(&previous.details.storage);
+        }
+        if let Some(known) = &previous.details.collections {
+            collections.get_or_insert_with(|| known.clone()).inherit(known);
+        }
+    }
+
+    /// Returns whether the node has sent heartbeats, and none had the field `shards`.
+    pub(crate) fn never_lists_copies(&self) -> bool {
+        self.lists_copies == Some(false)
+    }
+
+    /// Returns the number of rows that the node's index of `shard` lacks, unless it is ready.
+    pub(crate) fn index_backlog(&self, shard: ShardId) -> Option<u64> {
+        self.indexes.as_ref()?.rows(shard)
+    }
+}
+
+impl PartialEq for Details {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Details {}
+
+impl Hash for Details {
+    fn hash<H: Hasher>(&self, _hasher: &mut H) {}
+}
+
+/// Deserializes a map with shard ids as keys. A report is flattened into its lease entry, and in a flattened struct
+/// serde doesn't convert JSON's string keys to numbers.
+fn by_shard<'de, D, V, M>(deserializer: D) -> Result<M, D::Error>
+where
+    D: Deserializer<'de>,
+    V: Deserialize<'de>,
+    M: From<BTreeMap<ShardId, V>>,
+{
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+    #[serde(untagged)]
+    enum Key {
+        Number(u32),
+        Text(String),
+    }
+    let mut map = BTreeMap::new();
+    for (key, value) in BTreeMap::<Key, V>::deserialize(deserializer)? {
+        let id = match key {
+            Key::Number(id) => id,
+            Key::Text(id) => id.parse().map_err(serde::de::Error::custom)?,
+        };
+        map.insert(ShardId(id), value);
+    }
+    Ok(map.into())
+}

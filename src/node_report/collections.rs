@@ -1,0 +1,55 @@
+//! What a data node has reported about named collections.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::wire::{
+    CollectionError, CollectionRecord, CollectionsReport, StoredCollection,
+};
+
+use crate::metadata::collections::MAX_COLLECTIONS;
+use crate::metadata::{Metadata, check_collection, view};
+
+/// The most entries that are retained of each list. A node may also have purged and orphaned collections.
+pub(crate) const MAX_LISTED: usize = 4 * MAX_COLLECTIONS;
+const MAX_ERROR_BYTES: usize = 256;
+
+/// A bounded [`CollectionsReport`].
+#[derive(Clone, Debug)]
+pub(crate) struct ReportedCollections {
+    pub(crate) stored: Vec<StoredCollection>,
+    pub(crate) errors: Vec<CollectionError>,
+    /// Empty unless the cluster is suspended. `None` if they were omitted: only full heartbeats have them.
+    records: Option<Arc<[CollectionRecord]>>,
+}
+
+impl ReportedCollections {
+    pub(super) fn new(report: &CollectionsReport, state: &Metadata) -> Self {
+        let mut errors: Vec<_> = report.errors.iter().take(MAX_LISTED).cloned().collect();
+        for error in &mut errors {
+            error.detail = error.detail[..error.detail.floor_char_boundary(MAX_ERROR_BYTES)].to_owned();
+        }
+        // An invalid record must not hide an older, valid one.
+        let is_valid = |record: &&CollectionRecord| check_collection(&view::collections::row(record)).is_ok();
+        let records = match report.records.as_slice() {
+            _ if !state.is_suspended() => Some(Arc::default()),
+            [] => None,
+            listed => Some(listed.iter().take(MAX_LISTED).filter(is_valid).cloned().collect()),
+        };
+        Self { stored: report.stored.iter().take(MAX_LISTED).copied().collect(), errors, records }
+    }
+
+    pub(super) fn inherit(&mut self, previous: &Self) {
+        if self.records.is_none() {
+            self.records.clone_from(&previous.records);
+        }
+    }
+
+    /// Returns the valid records that the node has stored.
+    pub(crate) fn records(&self) -> &[CollectionRecord] {
+        self.records.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.stored.is_empty() && self.errors.is_empty() && self.records().is_empty()
+    }
+}

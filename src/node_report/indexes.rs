@@ -1,0 +1,50 @@
+//! Which copies of a data node have an index that is not ready for searches, and which of those make progress.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::IndexBacklog;
+use serde::{Deserialize, Serialize};
+
+/// The copies of one node whose index is not ready.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Backlogs(
+    #[serde(deserialize_with = "super::by_shard::<_, Backlog, _>")] BTreeMap<ShardId, Backlog>,
+);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Backlog {
+    rows: u64,
+    /// Only a new minimum counts as progress, so a wait ends even if writes keep outrunning the index.
+    lowest_rows: u64,
+}
+
+impl Backlogs {
+    /// Retains the backlogs of the shards below `id_bound`.
+    pub(super) fn new(listed: &[IndexBacklog], id_bound: u32) -> Self {
+        let entry =
+            |&IndexBacklog { shard, rows, .. }: &IndexBacklog| (shard, Backlog { rows, lowest_rows: rows });
+        Self(listed.iter().filter(|backlog| backlog.shard.0 < id_bound).map(entry).collect())
+    }
+
+    pub(super) fn inherit(&mut self, previous: &Self) {
+        for (shard, backlog) in &mut self.0 {
+            if let Some(known) = previous.0.get(shard) {
+                backlog.lowest_rows = backlog.lowest_rows.min(known.lowest_rows);
+            }
+        }
+    }
+
+    pub(super) fn rows(&self, shard: ShardId) -> Option<u64> {
+        Some(self.0.get(&shard)?.rows)
+    }
+
+    /// Iterates over the shards whose index has become ready, or has reached a new minimum.
+    pub(crate) fn progressed_since(&self, previous: &Self) -> impl Iterator<Item = ShardId> {
+        let has_progressed = |(shard, known): &(&ShardId, &Backlog)| {
+            self.0.get(shard).is_none_or(|backlog| backlog.lowest_rows < known.lowest_rows)
+        };
+        previous.0.iter().filter(has_progressed).map(|(shard, _)| *shard)
+    }
+}
