@@ -75,7 +75,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// until the next `publish`.
     ///
     /// # Errors
-    /// If this version doesn't understand the rows. The node then stops rather than diverge.
+    /// If this version doesn't understand the rows. A starting node then tries its snapshot. If that fails too, the
+    /// node stops rather than diverge.
     fn restore(
         &mut self,
         applied: u64,

@@ -19,7 +19,7 @@ use openraft::vote::RaftLeaderId;
 use ruvector_cluster_storage::error::REMEDY_REJOIN;
 use ruvector_cluster_storage::rows::RowsIter;
 use ruvector_cluster_storage::vote::{VOTE, slot_names};
-use ruvector_cluster_storage::{OpenError, Storage};
+use ruvector_cluster_storage::{OpenError, RowsImage, Storage};
 
 use crate::error::StartError;
 use crate::log_store::LogStore;
@@ -108,25 +108,20 @@ pub(crate) async fn recover(
         LogStore::open(storage.wal.clone(), storage.vote.clone()).await.map_err(failed("read the vote"))?;
     check_vote(&log, storage).await?;
     let snapshot = storage.snapshots.latest();
-    let (mut base, mut unusable) = (None, false);
-    if let Some(image) = storage.image.take() {
-        let position =
-            Position::decode(&image.position).map_err(failed("read the log position of the stored state"))?;
-        if agrees_with_log(&log, &position).await.map_err(failed("read the log"))? {
-            base = Some((position, image.rows));
-        } else {
-            tracing::warn!(
-                applied = image.applied,
-                "the stored state does not match the log; rebuilding the state"
-            );
-            unusable = true;
-        }
-    }
-    let rows_writer =
-        RowsWriter::new(storage.rows.clone(), base.as_ref().map_or(0, |(position, _)| position.index()));
     let purged = log.purged().map_err(failed("read the log"))?.map(|purged| purged.index());
-    let (source, position) = match (&base, &snapshot) {
-        (Some((position, _)), _) => (StateSource::Sled, position.clone()),
+    let can_rebuild = snapshot.as_ref().map(|snapshot| snapshot.index) >= purged;
+    let has_rows = storage.image.is_some();
+    let stored = match load_rows(storage.image.take(), &log, machine.as_mut()).await {
+        Err(error) if can_rebuild => {
+            let error: &dyn std::error::Error = &error;
+            tracing::warn!(error, "cannot decode the stored state; rebuilding the state");
+            None
+        }
+        stored => stored?,
+    };
+    let rows_writer = RowsWriter::new(storage.rows.clone(), stored.as_ref().map_or(0, Position::index));
+    let (source, position) = match (stored, &snapshot) {
+        (Some(position), _) => (StateSource::Sled, position),
         (None, Some(snapshot)) => {
             let position = Position::decode(&snapshot.meta);
             (StateSource::Snapshot, position.map_err(failed("read the snapshot's position"))?)
@@ -134,14 +129,14 @@ pub(crate) async fn recover(
         (None, None) => (StateSource::Log, Position::default()),
     };
     check_reaches_log(&position, purged, storage)?;
-    match (base, snapshot) {
-        (Some((_, rows)), _) => machine.restore(position.index(), position.time_ms, rows)?,
-        (None, Some(snapshot)) => {
+    match snapshot {
+        _ if source == StateSource::Sled => {}
+        Some(snapshot) => {
             let rows = read_rows(&snapshot).await.map_err(failed("read the snapshot"))?;
             rebuild(&rows_writer, &position, machine.as_mut(), rows).await?;
         }
-        (None, None) if unusable => rebuild(&rows_writer, &position, machine.as_mut(), Vec::new()).await?,
-        (None, None) => machine.restore(0, 0, Vec::new())?,
+        None if has_rows => rebuild(&rows_writer, &position, machine.as_mut(), Vec::new()).await?,
+        None => machine.restore(0, 0, Vec::new())?,
     }
     drop_conflicting_log(&log, &position).await.map_err(failed("truncate the log"))?;
     machine.publish(position.index(), position.time_ms);
@@ -159,6 +154,26 @@ pub(crate) async fn recover(
         builder.build_snapshot().await.map_err(failed("write a snapshot"))?;
     }
     Ok(Recovered { log, machine, rows_writer, loaded })
+}
+
+/// Restores the state machine from the stored rows, and returns their position. Returns `None` if none match the log.
+async fn load_rows(
+    image: Option<RowsImage>,
+    log: &LogStore,
+    machine: &mut dyn StateMachine,
+) -> Result<Option<Position>, StartError> {
+    let Some(image) = image else { return Ok(None) };
+    let position =
+        Position::decode(&image.position).map_err(failed("read the log position of the stored state"))?;
+    if !agrees_with_log(log, &position).await.map_err(failed("read the log"))? {
+        tracing::warn!(
+            applied = image.applied,
+            "the stored state does not match the log; rebuilding the state"
+        );
+        return Ok(None);
+    }
+    machine.restore(position.index(), position.time_ms, image.rows)?;
+    Ok(Some(position))
 }
 
 /// Rejects a vote that is missing or has a lower term than the log. Such a vote was lost, so this node could vote twice in a

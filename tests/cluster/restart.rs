@@ -63,7 +63,7 @@ async fn cluster_keeps_its_state_after_all_control_nodes_are_killed() {
     }
 }
 
-/// Regression: the node exited with 1, although its rows are only a cache.
+/// Regression: the node exited with 1, although its log has whatever its rows lack.
 #[tokio::test(flavor = "multi_thread")]
 async fn control_node_without_disk_space_for_its_rows_serves_without_them() {
     let mut cluster = ControlCluster::start(1).await;

@@ -85,8 +85,25 @@ async fn restart_loads_rows_and_position() {
     let (mut second, _storage) = open(Arc::new(disk.kill()), Arc::new(rows), view.clone()).await;
     let state = view.state();
     assert_eq!((state.applied, state.time_ms), (3, 30));
+    assert_eq!(second.loaded, Loaded { source: StateSource::Sled, index: 3 });
     assert_eq!(state.rows.into_iter().collect::<Vec<_>>(), [(b"b".to_vec(), Bytes::from_static(b"2"))]);
     assert_eq!(second.machine.applied_state().await.unwrap().0, Some(LogId::new(1.into(), 3)));
+}
+
+#[tokio::test]
+async fn rows_that_cannot_be_decoded_are_rebuilt_from_the_snapshot() {
+    let (disk, rows) = (SimDisk::new(), MemRows::new());
+    let (mut first, storage) = open(Arc::new(disk.clone()), Arc::new(rows.clone()), KvView::default()).await;
+    append(&mut first.log, vec![entry(1, 1, "a=1")]).await;
+    apply(&mut first.machine, vec![entry(1, 1, "a=1")]).await;
+    first.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    rows.replace_all(Box::new(std::iter::empty()), 1, Bytes::from_static(b"?")).await.unwrap();
+    storage.wal.close().await.unwrap();
+
+    let view = KvView::default();
+    let (second, _storage) = open(Arc::new(disk.kill()), Arc::new(rows), view.clone()).await;
+    assert_eq!(second.loaded, Loaded { source: StateSource::Snapshot, index: 1 });
+    assert_eq!(view.get("a").unwrap(), "1");
 }
 
 #[tokio::test]

@@ -47,8 +47,9 @@ impl Folder {
         self.path.with_extension("opening")
     }
 
+    /// The seal is inside the directory, so that an older version removes it along with sled's files.
     pub(super) fn seal_path(&self) -> PathBuf {
-        self.path.with_extension("seal")
+        self.path.join("seal")
     }
 
     /// Returns the directory for a new database that is to replace this one.
@@ -82,7 +83,7 @@ impl Folder {
                 files.push(entry?.path());
             }
         }
-        files.retain(|path| path.is_file());
+        files.retain(|path| path.is_file() && *path != self.seal_path());
         files.sort();
         Ok(files)
     }

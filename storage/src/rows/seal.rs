@@ -1,4 +1,4 @@
-//! The *seal* is a checksum over the names and contents of sled's files, in the file `rows.seal`. A graceful stop syncs the files
+//! The *seal* is a checksum over the names and contents of sled's files, in the file `rows/seal`. A graceful stop syncs the files
 //! and writes it, and opening them removes it. If it matches, the files are exactly as sled closed them, even after a reboot.
 //!
 //! The seal needs no atomic write or durable removal: a torn or outdated one does not match, which only costs a rebuild.
@@ -23,7 +23,7 @@ pub(super) enum Seal {
 
 /// Syncs and seals the files, which must be closed.
 pub(super) fn write(folder: &Folder, progress: &Progress) -> io::Result<()> {
-    for path in folder.files()?.into_iter().chain(folder.directories()) {
+    for path in folder.files()? {
         File::open(path)?.sync_all()?;
         progress.step()?;
     }
@@ -33,8 +33,11 @@ pub(super) fn write(folder: &Folder, progress: &Progress) -> io::Result<()> {
         // A full disk leaves an empty seal, which the next start would report as damage.
         return fs::remove_file(folder.seal_path()).and(Err(error));
     }
-    progress.step()?;
-    File::open(folder.path.join(".."))?.sync_all()
+    for dir in folder.directories().into_iter().chain([folder.path.join("..")]) {
+        progress.step()?;
+        File::open(dir)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Compares the files with their seal, without opening sled.

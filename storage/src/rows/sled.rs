@@ -147,6 +147,7 @@ impl Opened {
                 Verdict::Incomplete => Some("the node stopped before it had stored a complete state"),
                 Verdict::Full => Some("the disk is too full to verify its files"),
                 Verdict::Failed => Some("its files failed verification"),
+                Verdict::Unknown => Some("its files could not be verified"),
             },
         }
     }
@@ -155,10 +156,10 @@ impl Opened {
     fn load(&mut self, folder: &Folder, trust: &Trust) -> Result<Option<RowsImage>, RowsError> {
         match (&mut *self, trust) {
             (Self::Yes(tree), _) => tree.load(&folder.path),
-            // Suspect files are loaded as a last resort, but must not crash the node even then.
+            // Suspect files are loaded as a last resort, unless they are known to be damaged.
             (Self::No | Self::Full, Trust::Verified(verifier)) if !folder.is_empty() => {
                 match verifier.verify(folder) {
-                    Verdict::Intact | Verdict::Incomplete => self.open(folder),
+                    Verdict::Intact | Verdict::Incomplete | Verdict::Unknown => self.open(folder),
                     Verdict::Full => Err(full(&folder.path)),
                     Verdict::Failed => Ok(None),
                 }

@@ -6,10 +6,13 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
+
+use rustix::process::Signal;
 
 use super::RowsError;
 use super::folder::Folder;
@@ -19,7 +22,7 @@ const DIR_VARIABLE: &str = "RUVECTOR_CLUSTER_INTERNAL_VERIFY";
 const INTACT: &str = "intact";
 const INCOMPLETE: &str = "incomplete";
 const FULL: &str = "full";
-/// Covers starting the process, and sled's few syncs on a throttled disk. A timeout only costs a rebuild.
+/// Covers starting the process, and sled's few syncs on a throttled disk.
 const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout grows with the files, as if they were read at this rate.
 const MIN_BYTES_PER_S: u64 = 2 << 20;
@@ -41,6 +44,8 @@ pub(super) enum Verdict {
     Full,
     /// They are damaged, or the child did not finish.
     Failed,
+    /// The child did not start, or was told to stop. That says nothing about the files.
+    Unknown,
 }
 
 impl Verifier {
@@ -74,7 +79,13 @@ impl Verifier {
 
     /// Runs the child, and waits for it. Logs the cause of a failure.
     pub(super) fn verify(&self, folder: &Folder) -> Verdict {
-        let report = self.run(folder).unwrap_or_else(|error| format!("cannot run the verifier: {error}"));
+        let report = match self.run(folder) {
+            Ok(report) => report,
+            Err(error) => {
+                tracing::warn!(program = %self.program.display(), %error, "cannot run the verifier of the stored state");
+                return Verdict::Unknown;
+            }
+        };
         match report.as_str() {
             INTACT => Verdict::Intact,
             INCOMPLETE => Verdict::Incomplete,
@@ -105,8 +116,17 @@ impl Verifier {
             .spawn()?;
         let output = receiver.recv_timeout(timeout);
         child.kill()?;
+        let Ok(output) = output else {
+            // A process that waits for a hung disk can't be reaped.
+            std::thread::Builder::new().spawn(move || child.wait())?;
+            return Ok(format!("the verifier did not finish in {timeout:?}"));
+        };
         let status = child.wait()?;
-        let Ok(output) = output else { return Ok(format!("the verifier did not finish in {timeout:?}")) };
+        // Ctrl-C and systemd signal all of a node's processes.
+        if [Signal::HUP, Signal::INT, Signal::TERM].iter().any(|stop| status.signal() == Some(stop.as_raw()))
+        {
+            return Err(io::Error::other(format!("it ended with {status}")));
+        }
         Ok(output?.lines().last().map_or_else(|| format!("the verifier ended with {status}"), str::to_owned))
     }
 }

@@ -156,7 +156,7 @@ async fn a_node_on_a_full_disk_shuts_down() {
     assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"));
 }
 
-/// The rows are only a cache, so this must not stop the node.
+/// The log has whatever the rows lack, so this must not stop the node.
 #[tokio::test(start_paused = true)]
 async fn node_starts_without_rows_on_full_disk() {
     let mut cluster = Cluster::in_memory(1);

@@ -72,17 +72,24 @@ async fn start_loads_the_rows_whenever_it_can_verify_them() {
 }
 
 #[tokio::test]
-async fn files_stay_closed_if_the_verifier_dies_hangs_or_is_missing() {
-    for (program, script) in
-        [("sh", "kill -9 $$"), ("sh", "exec sleep 600"), ("sh", "exit 0"), ("/missing", "")]
-    {
+async fn only_a_verdict_makes_files_trusted_and_a_crash_or_hang_keeps_them_closed() {
+    let cases = [
+        ("sh", "kill -KILL $$", 60_000, false),
+        ("sh", "exec sleep 600", 100, false),
+        ("sh", "exit 0", 60_000, false),
+        ("sh", "kill -TERM $$", 60_000, true),
+        ("/missing", "", 60_000, true),
+    ];
+    for (program, script, timeout_ms, is_last_resort) in cases {
         let args = vec!["-c".to_owned(), script.to_owned()];
-        let verifier = Verifier { program: program.into(), args, base_timeout: Duration::from_millis(100) };
+        let verifier =
+            Verifier { program: program.into(), args, base_timeout: Duration::from_millis(timeout_ms) };
         let (dir, trust) = (tempfile::tempdir().unwrap(), Trust::Verified(verifier));
         store_one_row(store(dir.path(), &trust, "boot"), End::Killed).await;
         let rows = store(dir.path(), &trust, "boot");
-        assert_eq!(rows.doubt().await, Some("its files failed verification"), "{script}");
-        assert_eq!(rows.load().await.unwrap(), None, "not even as a last resort");
+        assert!(rows.doubt().await.is_some(), "{script}");
+        assert_eq!(rows.load().await.unwrap().is_some(), is_last_resort, "{script}");
+        drop(rows);
         assert_eq!(reopened(&dir.path().join("rows")).await, Some(image(1, &[("a", "1")])));
     }
 }

@@ -64,7 +64,7 @@ const fn data(name: &'static str, patterns: &'static [&'static str], repair: Rep
 
 pub(super) const SNAPSHOT: FileKind = control("snapshot", &["snapshot-#-#.snap"], Repair::Replaced);
 pub(super) const LOG_PROGRESS: FileKind = control("log-progress", &["log-progress"], Repair::Replaced);
-pub(super) const ROWS_SEAL: FileKind = control("rows-seal", &["rows.seal"], Repair::Deferred);
+pub(super) const ROWS_SEAL: FileKind = control("rows-seal", &["rows/seal"], Repair::Deferred);
 const ENFORCED: FileKind = control("security-enforced", &["security-enforced"], Repair::Present);
 const SECURITY: FileKind = data("security", &["security.json"], Repair::Replaced).or(Remedy::Rekey);
 
