@@ -34,6 +34,7 @@ mod peer;
 mod pipeline;
 mod position;
 mod recover;
+mod replay;
 pub mod restore;
 mod rows_writer;
 mod rpc_error;

@@ -253,7 +253,10 @@ impl AsyncRuntime for Runtime {
 }
 
 /// Runs blocking work on the blocking pool, or inline in a simulation.
-pub(crate) fn blocking<F, T>(f: F) -> impl Future<Output = Result<T, std::io::Error>> + Send
+///
+/// # Errors
+/// If `f` panics.
+pub fn blocking<F, T>(f: F) -> impl Future<Output = Result<T, std::io::Error>> + Send
 where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,

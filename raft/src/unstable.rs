@@ -2,6 +2,8 @@
 
 use crate::Node;
 pub use crate::recover::{Loaded, StateSource};
+pub use crate::replay::replay_skipped;
+pub use crate::runtime::blocking;
 
 /// Returns where the node got its state when it started.
 #[must_use]

@@ -21,6 +21,7 @@ use crate::api::limits::Limits;
 use crate::api::local::arrivals::Arrivals;
 use crate::api::local::control_nodes::ControlNodes;
 use crate::api::local::foreign_nodes::ForeignNodes;
+use crate::api::local::history::EarlierHistory;
 use crate::api::local::map_cache::MapCache;
 use crate::api::local::nodes_ahead::NodesAhead;
 use crate::api::local::read_queue::Queue;
@@ -91,6 +92,7 @@ pub struct App {
     pub(crate) settlements: Settlements,
     pub(crate) stalls: Stalls,
     pub(crate) vector_count: VectorCountCache,
+    pub(crate) earlier_history: EarlierHistory,
 }
 
 impl App {
@@ -136,6 +138,7 @@ impl App {
             settlements: Settlements::default(),
             stalls: Stalls::default(),
             vector_count: VectorCountCache::default(),
+            earlier_history: EarlierHistory::default(),
         })
     }
 

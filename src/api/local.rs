@@ -6,6 +6,7 @@
 pub(crate) mod arrivals;
 pub(crate) mod control_nodes;
 pub(crate) mod foreign_nodes;
+pub(crate) mod history;
 pub(crate) mod map_cache;
 pub(crate) mod nodes_ahead;
 pub(crate) mod read_queue;

@@ -210,6 +210,20 @@ impl ChangeLog {
         }
     }
 
+    /// Moves the changes of `earlier` to the front, if this log starts at `end`, the revision that `earlier` has reached. The next
+    /// change evicts any excess.
+    pub(crate) fn prepend(&self, earlier: &Self, end: Revision) {
+        let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if retained.known_since != end {
+            return;
+        }
+        let mut joined = std::mem::take(&mut *earlier.0.write().unwrap_or_else(PoisonError::into_inner));
+        joined.events.append(&mut retained.events);
+        joined.changes = joined.changes.saturating_add(retained.changes);
+        joined.bytes = joined.bytes.saturating_add(retained.bytes);
+        *retained = joined;
+    }
+
     /// Clears the log, because the state was replaced and its history is unknown.
     pub(super) fn forget_before(&self, state: &Metadata) {
         let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);

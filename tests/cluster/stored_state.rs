@@ -105,3 +105,31 @@ async fn damaged_sled_files_are_rebuilt_after_a_stop_and_after_a_kill() {
     }
     assert_owners(&cluster, &expected).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_resumes_from_before_a_start_from_sled() {
+    let (mut cluster, expected, from) = cluster_with_owners().await;
+    let label = async |cluster: &ControlCluster, value: &str| {
+        let labels = json!({"labels": {"step": value}});
+        let change =
+            async || cluster.any().send("PATCH", "/v1/nodes/d1", &[], Some(&labels)).await?.ok::<Value>();
+        wait_for("a change", DEADLINE, change).await;
+        // Every node has applied the change once it has served a linearizable read.
+        assert_owners(cluster, &expected).await;
+    };
+    let changes = async |cluster: &ControlCluster| {
+        let path = format!("/v1/watch?from={from}");
+        let response = cluster.any().send("GET", &path, &[("Accept", "application/json")], None).await;
+        response.unwrap().ok::<Value>().unwrap()["events"].as_array().unwrap().clone()
+    };
+    label(&cluster, "before").await;
+    let before = changes(&cluster).await;
+    for node in NODES {
+        stop(&mut cluster, node).await;
+    }
+    start_from_sled(&mut cluster, &expected, from + 1).await;
+    label(&cluster, "after").await;
+    let after = changes(&cluster).await;
+    assert!(!before.is_empty() && after.starts_with(&before), "{before:?} {after:?}");
+    assert!(json!(after[before.len()..]).to_string().contains(r#""step":"after""#), "{after:?}");
+}

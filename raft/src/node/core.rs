@@ -85,7 +85,7 @@ pub(crate) struct Core {
     pub(super) rows_writer: RowsWriter,
     pub(crate) loaded: Loaded,
     pub(super) files: Mutex<Option<Files>>,
-    pub(super) wal: Wal,
+    pub(crate) wal: Wal,
     pub(super) space: watch::Receiver<Space>,
 }
 

@@ -64,6 +64,7 @@ pub(crate) async fn watch(
             let state = app.published();
             bootstrapped(&state)?;
             check_not_of_predecessor(&state, from)?;
+            app.earlier_history.recover(&app.node, &app.changes, from).await;
             app.changes.after(from, from, 1).map_err(|c| compacted(from, c))?;
             (from, state.revision(), None)
         }
@@ -110,6 +111,7 @@ async fn poll(app: Arc<App>, params: Params) -> Result<Response, HttpError> {
         app.changes.after(from, state.revision(), 1).map_or(true, |changes| !changes.is_empty())
     };
     check_not_of_predecessor(&app.published(), from)?;
+    app.earlier_history.recover(&app.node, &app.changes, from).await;
     let state = app.wait_until(wait, has_changes).await;
     let (revision, body) =
         changes_after(&app.changes, from, state.revision()).map_err(|c| compacted(from, c))?;
