@@ -54,6 +54,8 @@ share() {
 share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link"} "chaos without control nodes" "damaged files"
 share 1 simulation migrations model
 share 1 demo openapi dashboard deploy "default rustls"
+# A rolling upgrade covers the same steps.
+if [ "${RELEASES-}" != none ]; then share 0 "rolling restart"; fi
 runs() { [ -z "${left_out[$1]-}" ]; }
 
 step() {
@@ -170,8 +172,7 @@ other_checks() {
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
     check overload cargo_test --test exclusive -- --skip upgrade::
-    # A rolling upgrade covers the same steps.
-    if [ "$RELEASES" = none ] || [ "$tier" = full ]; then check "rolling restart" cargo_test --test exclusive rolling_restart; fi
+    check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi
     if [ "$RELEASES" != none ]; then check upgrades scripts/test-upgrade.sh "${sample[@]}" "$RELEASES"; fi
 }
