@@ -12,6 +12,7 @@ cd "$(dirname "$0")/.."
 [ $# -ge 1 ] || fail "usage: scripts/released-clients.sh COMMIT..."
 need_toolchain
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+profile=${profile:-dev}
 out=$target/released
 workspace=$out/workspace
 
@@ -19,8 +20,13 @@ mkdir -p "$workspace"
 ln -sf "$PWD"/{bench,clients,crates,examples,raft,src,storage,tests,verify} "$workspace/"
 cp Cargo.lock "$workspace/"
 sed "s/^members = \[/&$(printf '"%s", ' "$@")/" Cargo.toml >"$workspace/Cargo.toml"
-# These are compiled again, and their speed doesn't matter here.
-printf '[profile.dev.package.%s]\nopt-level = 0\n' ruvector-cluster-{client,protocol,security} rustls "${@/#/routing-}" >>"$workspace/Cargo.toml"
+# The packages that have to be compiled. Their speed doesn't matter here.
+unoptimized=(ruvector-cluster-{client,protocol,security} "${@/#/routing-}")
+# Only this release needs another feature of rustls.
+if [[ " $* " = *" 443464f "* ]]; then unoptimized+=(rustls tokio-rustls); fi
+for package in "${unoptimized[@]}"; do
+    printf '[profile.%s.package.%s]\nopt-level = 0\ncodegen-units = 16\n' "$profile" "$package"
+done >>"$workspace/Cargo.toml"
 
 for commit in "$@"; do
     mkdir -p "$out/$commit" "$workspace/$commit"
@@ -47,7 +53,8 @@ tokio-util.workspace = true
 END
 done
 
-cargo build --quiet --manifest-path "$workspace/Cargo.toml" --target-dir "$target" --workspace --example 'routing-*'
+CARGO_INCREMENTAL=0 cargo build --quiet --profile "$profile" --manifest-path "$workspace/Cargo.toml" \
+    --target-dir "$target" --workspace --example 'routing-*'
 for commit in "$@"; do
-    cp "$target/debug/examples/routing-$commit" "$out/$commit/routing"
+    cp "$target/${profile/#dev/debug}/examples/routing-$commit" "$out/$commit/routing"
 done

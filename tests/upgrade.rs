@@ -7,16 +7,18 @@ mod clients;
 mod collections;
 mod mixed;
 mod rolling;
+mod sidecar;
 mod splits;
 mod stored;
+mod stored_collections;
 mod traffic;
 
 use std::path::{Path, PathBuf};
 
 use ruvector_cluster_local::skip;
 
-/// Each release's commit, and its command version.
-const RELEASES: [(&str, u32); 3] = [("1089ecb", 2), ("443464f", 4), ("296cfed", 7)];
+/// Each release's commit and its command version, oldest first. scripts/test-upgrade.sh reads the commits from here.
+const RELEASES: [(&str, u32); 4] = [("1089ecb", 2), ("443464f", 4), ("296cfed", 7), ("ed5a948", 9)];
 
 /// Returns a directory for each release, with `ruvector-cluster`, `vector-node`, and in `stored` what they wrote. Without
 /// them, reports the test as skipped and returns none.
@@ -29,6 +31,16 @@ fn releases() -> Vec<PathBuf> {
         std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     releases.sort_by_key(|release| command_version(release));
     assert_eq!(releases.len(), RELEASES.len(), "expected {RELEASES:?}, found {releases:?}");
+    releases
+}
+
+/// Returns the releases whose binaries and clients run: all, unless `scripts/test-upgrade.sh --sample` has chosen some.
+fn sampled_releases() -> Vec<PathBuf> {
+    let mut releases = releases();
+    if let Ok(sample) = std::env::var("RUVECTOR_CLUSTER_TEST_SAMPLE") {
+        releases.retain(|release| sample.split(' ').any(|commit| release.ends_with(commit)));
+        assert_eq!(releases.len(), sample.split(' ').count(), "unknown release in {sample:?}");
+    }
     releases
 }
 
@@ -49,4 +61,14 @@ fn can_filter(release: &Path) -> bool {
 
 fn can_split(release: &Path) -> bool {
     command_version(release) >= 7
+}
+
+/// Whether the release's data nodes use this build's directory format.
+fn has_current_format(release: &Path) -> bool {
+    command_version(release) >= 8
+}
+
+/// Whether the release has named collections. It then also has `ruvector-sidecar` and `stored-collections`.
+fn has_collections(release: &Path) -> bool {
+    command_version(release) >= 9
 }

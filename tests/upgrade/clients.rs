@@ -44,7 +44,7 @@ pub(super) fn start_programs(
 ) -> Vec<Process> {
     let mut programs =
         vec![python(cluster, &format!("current-{suffix}"), Path::new(REPOSITORY), "follow", named_shards)];
-    for release in super::releases() {
+    for release in super::sampled_releases() {
         let commit = release.file_name().unwrap().to_str().unwrap();
         let name = format!("{commit}-{suffix}");
         programs.extend(

@@ -1,7 +1,9 @@
 //! Released clients and data nodes keep working on `default` while a named collection is created, split and purged.
+//! Data nodes of a release that has collections also hold its copies.
 
 use serde_json::{Value, json};
 
+use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};
 use crate::upgrade::clients::{built_clients, start_programs, wait_for_rounds};
 use crate::upgrade::splits::{split, start_released};
@@ -10,9 +12,9 @@ use crate::upgrade::splits::{split, start_released};
 const NAMED_SHARDS: u32 = 3;
 
 /// Creates the collection `docs`, whose dimensions differ from those of `default`, and returns its id.
-async fn create_docs(cluster: &ControlCluster, node: &DataNode) -> u64 {
+async fn create_docs(cluster: &ControlCluster, node: &DataNode, copies: u32) -> u64 {
     let request =
-        json!({"name": "docs", "num_shards": 2, "replication_factor": 1, "config": {"dimensions": 2}});
+        json!({"name": "docs", "num_shards": 2, "replication_factor": copies, "config": {"dimensions": 2}});
     let created: Value = cluster.any().post_as("/v1/collections", &request).await.unwrap();
     let points: Vec<_> = (0..20).map(|n| json!({"id": format!("v{n}"), "vector": [1, n]})).collect();
     wait_for("the first write", DEADLINE, async || {
@@ -20,6 +22,16 @@ async fn create_docs(cluster: &ControlCluster, node: &DataNode) -> u64 {
     })
     .await;
     created["id"].as_u64().unwrap()
+}
+
+/// Requires the points of [`create_docs`].
+async fn assert_has_docs(node: &DataNode) {
+    for n in 0..20 {
+        let path = format!("/v1/collections/docs/vectors/v{n}");
+        let point: Value = wait_for(&path, DEADLINE, async || node.api().get_as(&path).await).await;
+        assert_eq!(point["vector"], json!([1.0, f64::from(n)]));
+    }
+    assert_eq!(node.api().post_as("/v1/collections/docs/count", &json!({})).await, Ok(json!({"count": 20})));
 }
 
 async fn purge_docs(cluster: &ControlCluster, id: u64) {
@@ -39,13 +51,13 @@ async fn purge_docs(cluster: &ControlCluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_data_nodes_serve_default_beside_a_collection() {
-    for release in super::releases() {
+    for release in super::sampled_releases().into_iter().filter(|release| !super::has_collections(release)) {
         let options = Options { count: 1, ..Options::default() }.shards(2);
         let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
         let (mut old, new) =
             (start_released(&cluster, "released", &release), DataNode::start(&cluster, "current", None));
         cluster.wait_for_healthy(2).await;
-        let id = create_docs(&cluster, &new).await;
+        let id = create_docs(&cluster, &new, 1).await;
         // This split neither waits for a node that can't split, nor locks it out.
         split(&cluster.any(), id).await;
         old.stop().await;
@@ -67,6 +79,31 @@ async fn released_data_nodes_serve_default_beside_a_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn released_and_current_data_nodes_replicate_and_split_a_collection() {
+    for release in super::sampled_releases().into_iter().filter(|release| super::has_collections(release)) {
+        let options = Options { count: 1, ..Options::default() }.shards(2);
+        let cluster = ControlCluster::start_with(options.flags(&["--replication-factor", "2"])).await;
+        let mut nodes =
+            [start_released(&cluster, "released", &release), DataNode::start(&cluster, "current", None)];
+        cluster.wait_for_healthy(2).await;
+        nodes[0].write("v7", [7.0; 4]).await.unwrap();
+        let id = create_docs(&cluster, &nodes[0], 2).await;
+        split(&cluster.any(), id).await;
+
+        // Each build serves alone in turn.
+        for (stopped, build) in [release.join("vector-node"), program("vector-node")].iter().enumerate() {
+            cluster.wait_for_healthy(2).await;
+            nodes[stopped].stop().await;
+            assert_has_docs(&nodes[1 - stopped]).await;
+            nodes[stopped].spawn_program(build, &[]);
+            assert_has_docs(&nodes[stopped]).await;
+        }
+        purge_docs(&cluster, id).await;
+        assert_eq!(nodes[1].read("v7").await, Ok(vec![7.0; 4]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn released_clients_get_correct_results_beside_a_collection() {
     let Some(built) = built_clients() else { return };
     let options = Options { count: 1, ..Options::default() }.shards(2);
@@ -76,7 +113,7 @@ async fn released_clients_get_correct_results_beside_a_collection() {
 
     let mut programs = start_programs(&cluster, &built, "before", NAMED_SHARDS);
     wait_for_rounds(&mut programs).await;
-    let id = create_docs(&cluster, &nodes[0]).await;
+    let id = create_docs(&cluster, &nodes[0], 1).await;
     split(&cluster.any(), id).await;
     wait_for_rounds(&mut programs).await;
     drop(programs);

@@ -1,8 +1,9 @@
-//! Data nodes of this build beside those of a release, and a refused downgrade to the release. The control node is the release's.
+//! Data nodes of this build beside those of a release, and downgrades to the release. The control node is the release's.
 
 use std::ops::Range;
 use std::path::Path;
 
+use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use serde_json::{Value, json};
 
@@ -44,7 +45,7 @@ async fn assert_hits(node: &DataNode, path: &str, mut fields: Value, numbers: &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
-    for release in super::releases() {
+    for release in super::sampled_releases() {
         let cluster = control_node_of(&release, "2").await;
         let [mut old, mut new] = ["released", "current"].map(|name| DataNode::prepare(&cluster, name));
         old.spawn_program(&release.join("vector-node"), &[]);
@@ -110,8 +111,8 @@ fn database_files(node: &DataNode, shard: u32) -> Vec<(String, u64)> {
 
 /// Each shard has one copy, so that no other node can make up for a file that doesn't open.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_release_refuses_a_directory_of_this_build_and_leaves_it_intact() {
-    for release in super::releases() {
+async fn each_release_serves_or_refuses_a_directory_of_this_build_and_leaves_it_intact() {
+    for release in super::sampled_releases() {
         let cluster = control_node_of(&release, "1").await;
         let mut node = DataNode::prepare(&cluster, "d1");
         node.spawn_program(&program("vector-node"), &HNSW);
@@ -128,8 +129,14 @@ async fn each_release_refuses_a_directory_of_this_build_and_leaves_it_intact() {
         assert!(database_files(&node, 0).iter().any(|(extension, _)| extension == "hnsw"));
 
         node.spawn_program(&release.join("vector-node"), &[]);
-        let refusal = if super::can_split(&release) { "has format version 3" } else { "has format 3, newer" };
-        super::splits::assert_exits_with(&mut node, refusal).await;
+        if super::has_current_format(&release) {
+            assert_hits(&node, "/v1/search", json!({}), &written).await;
+            node.stop().await;
+        } else {
+            let refusal =
+                if super::can_split(&release) { "has format version 3" } else { "has format 3, newer" };
+            super::splits::assert_exits_with(&mut node, refusal).await;
+        }
 
         node.spawn();
         assert_hits(&node, "/v1/search", json!({}), &written).await;
@@ -143,5 +150,33 @@ async fn each_release_refuses_a_directory_of_this_build_and_leaves_it_intact() {
         node.spawn_program(&program("vector-node"), &HNSW);
         let remaining: Vec<usize> = (0..40).filter(|n| *n != written[0]).collect();
         assert_hits(&node, "/v1/search", json!({}), &remaining).await;
+    }
+}
+
+/// Each build must notice what the other has written, and not trust files that it left behind earlier.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_control_node_alternates_between_this_build_and_a_release_of_its_command_version() {
+    let releases = super::sampled_releases();
+    for release in releases.iter().filter(|release| super::command_version(release) == COMMAND_VERSION) {
+        let mut cluster = control_node_of(release, "1").await;
+        let builds = [program("ruvector-cluster"), release.join("ruvector-cluster")];
+        for (round, build) in (1..=5).zip(builds.iter().cycle()) {
+            let change = json!({"split_interval_ms": round * 60_000});
+            wait_for("the change", DEADLINE, async || {
+                cluster.any().send("PATCH", "/v1/settings", &[], Some(&change)).await?.ok::<Value>()
+            })
+            .await;
+            // In the last two rounds, each build is killed once.
+            if round <= 3 {
+                assert!(cluster.process(0).terminate(DEADLINE).await.success());
+                cluster.forget(0);
+            } else {
+                cluster.kill(0);
+            }
+            cluster.spawn_program(build, 0, &[]);
+            let found: Value =
+                wait_for("the settings", DEADLINE, async || cluster.any().get_as("/v1/settings").await).await;
+            assert_eq!(found["split_interval_ms"], change["split_interval_ms"], "round {round}");
+        }
     }
 }

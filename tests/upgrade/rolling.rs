@@ -82,7 +82,7 @@ async fn upgrade_from(old: &Path) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_upgrade_from_each_release_fails_and_stalls_no_request() {
-    for release in super::releases() {
+    for release in super::sampled_releases() {
         let expected = if super::has_without_quorum(&release) { "serve" } else { "stop" };
         assert_eq!(upgrade_from(&release).await, expected);
     }

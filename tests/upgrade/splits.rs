@@ -79,7 +79,7 @@ pub(super) async fn assert_exits_with(node: &mut DataNode, message: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_data_node_blocks_the_first_split_and_cannot_return_after_it() {
-    for release in super::releases().into_iter().filter(|release| !super::can_split(release)) {
+    for release in super::sampled_releases().into_iter().filter(|release| !super::can_split(release)) {
         let cluster = one_shard("2").await;
         let mut old = start_released(&cluster, "released", &release);
         let new = DataNode::start(&cluster, "current", None);
@@ -120,7 +120,7 @@ async fn a_released_data_node_blocks_the_first_split_and_cannot_return_after_it(
 /// A down node without copies doesn't block the split. It was not restarted, so it returns with a heartbeat and no registration.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_data_node_that_was_paused_during_the_first_split_exits() {
-    for release in super::releases().into_iter().filter(|release| !super::can_split(release)) {
+    for release in super::sampled_releases().into_iter().filter(|release| !super::can_split(release)) {
         let cluster = one_shard("1").await;
         let new = DataNode::start(&cluster, "current", None);
         cluster.wait_for_healthy(1).await;
@@ -137,7 +137,7 @@ async fn a_released_data_node_that_was_paused_during_the_first_split_exits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_and_current_data_nodes_split_a_shard_together() {
-    for release in super::releases().into_iter().filter(|release| super::can_split(release)) {
+    for release in super::sampled_releases().into_iter().filter(|release| super::can_split(release)) {
         let cluster = one_shard("2").await;
         let mut old = start_released(&cluster, "released", &release);
         let new = DataNode::start(&cluster, "current", None);

@@ -15,15 +15,15 @@ use crate::support::{Api, DEADLINE, wait_for};
 use crate::upgrade::splits::split;
 
 /// A copy of what a release stored, and addresses for its two nodes.
-struct Stored {
+pub(super) struct Stored {
     folder: TempDir,
-    control: PortPair,
-    data: PortPair,
-    expected: Value,
+    pub(super) control: PortPair,
+    pub(super) data: PortPair,
+    pub(super) expected: Value,
 }
 
 impl Stored {
-    fn copy_of(archive: &Path) -> Self {
+    pub(super) fn copy_of(archive: &Path) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let copied = Command::new("cp").arg("-R").arg(archive.join(".")).arg(folder.path()).status();
         assert!(copied.unwrap().success());
@@ -31,12 +31,12 @@ impl Stored {
         Self { folder, control: PortPair::reserve(), data: PortPair::reserve(), expected: expected.unwrap() }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
     /// Starts a binary of this build with the data directory `dir`.
-    fn spawn(&self, name: &str, arguments: &str, dir: &str) -> Process {
+    pub(super) fn spawn(&self, name: &str, arguments: &str, dir: &str) -> Process {
         let mut arguments: Vec<String> = arguments.split_whitespace().map(str::to_owned).collect();
         arguments.extend(["--data-dir".to_owned(), self.path(dir).to_str().unwrap().to_owned()]);
         Process::spawn(name, &program(name), &arguments, &self.path(&format!("{name}.log")))
@@ -46,14 +46,20 @@ impl Stored {
         format!("--node-id c1 --listen {}", self.control.addr())
     }
 
-    fn spawn_data_node(&self, index: &str) -> Process {
-        let store = self.expected["flags"].as_str().unwrap_or("--dimensions 8");
-        let (listen, control) = (self.data.addr(), self.control.addr());
-        let flags = format!("--node-id d1 --listen {listen} --coordinators {control} {store} {index}");
-        self.spawn("vector-node", &flags, "data")
+    pub(super) fn spawn_control_node(&self, dir: &str) -> Process {
+        self.spawn("ruvector-cluster", &format!("server {}", self.control_flags()), dir)
     }
 
-    async fn get(&self, node: &PortPair, path: &str) -> Value {
+    pub(super) fn data_flags(&self) -> String {
+        format!("--node-id d1 --listen {} --coordinators {}", self.data.addr(), self.control.addr())
+    }
+
+    fn spawn_data_node(&self, index: &str) -> Process {
+        let store = self.expected["flags"].as_str().unwrap_or("--dimensions 8");
+        self.spawn("vector-node", &format!("{} {store} {index}", self.data_flags()), "data")
+    }
+
+    pub(super) async fn get(&self, node: &PortPair, path: &str) -> Value {
         wait_for(path, DEADLINE, async || Api::new(&node.addr()).get_as(path).await).await
     }
 
@@ -155,8 +161,7 @@ impl Stored {
 async fn directories_of_each_release_open_with_all_data() {
     for release in super::releases() {
         let stored = Stored::copy_of(&release.join("stored"));
-        let _control =
-            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let _control = stored.spawn_control_node("control");
         // The new leader may already have declared the absent nodes down.
         stored.assert_fields("/v1/map", "map", &["revision", "nodes"]).await;
         stored.assert_fields("/v1/rebalance/policy", "policy", &[]).await;
@@ -174,8 +179,7 @@ async fn directories_of_each_release_open_with_all_data() {
 async fn the_directories_of_each_release_are_indexed_and_filtered() {
     for release in super::releases() {
         let stored = Stored::copy_of(&release.join("stored"));
-        let _control =
-            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let _control = stored.spawn_control_node("control");
         let _data = stored.spawn_data_node("--index hnsw --index-threshold 1");
         let count = stored.expected["vectors"].as_array().unwrap().len();
         wait_for("the index", DEADLINE, async || {
@@ -193,8 +197,7 @@ async fn the_directories_of_each_release_are_indexed_and_filtered() {
 async fn shards_stored_by_each_release_can_split() {
     for release in super::releases() {
         let stored = Stored::copy_of(&release.join("stored"));
-        let _control =
-            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let _control = stored.spawn_control_node("control");
         let (api, index) = (Api::new(&stored.control.addr()), "--index hnsw --index-threshold 1");
         let data = stored.spawn_data_node(index);
         stored.assert_vectors().await;
@@ -220,7 +223,7 @@ async fn backup_of_each_release_is_restored_with_all_data() {
         let (backup, flags) = (stored.path("backup.snapshot"), stored.control_flags());
         let restore = format!("snapshot restore {} {flags}", backup.display());
         assert!(stored.spawn("ruvector-cluster", &restore, "restored").exit_status(DEADLINE).await.success());
-        let _control = stored.spawn("ruvector-cluster", &format!("server {flags}"), "restored");
+        let _control = stored.spawn_control_node("restored");
         let _data = stored.spawn_data_node("");
         let (api, resume) = (Api::new(&stored.control.addr()), json!({"without": ["ghost"]}));
         wait_for("the resume", DEADLINE, async || api.post_as::<Value>("/v1/cluster/resume", &resume).await)
@@ -236,8 +239,7 @@ async fn backup_of_each_release_is_restored_with_all_data() {
 async fn split_directories_of_each_release_open_and_split_again() {
     for release in super::releases().into_iter().filter(|release| super::can_split(release)) {
         let stored = Stored::copy_of(&release.join("stored-split"));
-        let _control =
-            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        let _control = stored.spawn_control_node("control");
         let _data = stored.spawn_data_node("");
         stored.assert_points().await;
         let settings = stored.get(&stored.control, "/v1/settings").await;

@@ -1,5 +1,5 @@
-//! Programs written against the releases, which must keep compiling. `api` uses every public item of 443464f and 296cfed, and
-//! `routing` also runs with the released clients. The other modules are the examples of 1089ecb, unchanged.
+//! Programs written against the releases, which must keep compiling. `api` uses every public item from 443464f on,
+//! and `routing` also runs with the released clients. The other modules are the examples of 1089ecb, unchanged.
 //!
 //! If one no longer compiles, fix the library and not the program.
 
