@@ -1,4 +1,4 @@
-//! Data nodes of this build beside those of a release, and downgrades to the release. The control node is the release's.
+//! Data nodes of this build beside those of a release, and downgrades to it. The control node is the release's.
 
 use std::ops::Range;
 use std::path::Path;

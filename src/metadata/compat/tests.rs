@@ -63,6 +63,7 @@ fn released_row_keys_reach_all_state_of_the_current_version() {
         Line::Outcome(_) | Line::Digest(_) => {}
     });
     // It starts from a snapshot, and replaces the rows that are superseded.
+    let verifications = last.verifications().len();
     let homes = last.to_rows().map(|(key, _)| superseded(&key).map_or(key, |home| home.bytes()));
     let mut storage = homes.map(|key| (key.clone(), last.stored_row(&key).unwrap())).collect();
     for extension in [
@@ -74,6 +75,6 @@ fn released_row_keys_reach_all_state_of_the_current_version() {
         apply_and_store(&mut last, &mut storage, index, &entry);
     }
     let loaded = Metadata::from_rows(storage).unwrap();
-    assert_eq!((loaded.verifications().len(), loaded.memory_watermark().0), (1, 500));
+    assert_eq!((loaded.verifications().len(), loaded.memory_watermark().0), (verifications + 1, 500));
     assert_eq!(digest(&loaded), digest(&last));
 }

@@ -1,9 +1,11 @@
 //! Replays logs that the releases wrote. Released commands must keep their encoding, outcomes and effect on the state, so that
 //! different builds can run in one cluster.
 //!
-//! The files in `tests/golden/log/` are never regenerated. Commit 1089ecb wrote versions 1 and 2, and commit 296cfed version 7.
-//! `begin` starts a new log, `restored as` restores its state under a cluster id, and `index` gives the next entry's index. Each
-//! entry has its log time and command, then its outcome after `->`, and a hash of all rows after `==`.
+//! The files in `tests/golden/log/` are never regenerated. Commit 1089ecb applied versions 1 and 2, commit 296cfed
+//! version 7, and commit ed5a948 versions 8 and 9. `properties/record.rs` records a new one.
+//!
+//! `begin` starts a new log, `restored as` restores its state under a cluster id, and `index` gives the next entry's
+//! index. Each entry has its log time and command, then its outcome after `->`, and a hash of all rows after `==`.
 
 use std::collections::BTreeSet;
 use std::hash::Hasher;
@@ -12,12 +14,18 @@ use serde_json::Value;
 use twox_hash::XxHash64;
 
 use super::super::*;
+use super::properties::Coverage;
 
-const LOGS: [&str; 3] = [
-    include_str!("../../../tests/golden/log/version-1.log"),
-    include_str!("../../../tests/golden/log/version-2.log"),
-    include_str!("../../../tests/golden/log/version-7.log"),
-];
+/// The highest command version of each log.
+const VERSIONS: [u32; 5] = [1, 2, 7, 8, 9];
+
+pub(super) fn path_of(version: u32) -> String {
+    format!("{}/tests/golden/log/version-{version}.log", env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(super) fn log_of(version: u32) -> String {
+    std::fs::read_to_string(path_of(version)).unwrap()
+}
 
 pub(in crate::metadata) fn digest(state: &Metadata) -> String {
     let mut hash = XxHash64::with_seed(0);
@@ -51,9 +59,14 @@ pub(in crate::metadata) enum Line<'a> {
 }
 
 /// Passes each line of all logs to `visit`, with the state and a description of the position.
-pub(in crate::metadata) fn replay(mut visit: impl FnMut(&mut Metadata, Line<'_>, &str)) {
+pub(in crate::metadata) fn replay(visit: impl FnMut(&mut Metadata, Line<'_>, &str)) {
+    replay_log(&VERSIONS.map(log_of).concat(), visit);
+}
+
+/// Like [`replay`], for the given text.
+pub(super) fn replay_log(log: &str, mut visit: impl FnMut(&mut Metadata, Line<'_>, &str)) {
     let (mut state, mut index, mut about) = (Metadata::new(), 0, "");
-    for line in LOGS.into_iter().flat_map(str::lines).filter(|line| !line.is_empty()) {
+    for line in log.lines().filter(|line| !line.is_empty()) {
         let line = match line.split_once(' ').unwrap() {
             ("begin", rest) => {
                 (state, index, about) = (Metadata::new(), 0, rest);
@@ -81,8 +94,12 @@ pub(in crate::metadata) fn replay(mut visit: impl FnMut(&mut Metadata, Line<'_>,
 
 #[test]
 fn released_log_replays_to_same_outcomes_and_states() {
+    assert_replays(&VERSIONS.map(log_of).concat());
+}
+
+pub(super) fn assert_replays(log: &str) {
     let mut outcome = String::new();
-    replay(|state, line, at| match line {
+    replay_log(log, |state, line, at| match line {
         Line::Reset => {}
         Line::Outcome(expected) => assert_eq!(outcome, expected, "{at}"),
         Line::Digest(expected) => assert_eq!(digest(state), expected, "{at}"),
@@ -98,7 +115,7 @@ fn released_log_replays_to_same_outcomes_and_states() {
 #[test]
 fn states_of_released_log_round_trip_through_rows() {
     let mut state = Metadata::new();
-    for (index, entry) in (1..).zip(entries(LOGS[1].rsplit_once("begin ").unwrap().1)) {
+    for (index, entry) in (1..).zip(entries(log_of(2).rsplit_once("begin ").unwrap().1)) {
         apply_log_entry(&mut state, index, index, &serde_json::from_str(entry).unwrap());
         let again = Metadata::from_rows(state.to_rows()).unwrap();
         assert_eq!(digest(&again), digest(&state));
@@ -130,7 +147,7 @@ fn unknown_field_at_any_depth_is_rejected() {
 
 pub(in crate::metadata) fn rejects_unknown_fields<T: serde::de::DeserializeOwned>() {
     let (mut seen, mut tried) = (BTreeSet::new(), 0);
-    for entry in LOGS.into_iter().flat_map(entries) {
+    for entry in entries(&VERSIONS.map(log_of).concat()) {
         let whole: Value = serde_json::from_str(entry).unwrap();
         let mut paths = Vec::new();
         objects(&whole, "", &mut paths);
@@ -183,7 +200,7 @@ fn logs_cover_every_command_of_versions_1_and_2() {
         "abort",
         "lead",
     ];
-    for log in &LOGS[..2] {
+    for log in [1, 2].map(log_of) {
         let missing: Vec<&str> =
             names.into_iter().filter(|name| !log.contains(&format!("\":\"{name}\""))).collect();
         assert!(missing.is_empty(), "{missing:?}");
@@ -197,7 +214,22 @@ fn logs_cover_every_command_of_versions_1_and_2() {
 fn log_covers_every_command_of_versions_3_to_7() {
     let names = "found_secure secure set_day record_members raise_checkpoints set_without_quorum set queue start requeue cut \
                  cancel restore raise_generation epoch_seen adopt await store_kept roster_seen compare_roster";
-    let missing: Vec<&str> =
-        names.split(' ').filter(|name| !LOGS[2].contains(&format!("\"{name}\""))).collect();
+    let log = log_of(7);
+    let missing: Vec<&str> = names.split(' ').filter(|name| !log.contains(&format!("\"{name}\""))).collect();
     assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn every_kind_of_operation_takes_effect_in_each_log_from_version_8() {
+    for version in VERSIONS.into_iter().filter(|version| *version >= 8) {
+        let mut coverage = Coverage::of_version(version);
+        replay_log(&log_of(version), |state, line, _| {
+            if let Line::Entry { index, time_ms, json } = line {
+                let entry: LogEntry = serde_json::from_str(json).unwrap();
+                assert!(entry.version <= version, "{json}");
+                coverage.note(&entry.op, &apply_log_entry(state, index, time_ms, &entry));
+            }
+        });
+        assert_eq!(coverage.missing(), 0, "version {version}: {coverage:?}");
+    }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::rows::Layout;
 use super::super::tables::Tables;
 use super::super::*;
-use super::frozen::{Line, replay};
+use super::frozen::{Line, log_of, replay, replay_log};
 
 type Storage = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -33,7 +33,7 @@ fn tables_in(storage: &Storage) -> impl Iterator<Item = &'static str> {
 #[test]
 fn upgrade_moves_tables_into_their_own_rows() {
     let (mut storage, mut moved) = (Storage::new(), BTreeSet::new());
-    replay(|state, line, at| match line {
+    replay_log(&[1, 2, 7].map(log_of).concat(), |state, line, at| match line {
         Line::Reset => storage = state.local_rows().collect(),
         Line::Entry { index, time_ms, json } => {
             let entry: LogEntry = serde_json::from_str(json).unwrap();

@@ -12,6 +12,10 @@
 //! (`run`), versions and phases default to the current ones. `key=K` before a command sets its Idempotency-Key. `again` repeats
 //! the last command, and `wait MS` advances log time. `status 0` and `assigned a` print a shard's status and a node's
 //! assignments.
+//!
+//! `script/subjects.rs` has the commands for splits and collections.
+
+mod subjects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -118,10 +122,14 @@ impl Runner {
             }
             "again" => {}
             _ => {
-                let command = self.command(command, &words);
+                let op = match words.plain[0] {
+                    "split" => Op::Split(self.split(&words)),
+                    "collection" => Op::Collection(self.collection(command)),
+                    _ => self.command(command, &words).into(),
+                };
                 let actor = "client".to_owned();
                 let version = self.version.unwrap_or(COMMAND_VERSION);
-                self.last = Some(LogEntry { version, actor, key, op: command.into() });
+                self.last = Some(LogEntry { version, actor, key, op });
             }
         }
         let entry = self.last.clone().unwrap();
@@ -176,7 +184,7 @@ impl Runner {
         let wish = |wish: Wish| Command::SetIntent { node: at(1), if_match, wish };
         match words.plain[0] {
             "found" => found(words),
-            "register" => self.register(words),
+            "register" => Command::Register(self.register(words)),
             "patch" => {
                 let rack = words.named.get("rack").map(|rack| (*rack).to_owned());
                 let patch = PatchNodeRequest { rack, ..PatchNodeRequest::default() };
@@ -211,11 +219,11 @@ impl Runner {
         }
     }
 
-    fn register(&self, words: &Words<'_>) -> Command {
+    fn register(&self, words: &Words<'_>) -> Register {
         let id = node(words.plain[1]);
         let known = self.state.node(&id).map_or("s1".to_owned(), |row| row.store_id.clone());
         let text = |name: &str| words.named.get(name).map(|value| (*value).to_owned());
-        Command::Register(Register {
+        Register {
             addr: text("addr").unwrap_or_else(|| format!("{id}:1")),
             store_id: text("store").unwrap_or(known),
             zone: None,
@@ -227,7 +235,7 @@ impl Runner {
             lease_over_of: words.named("over").map(Incarnation),
             if_match: words.named("match").map(Revision),
             node: id,
-        })
+        }
     }
 
     fn report(&self, words: &Words<'_>) -> Command {
