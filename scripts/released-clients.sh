@@ -12,7 +12,6 @@ cd "$(dirname "$0")/.."
 [ $# -ge 1 ] || fail "usage: scripts/released-clients.sh COMMIT..."
 need_toolchain
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-profile=${profile:-dev}
 out=$target/released
 workspace=$out/workspace
 
@@ -50,11 +49,14 @@ reqwest.workspace = true
 serde_json.workspace = true
 tokio.workspace = true
 tokio-util.workspace = true
+
+[lints.rust]
+deprecated = "allow"
 END
 done
 
 CARGO_INCREMENTAL=0 cargo build --quiet --profile "$profile" --manifest-path "$workspace/Cargo.toml" \
     --target-dir "$target" --workspace --example 'routing-*'
 for commit in "$@"; do
-    cp "$target/${profile/#dev/debug}/examples/routing-$commit" "$out/$commit/routing"
+    cp "$profile_dir/examples/routing-$commit" "$out/$commit/routing"
 done

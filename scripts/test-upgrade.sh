@@ -62,7 +62,7 @@ fi
 build_programs vector-node ruvector-sidecar
 upgrade_tests() {
     # The rolling restart involves no release. scripts/test.sh runs it.
-    run_program cargo test --locked --profile "${profile:-dev}" --test exclusive -- \
+    run_program cargo test --locked --profile "$profile" --test exclusive -- \
         --skip overload:: --skip rolling_restart "$@"
 }
 if [ $# -gt 1 ]; then
