@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::ids::{MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
@@ -28,7 +29,7 @@ pub(super) use kinds::Coverage;
 use sequence::{Input, Sequence};
 
 /// The number of random sequences for each property.
-const CASES: u32 = 48;
+const CASES: u32 = quick_or_full(6, 48);
 
 fn check_sequence(mut sequence: Sequence) {
     let mut checked = Checked::default();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use ruvector_cluster_effort::quick_or_full;
+use ruvector_cluster_effort::{IS_OPTIMIZED, quick_or_full};
 use ruvector_cluster_witness::ledger::{Ledger, WriteResult};
 use ruvector_cluster_witness::requests::Kind;
 use ruvector_cluster_witness::vectors::Found;
@@ -27,7 +27,7 @@ pub(crate) const HOT_READERS: usize = 6;
 const KEYS: usize = 100;
 /// The delay between two operations of one worker, because the demo shares its machine with nine nodes.
 const PACE: Pace = Pace::Pause(Duration::from_millis(quick_or_full(100, 2)));
-const HOT_PACE: Pace = quick_or_full(Pace::Pause(Duration::from_millis(10)), Pace::Unpaced);
+const HOT_PACE: Pace = if IS_OPTIMIZED { Pace::Unpaced } else { Pace::Pause(Duration::from_millis(10)) };
 /// Added to the version. A digit's components are at most 16.
 const VERSION_OFFSET: f32 = 1_000.0;
 /// Distances that differ by less are equal.
