@@ -183,6 +183,8 @@ fn start(
     let ran = control.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
     // The server has already waited for in-flight requests.
     clients.shutdown_background();
+    // Dropping the runtime would wait forever for a call to a hung disk.
+    control.shutdown_timeout(std::time::Duration::from_secs(1));
     Ok(ran?)
 }
 

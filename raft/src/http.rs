@@ -98,7 +98,8 @@ impl HttpTransport {
     /// # Errors
     /// As [`HttpTransport::new`].
     pub fn secure(resolver: Arc<dyn Resolve>, credentials: &Credentials) -> Result<Self, reqwest::Error> {
-        let mut secure = Self { credentials: Some(credentials.clone()), ..Self::new()? };
+        let mut secure =
+            Self { credentials: Some(credentials.clone()), ..Self::resolving(resolver.clone())? };
         for pool in [&mut secure.urgent, &mut secure.entries, &mut secure.calls, &mut secure.bulk] {
             let tls = Https::new(credentials, NodeKind::Control).between_nodes();
             pool.tls = Some(tls.connecting(resolver.clone(), CONNECT_TIMEOUT));
@@ -249,6 +250,11 @@ impl Transport for HttpTransport {
             accepted(seed, response).await?.bytes().await.map_err(|error| failed(seed, error))
         };
         tokio::time::timeout(timeout, exchange).await.map_err(|_| timed_out(seed))?
+    }
+
+    async fn test_connection(&self, url: &str, timeout: Duration) -> Result<(), TransportError> {
+        let connecting = tokio::time::timeout(timeout, self.bulk.plain.test_connection(url));
+        connecting.await.map_err(|_| timed_out(url))?.map_err(|error| failed(url, error))
     }
 
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {

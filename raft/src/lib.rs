@@ -10,13 +10,17 @@
 //! - A starting member waits briefly for contact with a leader before it accepts clients. The application implements that wait,
 //!   not this crate.
 //! - A stopping node finishes the requests that other control nodes have forwarded to it.
-//! - Timeouts follow the network. Safety never depends on them: reads use a read index, and not the leader lease.
+//! - A leader with a stalled disk or a blocked port gives up its role, if a majority without such a fault can take
+//!   over.
+//! - Timeouts follow the network and the disks. Safety never depends on them: reads use a read index, and not the
+//!   leader lease.
 
 pub mod bootstrap;
 mod calls;
 mod codec;
 pub mod config;
 pub mod error;
+mod fitness;
 pub mod http;
 mod log_store;
 pub mod machine;
@@ -53,6 +57,8 @@ pub use error::{
     CallError, FatalError, GreetError, MembershipError, ProposeError, REMOVED, REMOVED_BEFORE, ReadError,
     StartError,
 };
+#[doc(hidden)] // Public only for the server.
+pub use fitness::Fault;
 pub use machine::{Applied, Outcome, RestoreError, StateMachine, StoredState};
 pub use member::{Greeting, Leadership, LeadershipState, Member, MemberInfo, MemberRole};
 pub use membership::Seat;

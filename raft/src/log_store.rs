@@ -18,6 +18,7 @@ use openraft::{LogState, RaftLogReader};
 use ruvector_cluster_storage::{VoteFile, Wal};
 
 use crate::codec;
+use crate::timeouts::{DiskWait, Timeouts};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The maximum size of one read, in bytes. It also bounds an append request to a lagging follower.
@@ -29,6 +30,8 @@ pub(crate) struct LogStore {
     wal: Wal,
     vote_file: VoteFile,
     vote: SavedVote,
+    /// `None` during recovery.
+    timeouts: Option<Arc<Timeouts>>,
 }
 
 /// The persisted vote. Clones share it.
@@ -41,7 +44,16 @@ impl LogStore {
     /// If the stored vote can't be decoded.
     pub(crate) async fn open(wal: Wal, vote_file: VoteFile) -> Result<Self, io::Error> {
         let vote = vote_file.load().await.map(|bytes| codec::decode("vote", &bytes)).transpose()?;
-        Ok(Self { wal, vote_file, vote: Arc::new(Mutex::new(vote)) })
+        Ok(Self { wal, vote_file, vote: Arc::new(Mutex::new(vote)), timeouts: None })
+    }
+
+    /// Makes the store notify `timeouts` while it blocks openraft.
+    pub(crate) fn reporting_to(self, timeouts: Arc<Timeouts>) -> Self {
+        Self { timeouts: Some(timeouts), ..self }
+    }
+
+    fn disk_wait(&self) -> Option<DiskWait<'_>> {
+        self.timeouts.as_deref().map(Timeouts::disk_wait)
     }
 
     /// Returns a live handle to the persisted vote.
@@ -144,6 +156,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let _waiting = self.disk_wait();
         // On a full disk this waits for the blocked appends, so the node votes only once space is free. If it voted earlier,
         // openraft would treat the appends as flushed, and this node would acknowledge entries that it may lose.
         if let Some(last) = self.wal.last_index() {
@@ -189,6 +202,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        let _waiting = self.disk_wait();
         self.wal.truncate_after(last.map(|last| last.index())).await.map_err(io::Error::other)
     }
 
@@ -196,6 +210,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if mutants::is_on(mutants::Mutant::PurgePastSnapshot) {
             log_id = self.read_committed().await?.map_or(log_id, |committed| committed.max(log_id));
         }
+        let _waiting = self.disk_wait();
         if self.wal.last_index().is_none_or(|last| last < log_id.index()) {
             return self.reset(log_id).await;
         }

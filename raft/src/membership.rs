@@ -155,7 +155,7 @@ impl Node {
 
 impl Core {
     /// Checks that a quorum still responds without the voter `removed`. Probes the others, so that a voter that just died doesn't
-    /// count.
+    /// count. Neither does one that can't acknowledge entries.
     async fn check_quorum_without(&self, members: &[Member], removed: u64) -> Result<(), MembershipError> {
         let remaining: Vec<&Member> =
             members.iter().filter(|m| m.role == MemberRole::Voter && m.info.raft_id != removed).collect();
@@ -164,33 +164,35 @@ impl Core {
             let name = voter.map_or_else(|| removed.to_string(), |voter| voter.info.name.clone());
             return Err(MembershipError::LastVoter { name });
         }
-        let responds = async |member: &Member| {
-            member.info.raft_id == self.raft_id || self.probe(&member.info).await.is_ok()
+        let faults = self.faults();
+        let obstacle = async |member: &MemberInfo| {
+            if let Some(fault) = faults.get(&member.raft_id).filter(|fault| fault.affects_quorum()) {
+                return Some(format!("{} ({fault})", member.name));
+            }
+            (member.raft_id != self.raft_id && self.probe(member).await.is_err()).then(|| member.name.clone())
         };
-        let responded = futures::future::join_all(remaining.iter().map(|member| responds(member))).await;
-        let reached = responded.iter().filter(|responded| **responded).count();
+        let obstacles =
+            futures::future::join_all(remaining.iter().map(|member| obstacle(&member.info))).await;
+        let failed: Vec<String> = obstacles.into_iter().flatten().collect();
+        let reached = remaining.len() - failed.len();
         if reached > remaining.len() / 2 {
             return Ok(());
         }
-        let unresponsive = remaining.iter().zip(&responded).filter(|(_, responded)| !**responded);
-        let unresponsive: Vec<&str> = unresponsive.map(|(member, _)| member.info.name.as_str()).collect();
-        let why = format!(
-            "{reached} of {} responded; no response from {}",
-            remaining.len(),
-            unresponsive.join(", ")
-        );
+        let why =
+            format!("{reached} of {} responded; no response from {}", remaining.len(), failed.join(", "));
         Err(MembershipError::QuorumLost { why })
     }
 
     fn longest_log_voter(&self) -> Result<u64, MembershipError> {
-        let members = self.members();
+        let (members, faults) = (self.members(), self.faults());
         let candidates = members.iter().filter(|member| {
             member.role == MemberRole::Voter
                 && member.info.raft_id != self.raft_id
+                && !faults.contains_key(&member.info.raft_id)
                 && member.last_contact_ms.is_some_and(|ms| ms <= REACHABLE_MS)
         });
         let furthest = candidates.max_by_key(|member| member.matched).map(|member| member.info.raft_id);
-        let why = "no other voter is reachable".to_owned();
+        let why = "no other voter is reachable and fit to lead".to_owned();
         furthest.ok_or(MembershipError::NotTransferred { why })
     }
 
@@ -203,6 +205,9 @@ impl Core {
         let reject = |why: String| Err(MembershipError::NotTransferred { why });
         if member.role == MemberRole::Learner {
             return reject(format!("{name} is a learner, and only a voter can be the leader"));
+        }
+        if let Some(fault) = self.faults().get(&raft_id) {
+            return reject(format!("{name} is unfit to lead: {fault}"));
         }
         if let Err(error) = self.probe(&member.info).await {
             return reject(format!("{name} does not respond ({error})"));
@@ -421,7 +426,14 @@ async fn run_next_step(node: &Node) -> Result<(), MembershipError> {
     let core = &node.core;
     let _changing = core.changing.lock().await;
     core.finish_joint_change().await?;
-    match voters::next_step(&core.members(), core.raft_id, core.config.max_voters) {
+    let (mut members, faults) = (core.members(), core.faults());
+    for member in &mut members {
+        // A member that makes no progress counts as unresponsive.
+        if faults.get(&member.info.raft_id).is_some_and(|fault| fault.affects_quorum()) {
+            member.last_contact_ms = None;
+        }
+    }
+    match voters::next_step(&members, core.raft_id, core.config.max_voters) {
         Some(Step::Promote { learner }) => {
             core.change(ChangeMembers::AddVoterIds(BTreeSet::from([learner])), false).await
         }

@@ -29,6 +29,18 @@ struct Inner {
     listeners: BTreeMap<String, Listener>,
     next_port: u16,
     cut: Cut,
+    blocked: BTreeMap<String, Blocked>,
+}
+
+/// The inbound traffic that a firewall rejects. Responses to the node's own requests still pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocked {
+    /// None.
+    Nothing,
+    /// Only test connections. Messages count as sent on an established connection.
+    NewConnections,
+    /// All requests.
+    Everything,
 }
 
 #[derive(Clone)]
@@ -82,12 +94,24 @@ impl MemoryNetwork {
         inner.cut.changed.send_modify(|count| *count += 1);
     }
 
+    /// Sets the firewall in front of `addr`.
+    pub fn set_blocked(&self, addr: &str, blocked: Blocked) {
+        let mut inner = self.lock();
+        inner.blocked.insert(addr.to_owned(), blocked);
+        inner.cut.changed.send_modify(|count| *count += 1);
+    }
+
+    fn blocked(&self, addr: &str) -> Blocked {
+        self.lock().blocked.get(addr).copied().unwrap_or(Blocked::Nothing)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_cut(&self, from: &str, to: &str) -> bool {
-        self.lock().cut.pairs.contains(&(from.to_owned(), to.to_owned()))
+        self.blocked(to) == Blocked::Everything
+            || self.lock().cut.pairs.contains(&(from.to_owned(), to.to_owned()))
     }
 }
 
@@ -116,7 +140,7 @@ impl MemoryTransport {
         let mut changes = network.lock().cut.changed.subscribe();
         async move {
             let cut = async {
-                while !network.is_cut(&own, &addr) && !network.is_cut(&addr, &own) {
+                while !network.is_cut(&own, &addr) {
                     if changes.changed().await.is_err() {
                         return;
                     }
@@ -185,6 +209,13 @@ impl Transport for MemoryTransport {
             peer: seed.to_owned(),
             why: "there are no client listeners in memory".to_owned(),
         })
+    }
+
+    async fn test_connection(&self, url: &str, _timeout: Duration) -> Result<(), TransportError> {
+        match self.network.blocked(url.trim_start_matches("http://")) {
+            Blocked::Nothing => Ok(()),
+            Blocked::NewConnections | Blocked::Everything => Err(no_response_from(url.to_owned(), "blocked")),
+        }
     }
 
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {

@@ -8,7 +8,7 @@
 //! request.
 //!
 //! Caveat: openraft suggests deadlines that ignore the network and the follower's disk, but it accepts late responses. So
-//! heartbeats and votes take their deadlines from [`crate::timeouts`], and streams of entries from [`crate::pipeline`].
+//! heartbeats take their deadlines from [`crate::timeouts`], and streams of entries from [`crate::pipeline`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use crate::calls::Calls;
 use crate::codec;
 use crate::config::Timing;
+use crate::fitness::STALLED_DISK;
 use crate::outage::Outage;
 use crate::pipeline;
 use crate::runtime::Scope;
@@ -45,10 +46,12 @@ type Snapshot = openraft::Snapshot<crate::types::CommittedLeaderId, Membership, 
 /// The size of one snapshot chunk on the wire.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A vote takes up to three syncs, on a disk that may just have turned slow. Waiting delays no later election.
+const VOTE_TIMEOUT: Duration = STALLED_DISK.saturating_mul(4);
 
 /// This node's transport, peer addresses and timeouts.
 pub(crate) struct Links {
-    pub(crate) timeouts: Timeouts,
+    pub(crate) timeouts: Arc<Timeouts>,
     transport: Arc<dyn Transport>,
     calls: Calls,
     raft_id: u64,
@@ -70,7 +73,7 @@ impl Links {
         cluster_id: Option<String>,
     ) -> Arc<Self> {
         let state = LinksState { cluster_id, peers: BTreeMap::new() };
-        let timeouts = Timeouts::new(timing, scope.clone());
+        let timeouts = Arc::new(Timeouts::new(timing, scope.clone()));
         let calls = Calls::new(transport.clone(), scope);
         Arc::new(Self { timeouts, transport, calls, raft_id, state: RwLock::new(state) })
     }
@@ -203,6 +206,7 @@ impl Link {
         let body = codec::encode(kind.name(), request)?;
         let envelope = self.links.envelope(Some(self.target));
         let (sent, timeout) = (Instant::now(), self.links.timeouts.request(self.target));
+        let timeout = if kind == RpcKind::Vote { timeout.max(VOTE_TIMEOUT) } else { timeout };
         let response = self.links.transport.rpc(&self.url(), kind, envelope, body, timeout).await?;
         self.record_response(Some(sent.elapsed()));
         Ok(codec::decode(kind.name(), &response)?)
@@ -306,7 +310,7 @@ impl Link {
         let (url, envelope) = (self.url(), self.links.envelope(Some(self.target)));
         let transport = self.links.transport.clone();
         match transport.duplex(&url, RpcKind::AppendStream, envelope, messages, OPEN_TIMEOUT).await {
-            Ok(responses) => pipeline::run(requests, send, responses)
+            Ok(responses) => pipeline::run(requests, send, responses, self.links.timeouts.disk_allowance())
                 .inspect_ok(move |_| self.record_response(None))
                 .boxed(),
             Err(error) => futures::stream::iter([Err(error.into())]).boxed(),

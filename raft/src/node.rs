@@ -12,6 +12,7 @@
 
 mod batcher;
 pub(crate) mod core;
+mod faults;
 mod full_disk;
 mod heartbeats;
 mod membership_query;

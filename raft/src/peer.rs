@@ -135,10 +135,9 @@ impl Core {
                 if envelope.cluster_id.is_some() && self.links.cluster_id().is_none() {
                     self.announcements.record_member(&body);
                 }
-                encode(
-                    kind,
-                    &Hello { requester_is_member: self.is_sender_member(envelope).await, ..self.hello() },
-                )
+                self.observe_hello(envelope, &body);
+                let requester_is_member = self.is_sender_member(envelope).await;
+                encode(kind, &Hello { requester_is_member, report: Some(self.report()), ..self.hello() })
             }
             RpcKind::Promise => {
                 let proposal: Proposal = decode(kind, &body)?;

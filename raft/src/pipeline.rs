@@ -10,7 +10,8 @@
 //!   the response stream.
 //! - At most [`MAX_IN_FLIGHT`] requests are in flight. Until the follower first responds, the limit is one request. After a
 //!   failure, openraft backs off before each request until a request succeeds.
-//! - The response stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
+//! - The response stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`], plus an allowance for
+//!   disks that were known to be slow when the stream opened.
 //!
 //! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. If a request with entries
 //! follows within that time, that request carries the commit index too, and the deferred request is dropped. Deferring halves the
@@ -35,7 +36,8 @@ use crate::types::{LogId, TypeConfig};
 /// The maximum number of requests in flight to one follower. At 300 entries per request, it covers any bandwidth-delay product
 /// here.
 const MAX_IN_FLIGHT: usize = 32;
-/// A follower responds after its fsync. Slow disks take hundreds of milliseconds under load, so a longer wait means a dead one.
+/// A follower responds after its fsync. Under load, that takes hundreds of milliseconds even on a disk that is usually
+/// fast.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Writes count as steady if the last two requests with entries were less than this apart.
 const STEADY_GAP: Duration = Duration::from_millis(10);
@@ -59,6 +61,7 @@ struct Pipeline<S> {
     in_flight: VecDeque<Option<LogId>>,
     /// Whether the follower has responded at least once.
     has_responded: bool,
+    response_timeout: Duration,
     /// The deadline of the oldest request in flight.
     deadline: Instant,
     /// When the last request with entries was sent.
@@ -74,6 +77,7 @@ pub(crate) fn run<S>(
     requests: S,
     send: mpsc::Sender<Bytes>,
     responses: Messages,
+    disk_allowance: Duration,
 ) -> BoxStream<'static, Response>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -84,6 +88,7 @@ where
         responses,
         in_flight: VecDeque::new(),
         has_responded: false,
+        response_timeout: RESPONSE_TIMEOUT + disk_allowance,
         deadline: Instant::now(),
         entries_sent: None,
         is_steady: false,
@@ -189,7 +194,7 @@ where
             return Some(NetworkError::from_string("the replication stream broke").into());
         }
         if self.in_flight.is_empty() {
-            self.deadline = Instant::now() + RESPONSE_TIMEOUT;
+            self.deadline = Instant::now() + self.response_timeout;
         }
         self.in_flight.push_back(last);
         None
@@ -219,7 +224,7 @@ where
             };
         let last = self.in_flight.pop_front();
         self.has_responded = true;
-        self.deadline = Instant::now() + RESPONSE_TIMEOUT;
+        self.deadline = Instant::now() + self.response_timeout;
         let is_full_success = matches!((&result, &last), (Ok(matched), Some(last)) if matched == last);
         let is_drained = self.send.is_none() && self.in_flight.is_empty();
         self.ended = !is_full_success || is_drained;
@@ -268,8 +273,12 @@ mod tests {
         for index in 5..8 {
             submit.send(request(index)).await.unwrap();
         }
-        let mut results =
-            run(ReceiverStream::new(submitted), send, ReceiverStream::new(responses).map(Ok).boxed());
+        let mut results = run(
+            ReceiverStream::new(submitted),
+            send,
+            ReceiverStream::new(responses).map(Ok).boxed(),
+            Duration::ZERO,
+        );
         assert!(futures::poll!(results.next()).is_pending());
         messages.next().await.unwrap();
         assert!(futures::poll!(messages.next()).is_pending());
@@ -293,7 +302,9 @@ mod tests {
             Ok(matched(4))
         });
         let results: Vec<_> =
-            run(requests, send, responses.chain(futures::stream::pending()).boxed()).collect().await;
+            run(requests, send, responses.chain(futures::stream::pending()).boxed(), Duration::ZERO)
+                .collect()
+                .await;
         assert_eq!(results.len(), 1);
     }
 
@@ -308,8 +319,12 @@ mod tests {
         let (send, mut messages) = channel();
         let (respond, responses) = mpsc::channel(8);
         let (submit, requests) = mpsc::channel(8);
-        let mut results =
-            run(ReceiverStream::new(requests), send, ReceiverStream::new(responses).map(Ok).boxed());
+        let mut results = run(
+            ReceiverStream::new(requests),
+            send,
+            ReceiverStream::new(responses).map(Ok).boxed(),
+            Duration::ZERO,
+        );
         // Returns the number of entries in each message that is then sent, and the responses that openraft gets.
         let mut step = async |request: Option<_>, response: Option<u64>| {
             if let Some(request) = request {
@@ -357,7 +372,7 @@ mod tests {
     async fn unresponsive_follower_times_out() {
         let (send, _messages) = channel();
         let requests = futures::stream::iter([request(5)]).chain(futures::stream::pending());
-        let mut results = run(requests, send, futures::stream::pending().boxed());
+        let mut results = run(requests, send, futures::stream::pending().boxed(), Duration::ZERO);
         results.next().await.unwrap().unwrap_err();
         assert!(results.next().await.is_none());
     }
@@ -370,7 +385,7 @@ mod tests {
             Some((request(5), held))
         });
         let (send, _messages) = channel();
-        let mut results = run(Box::pin(requests), send, futures::stream::pending().boxed());
+        let mut results = run(Box::pin(requests), send, futures::stream::pending().boxed(), Duration::ZERO);
         assert!(futures::poll!(results.next()).is_pending());
         drop(results);
         dropped.await.unwrap_err();

@@ -1,8 +1,8 @@
-//! Adapts Raft's timeouts to the network.
+//! Adapts Raft's timeouts to the network and the disks.
 //!
-//! The rest of the node reports round trips and role changes here. [`policy`] derives the election timeout from them, and this
-//! module applies it by slowing openraft's clock (see [`crate::runtime::clock`]). Each node decides alone, so nodes that don't
-//! adapt can be members of the same cluster, on a network that is fast enough for them.
+//! The rest of the node reports latencies and role changes here. [`policy`] derives the election timeout from them, and
+//! this module applies it by slowing openraft's clock (see [`crate::runtime::clock`]). Each node decides alone, so
+//! nodes that don't adapt can be members of the same cluster, on a network that is fast enough for them.
 //!
 //! Timeouts affect only availability. No choice made here can cause two leaders in a term, or a stale read.
 
@@ -25,6 +25,15 @@ pub(crate) struct Timeouts {
     scope: Arc<Scope>,
 }
 
+/// See [`Timeouts::disk_wait`].
+pub(crate) struct DiskWait<'a>(&'a Timeouts);
+
+impl Drop for DiskWait<'_> {
+    fn drop(&mut self) {
+        self.0.observe(Observation::DiskWaitEnded);
+    }
+}
+
 impl Timeouts {
     pub(crate) fn new(timing: &Timing, scope: Arc<Scope>) -> Self {
         Self { policy: Mutex::new(Policy::new(timing)), scope }
@@ -42,7 +51,19 @@ impl Timeouts {
         }
     }
 
-    /// Returns how long to wait for a member's response to a heartbeat or a vote request.
+    /// Holds openraft's timers until the returned guard is dropped. It handles no message while it waits for the disk,
+    /// so that time says nothing about the other nodes.
+    pub(crate) fn disk_wait(&self) -> DiskWait<'_> {
+        self.observe(Observation::DiskWaitBegan);
+        DiskWait(self)
+    }
+
+    /// Returns how much longer a response may take if the member has to sync first.
+    pub(crate) fn disk_allowance(&self) -> Duration {
+        self.policy().disk_allowance()
+    }
+
+    /// Returns how long to wait for a member's response to a request that needs no sync, such as a heartbeat.
     pub(crate) fn request(&self, peer: u64) -> Duration {
         self.policy().request_timeout(peer)
     }

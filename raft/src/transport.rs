@@ -199,6 +199,15 @@ pub trait Transport: Send + Sync + 'static {
     /// See [`TransportError`].
     async fn hello(&self, seed: &str, timeout: Duration) -> Result<Bytes, TransportError>;
 
+    /// Opens a new connection to the listener at the base URL `url`, and closes it. By default, this always succeeds.
+    ///
+    /// # Errors
+    /// [`TransportError`], if there is no connection within `timeout`.
+    #[doc(hidden)] // Public only for the simulation.
+    async fn test_connection(&self, _url: &str, _timeout: Duration) -> Result<(), TransportError> {
+        Ok(())
+    }
+
     /// Listens, and passes the messages that arrive to `handler`, until the returned value is dropped.
     ///
     /// # Errors

@@ -72,6 +72,11 @@ pub(crate) trait Host: Send + Sync + 'static {
     /// # Errors
     /// If the leadership could not be confirmed. It may have ended.
     async fn confirm(&self, leadership: Leadership) -> Result<(), ReadError>;
+
+    /// Returns whether requests can reach this node now. If not, the data nodes' silence says nothing about them.
+    async fn is_reachable(&self) -> bool {
+        true
+    }
 }
 
 /// Why a heartbeat failed. No lease was extended.

@@ -58,6 +58,10 @@ impl Host for ControlNode {
     async fn confirm(&self, leadership: Leadership) -> Result<(), ReadError> {
         self.node.confirm(leadership).await.map(drop)
     }
+
+    async fn is_reachable(&self) -> bool {
+        self.node.is_reachable().await
+    }
 }
 
 fn directory(security: &Security) -> SecurityDirectory {

@@ -41,6 +41,7 @@ mod crash_tests;
 mod end_mark;
 mod frame;
 mod index;
+mod latency;
 mod progress;
 mod read;
 mod recover;
@@ -188,6 +189,7 @@ struct State {
     queued_bytes: u64,
     committed_unsaved: bool,
     written: Written,
+    latency: latency::Latency,
     segments: BTreeMap<u64, Segment>,
     failed: Option<WalError>,
     closing: bool,
@@ -240,6 +242,7 @@ impl Wal {
             queued_bytes: 0,
             committed_unsaved: false,
             written: Written::default(),
+            latency: latency::Latency::default(),
             segments: recovered.segments,
             failed: None,
             closing: false,

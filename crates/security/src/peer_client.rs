@@ -15,8 +15,8 @@ use hyper_util::rt::TokioIo;
 use reqwest::dns::Resolve;
 use reqwest::{Body, RequestBuilder, Response};
 use tokio::net::TcpStream;
-use tower::service_fn;
 use tower::util::BoxCloneSyncService;
+use tower::{Service, service_fn};
 
 use crate::connect;
 use crate::error::BoxError;
@@ -45,8 +45,11 @@ pub enum ReceiveWindow {
 #[derive(Clone, Debug)]
 pub struct PeerClient {
     requests: reqwest::Client,
-    plain: Client<BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>, Body>,
+    connector: Connector,
+    plain: Client<Connector, Body>,
 }
+
+type Connector = BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>;
 
 impl PeerClient {
     /// Creates a client that connects on first use. Without a `resolver`, it uses the system's.
@@ -60,11 +63,24 @@ impl PeerClient {
     ) -> Result<Self, reqwest::Error> {
         let connect =
             move |uri: Uri| connect::tcp(resolver.clone(), connect_timeout, &uri).map_ok(TokioIo::new);
+        let connector = BoxCloneSyncService::new(service_fn(connect));
         let plain = pool_builder()
             .http2_only(true)
             .http2_adaptive_window(window == ReceiveWindow::Adaptive)
-            .build(BoxCloneSyncService::new(service_fn(connect)));
-        Ok(Self { requests: reqwest::Client::builder().no_proxy().build()?, plain })
+            .build(connector.clone());
+        Ok(Self { requests: reqwest::Client::builder().no_proxy().build()?, connector, plain })
+    }
+
+    /// Opens a new TCP connection to the host of `url`, and closes it.
+    ///
+    /// # Errors
+    /// [`SendError::NotSent`].
+    #[doc(hidden)] // Public only for the Raft crate.
+    pub async fn test_connection(&self, url: &str) -> Result<(), SendError> {
+        let uri = url.parse::<Uri>().map_err(|error| SendError::NotSent(error.into()))?;
+        // This connector is always ready.
+        let connecting = self.connector.clone().call(uri);
+        connecting.await.map(drop).map_err(SendError::NotSent)
     }
 
     /// Starts a `GET` request for [`PeerClient::send`].

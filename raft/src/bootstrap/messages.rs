@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::fitness::Report;
 use crate::member::MemberInfo;
 use crate::types::Peer;
 
@@ -46,6 +47,9 @@ pub(crate) struct Hello {
     /// Whether the requester is a member of the responder's cluster. Absent if the responder is not sure.
     #[serde(default, rename = "knows_you", skip_serializing_if = "Option::is_none")]
     pub(crate) requester_is_member: Option<bool>,
+    /// The state of the node's disk and links. Sent only on the peer port, and not by releases up to 0.1.12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) report: Option<Report>,
 }
 
 fn first_command_version() -> u32 {
@@ -135,6 +139,7 @@ mod tests {
             bootstrap_expect: Some(3),
             settings: Opaque(Bytes::from_static(b"s")),
             disk_full: false,
+            report: None,
             command_version: 2,
             requester_is_member: Some(true),
         };

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -26,6 +26,7 @@ use crate::bootstrap::phase::Phase;
 use crate::bootstrap::promise::{BootstrapState, PromiseError};
 use crate::config::NodeConfig;
 use crate::error::FatalError;
+use crate::fitness::{Fault, Fitness, Report};
 use crate::log_store::SavedVote;
 use crate::machine_store::MachineStore;
 use crate::member::{LeadershipState, Member, MemberInfo, MemberRole};
@@ -69,6 +70,11 @@ pub(crate) struct Core {
     pub(crate) announcements: Announcements,
     /// When the last message from a leader arrived. `None` if none has since startup.
     pub(super) leader_contact: watch::Sender<Option<Instant>>,
+    /// When the last probe from another node arrived.
+    pub(super) probed: watch::Sender<Option<Instant>>,
+    pub(super) fitness: Mutex<Fitness>,
+    /// The leaders of all earlier terms are known to be gone, even if openraft can't receive or store that news.
+    pub(super) oldest_live_term: watch::Sender<u64>,
     /// Client addresses at which to look for control nodes, in addition to the seeds.
     pub(super) more_seeds: Mutex<Vec<String>>,
     pub(super) info: MemberInfo,
@@ -109,7 +115,28 @@ impl Core {
             disk_full: *self.space.borrow() == Space::Full,
             command_version: self.config.command_version,
             requester_is_member: None,
+            report: None,
         }
+    }
+
+    pub(super) fn fitness(&self) -> MutexGuard<'_, Fitness> {
+        self.fitness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let (state, disk) = (self.leadership(), self.wal.disk_latency());
+        self.fitness().report(disk, state.leader.map(|_| state.term))
+    }
+
+    pub(crate) fn faults(&self) -> BTreeMap<u64, Fault> {
+        let mut faults = self.fitness().faults();
+        faults.extend(self.report().fault().map(|fault| (self.raft_id, fault)));
+        faults
+    }
+
+    /// Records that the leaders of the terms before `term` are gone.
+    pub(super) fn end_terms_before(&self, term: u64) {
+        self.oldest_live_term.send_if_modified(|oldest| std::mem::replace(oldest, term.max(*oldest)) < term);
     }
 
     pub(crate) fn more_seeds(&self) -> Vec<String> {

@@ -64,9 +64,11 @@ pub(super) async fn run(core: Arc<Core>) {
 /// Returns a voter with free space and the whole log, if there is one.
 async fn successor(core: &Core) -> Option<u64> {
     let last = committed_end(core).await?;
+    let faults = core.faults();
     let is_candidate = |member: &Member| {
         member.role == MemberRole::Voter
             && member.info.raft_id != core.raft_id
+            && !faults.contains_key(&member.info.raft_id)
             && member.matched.is_some_and(|matched| matched >= last)
     };
     let voters: Vec<Member> = core.members().into_iter().filter(is_candidate).collect();

@@ -7,7 +7,8 @@
 //! - bootstrap or join the cluster,
 //! - notify subscribers when the leader changes,
 //! - trigger heartbeats while this node is the leader,
-//! - measure the round trips to the other members,
+//! - probe the other members,
+//! - measure the disk, and give up leadership when it stalls or a port is blocked,
 //! - transfer leadership when the disk is full,
 //! - obtain read indices for linearizable reads,
 //! - promote learners while this node is the leader,
@@ -26,13 +27,16 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
-use super::{Node, batcher, full_disk, heartbeats, probes, raft_config, reads, removed, watch_leader};
+use super::{
+    Node, batcher, faults, full_disk, heartbeats, probes, raft_config, reads, removed, watch_leader,
+};
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
 use crate::bootstrap::promise::BootstrapState;
 use crate::bootstrap::{self, announce};
 use crate::config::NodeConfig;
 use crate::error::{FatalError, StartError};
+use crate::fitness::Fitness;
 use crate::machine::StateMachine;
 use crate::member::{LeadershipState, MemberInfo};
 use crate::membership;
@@ -97,19 +101,15 @@ impl Node {
         let listening = transport.listen(config.listen_peer, service.clone()).await;
         let listening =
             listening.map_err(|source| StartError::Listen { addr: config.listen_peer, source })?;
-        let info = MemberInfo {
-            name: config.name.clone(),
-            raft_id: identity.raft_id,
-            client_url: config.client_url.clone(),
-            peer_url: with_port(&config.peer_url, listening.addr),
-        };
+        let info = own_info(&config, identity.raft_id, listening.addr);
         let scope = Scope::new(config.seed);
         let links =
             Links::new(transport, scope.clone(), &config.timing, identity.raft_id, identity.cluster_id);
         let (published_term, applied) = (recovered.machine.published_term(), recovered.machine.applied());
         let network = Network::new(links.clone());
         let saved_vote = recovered.log.saved_vote();
-        let starting = Raft::new(identity.raft_id, raft_config, network, recovered.log, recovered.machine);
+        let log = recovered.log.reporting_to(links.timeouts.clone());
+        let starting = Raft::new(identity.raft_id, raft_config, network, log, recovered.machine);
         let raft = scope.enter(starting).await.map_err(storage_failed("start the Raft core"))?;
         let (settings, diff) = (config.bootstrap_settings.clone(), config.settings_diff.clone());
         let (identity_file, promise) = (storage.identity.clone(), storage.promise.clone());
@@ -131,6 +131,9 @@ impl Node {
             removed: watch::Sender::new(false),
             announcements: Announcements::default(),
             leader_contact: watch::Sender::new(None),
+            probed: watch::Sender::new(None),
+            fitness: Mutex::new(Fitness::new(identity.raft_id)),
+            oldest_live_term: watch::Sender::new(0),
             more_seeds: Mutex::default(),
             info,
             peer_addr: listening.addr,
@@ -171,6 +174,7 @@ fn spawn_tasks(
     scope.spawn(watch_leader::run(core.clone()));
     scope.spawn(heartbeats::run(core.clone()));
     scope.spawn(probes::run(core.clone()));
+    scope.spawn(faults::run(core.clone()));
     scope.spawn(full_disk::run(core.clone()));
     scope.spawn(removed::run(core.clone()));
     scope.spawn(removed::save_membership(core.clone()));
@@ -178,6 +182,15 @@ fn spawn_tasks(
     scope.spawn(membership::run(core.clone()));
     scope.spawn(bootstrap::run(core.clone()));
     scope.spawn(announce::run(core.clone()));
+}
+
+fn own_info(config: &NodeConfig, raft_id: u64, bound: SocketAddr) -> MemberInfo {
+    MemberInfo {
+        name: config.name.clone(),
+        raft_id,
+        client_url: config.client_url.clone(),
+        peer_url: with_port(&config.peer_url, bound),
+    }
 }
 
 /// Replaces port 0 in `url` with the bound port.

@@ -54,7 +54,9 @@ impl Node {
     pub fn status(&self) -> Status {
         let metrics = self.core.raft.metrics().borrow_watched().clone();
         let index = |log_id: Option<crate::types::LogId>| log_id.map(|log_id| log_id.index());
+        let is_deposed = metrics.current_term < *self.core.oldest_live_term.borrow();
         let state = match metrics.state {
+            openraft::ServerState::Leader if is_deposed => "follower",
             openraft::ServerState::Leader => "leader",
             openraft::ServerState::Follower => "follower",
             openraft::ServerState::Candidate => "candidate",

@@ -2,6 +2,7 @@
 
 mod address_change;
 mod batching;
+mod blocked_ports;
 mod bootstrap;
 mod cancellation;
 mod cluster;
@@ -15,6 +16,7 @@ mod joint_change;
 mod lifecycle;
 mod read_limit;
 mod restored;
+mod slow_disks;
 mod slow_links;
 mod snapshot_install;
 mod versions;

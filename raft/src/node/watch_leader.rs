@@ -19,11 +19,15 @@ type ServerMetrics = openraft::metrics::RaftServerMetrics<crate::types::TypeConf
 pub(super) async fn run(core: Arc<Core>) {
     let mut server = core.raft.server_metrics();
     let mut term = core.published_term.clone();
+    let mut oldest_live_term = core.oldest_live_term.subscribe();
     let mut previous = None;
     loop {
         let published = *term.borrow_and_update();
         // The last contact changes with every message from the leader, and matters to nothing here.
-        let metrics = ServerMetrics { last_leader_contact: None, ..server.borrow_and_update().clone() };
+        let mut metrics = ServerMetrics { last_leader_contact: None, ..server.borrow_and_update().clone() };
+        if metrics.vote.leader_id.term() < *oldest_live_term.borrow_and_update() {
+            metrics.current_leader = None;
+        }
         if previous.as_ref().is_none_or(|(seen, seen_term)| (seen, *seen_term) != (&metrics, published)) {
             core.links.timeouts.observe(observation(&metrics, published));
             let next = state(&core, &metrics, published);
@@ -33,6 +37,7 @@ pub(super) async fn run(core: Arc<Core>) {
         let changed = tokio::select! {
             changed = server.changed() => changed.is_ok(),
             changed = term.changed() => changed.is_ok(),
+            changed = oldest_live_term.changed() => changed.is_ok(),
         };
         if !changed {
             let ended = core.raft.metrics().borrow_watched().running_state.clone();
@@ -49,6 +54,8 @@ fn state(core: &Core, server: &ServerMetrics, published_term: u64) -> Leadership
     let peers: BTreeMap<_, _> =
         server.membership_config.membership().nodes().map(|(id, peer)| (*id, peer.clone())).collect();
     let leader = server.current_leader.and_then(|id| peers.get(&id).map(|peer| peer.info(id)));
+    core.fitness()
+        .set_members(server.membership_config.voter_ids().collect(), &peers.keys().copied().collect());
     core.links.set_peers(peers);
     let term = server.vote.leader_id.term();
     let leading = server.state == ServerState::Leader && server.current_leader == Some(core.raft_id);

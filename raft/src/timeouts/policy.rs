@@ -1,4 +1,5 @@
-//! Derives a node's election timeout from its role, its round trips and its failed elections. The module is pure.
+//! Derives a node's election timeout from its role, its round trips, the voters' disks and its failed elections. The
+//! module is pure.
 //!
 //! The timeout is never below the configured one, so a fast network keeps its fast failover. A round trip includes the time that
 //! either node waits for a CPU, so a starved machine counts as a slow link.
@@ -13,7 +14,12 @@ use crate::config::Timing;
 /// The election timeout in round trips. Only one heartbeat is in flight to a follower, so the newest acknowledged one is up to
 /// two round trips old. The rest is for jitter.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
-/// Adaptation stops here, so that a failover still ends within seconds.
+/// The timeout of a running election, in syncs. A node waits for another to finish one sync and to save a vote, which
+/// takes two more. The shortest random timeout is two thirds of this one, which leaves one sync for jitter.
+const SYNCS_PER_TIMEOUT: u32 = 6;
+/// While openraft waits for the disk, its clock runs this many times slower.
+const DISK_WAIT_STRETCH: u32 = 1_000;
+/// Adaptation to the network stops here, so that a failover still ends within seconds.
 const MAX_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least that a leader waits for a quorum before it falls silent. If the round trip suddenly rises to 200 ms, the first slow
 /// response still arrives in time. A dead leader is replaced no later, since that depends on the followers' timeouts.
@@ -48,6 +54,12 @@ pub(crate) enum Observation {
     Probe { peer: u64, round_trip: Option<Duration> },
     /// A member has responded to a Raft request. Pipelined appends have no round trip, since they queue behind each other.
     Response { peer: u64, round_trip: Option<Duration> },
+    /// A quorum of the voters syncs within this time.
+    Disks { latency: Duration },
+    /// openraft is blocked on this node's disk.
+    DiskWaitBegan,
+    /// openraft runs again.
+    DiskWaitEnded,
 }
 
 /// What is known about the link to one member.
@@ -95,6 +107,8 @@ pub(super) struct Policy {
     /// Whether the operator has chosen how long followers wait for a heartbeat.
     is_explicit: bool,
     current: Duration,
+    /// What `current` would be on fast disks.
+    for_network: Duration,
     role: Role,
     voters: BTreeSet<u64>,
     links: BTreeMap<u64, Link>,
@@ -102,6 +116,8 @@ pub(super) struct Policy {
     pending_term: Option<u64>,
     /// The number of consecutive terms that ended before they were established.
     failed_elections: u32,
+    disk_latency: Duration,
+    waits_for_disk: bool,
 }
 
 impl Policy {
@@ -111,11 +127,14 @@ impl Policy {
             configured,
             is_explicit: !timing.has_default_election_timeouts(),
             current: configured,
+            for_network: configured,
             role: Role::Electing,
             voters: BTreeSet::new(),
             links: BTreeMap::new(),
             pending_term: None,
             failed_elections: 0,
+            disk_latency: Duration::ZERO,
+            waits_for_disk: false,
         }
     }
 
@@ -149,12 +168,28 @@ impl Policy {
                 link.last_response = Some(now);
                 link.latest = Some((round_trip?, now));
             }
+            Observation::Disks { latency } => self.disk_latency = latency,
+            Observation::DiskWaitBegan => self.waits_for_disk = true,
+            Observation::DiskWaitEnded => self.waits_for_disk = false,
         }
-        let timeout = self.election_timeout(now);
+        self.for_network = self.network_timeout(now);
+        let timeout = if self.waits_for_disk {
+            self.configured.saturating_mul(DISK_WAIT_STRETCH)
+        } else if self.pending_term.is_some() {
+            self.for_network.max(self.disk_allowance())
+        } else {
+            // The heartbeats of an established term need no sync, so slow disks don't delay the detection of a dead
+            // leader.
+            self.for_network
+        };
         (std::mem::replace(&mut self.current, timeout) != timeout).then_some(timeout)
     }
 
-    fn election_timeout(&self, now: Instant) -> Duration {
+    pub(super) fn disk_allowance(&self) -> Duration {
+        self.disk_latency * SYNCS_PER_TIMEOUT
+    }
+
+    fn network_timeout(&self, now: Instant) -> Duration {
         let worst_case = |peer: &u64| self.links.get(peer)?.worst_case(now);
         // Any voter may be needed for the quorum at any moment, so the slowest one counts.
         let slowest_voter =
@@ -168,7 +203,7 @@ impl Policy {
             Role::Leader => slowest_voter().max(MIN_LEADER_LEASE),
             Role::Electing => slowest_voter(),
         };
-        // One failed election is an ordinary split vote. More have a cause that probes don't show, such as slow syncs of the vote.
+        // One failed election is an ordinary split vote. More have a cause that probes don't show.
         let backoff = 2_u32.saturating_pow(self.failed_elections.saturating_sub(1));
         self.bounded(for_network.max(self.configured).saturating_mul(backoff))
     }
@@ -183,7 +218,7 @@ impl Policy {
     }
 
     pub(super) fn request_timeout(&self, peer: u64) -> Duration {
-        self.link_timeout(peer).max(self.current).max(MIN_REQUEST_TIMEOUT)
+        self.link_timeout(peer).max(self.for_network).max(MIN_REQUEST_TIMEOUT)
     }
 
     /// Allows for the way to the leader, and for the leader's round with a quorum, which may include a distant voter.
@@ -265,6 +300,16 @@ mod tests {
         let timeouts = [2, 3, 3, 4, 5, 6, 7].map(|term| node.enter(term, false, Role::Electing));
         assert_eq!(timeouts, [150, 150, 150, 300, 600, 1_200, 2_000]);
         assert_eq!(node.enter(7, true, FOLLOWER), 150);
+    }
+
+    #[test]
+    fn slow_disks_lengthen_only_a_running_election() {
+        let mut node = Node::new(Timing::default(), FOLLOWER);
+        assert_eq!(node.observe(Observation::Disks { latency: Duration::from_secs(1) }), 150);
+        assert_eq!(node.observe(Observation::DiskWaitBegan), 150_000);
+        assert_eq!(node.observe(Observation::DiskWaitEnded), 150);
+        assert_eq!([Role::Electing, FOLLOWER].map(|role| node.enter(2, false, role)), [6_000; 2]);
+        assert_eq!(node.enter(2, true, FOLLOWER), 150);
     }
 
     #[test]

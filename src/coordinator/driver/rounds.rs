@@ -107,6 +107,7 @@ impl Driver {
             let due_ms = self.shared.leading().as_ref().map(due_ms);
             let wait_ms = due_ms.map(|due_ms| due_ms.saturating_sub(self.shared.clock.boot_ms()));
             if wait_ms == Some(0)
+                && self.shared.host.is_reachable().await
                 && self.shared.host.confirm(leadership).await.is_ok()
                 && let Some(leading) = self.shared.leading().as_mut()
             {

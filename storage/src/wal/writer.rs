@@ -53,6 +53,8 @@ enum Work {
     Batch(Batch),
     /// There is nothing to write, and it is time to check whether the disk is still full.
     CheckSpace,
+    /// There is nothing to write, and the disk is to be measured.
+    Probe,
     Closed,
 }
 
@@ -137,6 +139,10 @@ impl Writer {
                     self.prepare_spare(shared).await?;
                     continue;
                 }
+                Work::Probe => {
+                    self.active.probe(shared).await?;
+                    continue;
+                }
                 Work::Closed => {
                     self.end_mark.save(self.sequence).await?;
                     self.progress.remove(self.disk.as_ref()).await;
@@ -167,6 +173,7 @@ impl Writer {
         loop {
             let wait_idle = {
                 let mut state = shared.lock();
+                state.latency.end();
                 let mut batch = Batch::take(&mut state);
                 let flush = state.closing || idle;
                 if let Some(committed) = self.committed_to_write(&state, &batch)
@@ -180,6 +187,9 @@ impl Writer {
                 }
                 if state.closing {
                     return Work::Closed;
+                }
+                if state.latency.is_probe_due {
+                    return Work::Probe;
                 }
                 state.committed_unsaved && !idle
             };
@@ -241,15 +251,13 @@ impl Writer {
     ) -> Result<(), WalError> {
         let segment = &self.active.segment;
         loop {
-            let begun = tokio::time::Instant::now();
+            shared.lock().latency.begin();
             let written = if mutants::is_on(mutants::Mutant::AckBeforeFsync) {
                 segment.file.write_at(offset, bytes.clone()).await.map_err(WriteSyncError::Write)
             } else {
                 segment.file.write_synced_then(offset, bytes.clone(), self.progress.update(frames)).await
             };
-            if let Some(observer) = shared.sync_observer.get() {
-                observer(begun.elapsed());
-            }
+            shared.end_sync();
             match written {
                 Ok(()) => return Ok(()),
                 Err(WriteSyncError::Write(e)) if is_full(&e) => wait_for_space(shared, &segment.name).await?,
@@ -287,6 +295,7 @@ impl Writer {
             set_space(shared, Space::Ok);
             return Ok(());
         }
+        shared.lock().latency.begin();
         match create(&self.disk, self.next_number, self.segment_bytes).await {
             Ok(segment) => {
                 self.spare = Some((self.next_number, segment));
@@ -319,6 +328,7 @@ impl Writer {
         batch.succeed();
         shared.queue_drained.notify_waiters();
         for segment in &unneeded {
+            shared.lock().latency.begin();
             ignore_not_found(self.disk.remove(segment).await)
                 .map_err(failed(format!("cannot remove {}", self.disk.describe(segment))))?;
         }

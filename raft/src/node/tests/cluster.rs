@@ -13,8 +13,9 @@ use tokio::time::Instant;
 use super::delay::{Delayed, RoundTrips};
 use crate::config::{Compaction, NodeConfig, Timing};
 use crate::error::{ProposeError, StartError};
+use crate::fitness::Fault;
 use crate::http::HttpTransport;
-use crate::memory::MemoryNetwork;
+use crate::memory::{Blocked, MemoryNetwork};
 use crate::model::{KvMachine, KvView};
 use crate::node::{AppHandler, Committed, Node};
 use crate::transport::Transport;
@@ -82,6 +83,28 @@ impl Cluster {
         Self::new(TestNetwork::Memory(MemoryNetwork::new()), 7_000, size)
     }
 
+    /// Starts a cluster with the default timing, for tests in virtual time. Returns it with the index of its leader.
+    pub(super) async fn with_default_timing(size: usize) -> (Self, usize) {
+        let mut cluster = Self::in_memory(size);
+        cluster.adjust = |_, config| config.timing = Timing::default();
+        cluster.start_all(&Vec::from_iter(0..size)).await;
+        cluster.put("a", "0").await;
+        cluster.converge("a", "0").await;
+        let has_probed = |(_, node): (usize, &Node)| node.round_trips().len() == size - 1;
+        eventually("all have probed each other", async || cluster.running().all(has_probed)).await;
+        let leader = cluster.leader().await;
+        (cluster, leader)
+    }
+
+    /// Waits until all running nodes attribute `fault` to node `at`, or only that node if the others can't reach it.
+    pub(super) async fn wait_for_fault(&self, at: usize, fault: Option<Fault>) {
+        let id = self.node(at).raft_id();
+        let agrees = |(other, node): (usize, &Node)| {
+            node.faults().get(&id) == fault.as_ref() || (other != at && !node.round_trips().contains_key(&id))
+        };
+        eventually(&format!("n{at} has {fault:?}"), async || self.running().all(agrees)).await;
+    }
+
     /// Creates a cluster on real sockets. Reserves a range of free ports until each node binds its own.
     pub(super) fn over_http(size: usize) -> Self {
         // Each cluster in this process tries different ports, because a crashed node's port must stay free for its restart.
@@ -119,7 +142,7 @@ impl Cluster {
         format!("127.0.0.1:{}", self.base_port + u16::try_from(at).unwrap())
     }
 
-    fn peer(&self, at: usize) -> String {
+    pub(super) fn peer(&self, at: usize) -> String {
         let above = if self.moved.contains(&at) { 2_000 } else { 1_000 };
         format!("127.0.0.1:{}", self.base_port + above + u16::try_from(at).unwrap())
     }
@@ -128,6 +151,13 @@ impl Cluster {
         match &self.network {
             TestNetwork::Memory(network) => network.set_isolated(&self.peer(at), isolated),
             TestNetwork::Http(_) => panic!("sockets are not cut here"),
+        }
+    }
+
+    pub(super) fn set_blocked(&self, addr: &str, blocked: Blocked) {
+        match &self.network {
+            TestNetwork::Memory(network) => network.set_blocked(addr, blocked),
+            TestNetwork::Http(_) => panic!("sockets are not blocked here"),
         }
     }
 

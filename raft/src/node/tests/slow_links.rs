@@ -20,7 +20,7 @@ async fn start(round_trips_ms: &[u64]) -> Cluster {
 }
 
 /// Checks that the leader stays through idle and busy periods, and that no write or read fails.
-async fn assert_stable(cluster: &Cluster) {
+pub(super) async fn assert_stable(cluster: &Cluster) {
     let leader = cluster.node(cluster.leader().await);
     let term = leader.status().term;
     for round in 0..4 {
