@@ -14,6 +14,7 @@
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod collections;
+pub(crate) mod control_faults;
 pub(crate) mod control_links;
 pub(crate) mod control_nodes;
 pub(crate) mod damage;

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::certificates::{self, TlsReport};
 use super::control_links::ControlLinks;
 use super::targets::Targets;
-use super::{collections, control_nodes, damage, data_nodes, drains, newest_copy, splits, state};
+use super::{
+    collections, control_faults, control_nodes, damage, data_nodes, drains, newest_copy, splits, state,
+};
 use crate::coordinator::collections::CollectionReports;
 use crate::coordinator::storage_reports::StorageReports;
 use crate::leader_view::{HeardOf, LeaderView, Now};
@@ -75,12 +77,14 @@ pub(crate) struct ControlCluster<'a> {
     pub(crate) members: &'a [Member],
     pub(crate) links: &'a ControlLinks,
     pub(crate) tls: &'a BTreeMap<&'a NodeId, &'a TlsReport>,
+    /// The problems that the control nodes report.
+    pub(crate) findings: &'a [Finding],
 }
 
 /// Assesses the cluster. `heard_of` comes from this control node's gossip.
 pub(crate) fn assess(
     state: &Metadata,
-    ControlCluster { leader, members, links, tls }: ControlCluster<'_>,
+    ControlCluster { leader, members, links, tls, findings: from_members }: ControlCluster<'_>,
     from_leader: LeaderReport,
     heard_of: HeardOf,
     now_ms: u64,
@@ -102,7 +106,9 @@ pub(crate) fn assess(
     health.reasons.sort_by_key(|reason| reason.code != "nodes_ahead");
     let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
     health.extend(findings);
-    lost.extend(control_nodes::out_of_contact(health.leader.as_ref(), members));
+    let gone = control_nodes::out_of_contact(health.leader.as_ref(), members);
+    health.extend(control_faults::quorum_stalled(members, &gone, from_members));
+    lost.extend(gone.into_iter().chain(control_faults::failed(members, from_members)));
     health.failures_tolerated = control_nodes::failures_tolerated(members, &lost);
     match leader {
         Ok(_) => {
@@ -114,5 +120,6 @@ pub(crate) fn assess(
             health.reasons.insert(0, leaderless);
         }
     }
+    health.extend(from_members.iter().cloned());
     health
 }

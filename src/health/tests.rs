@@ -1,4 +1,5 @@
 mod collections;
+mod control_faults;
 mod fencing;
 mod links;
 mod vector_count;

@@ -6,7 +6,6 @@ pub(crate) mod leader_report;
 pub(crate) mod self_report;
 pub(crate) mod stalls;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +23,6 @@ use crate::api::handlers::security;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
-use crate::health::certificates::TlsReport;
 use crate::health::cluster::{self, ControlCluster, LeaderReport};
 use crate::health::control_links::ControlLinks;
 use crate::health::control_nodes;
@@ -116,8 +114,10 @@ pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
         )
     });
     let tls = responses().filter_map(|(id, report)| Some((id, report.tls.as_ref()?))).collect();
-    let mut health = combine(app, &state, leader, &members, &links, from_leader, &tls);
-    health.extend(reports.iter().flatten().flat_map(|report| report.findings.clone()));
+    let mut findings = self_report::local(app).findings;
+    findings.extend(responses().flat_map(|(_, report)| report.findings.clone()));
+    let control = ControlCluster { leader, members: &members, links: &links, tls: &tls, findings: &findings };
+    let health = assess(app, &state, control, from_leader);
     HealthCheck { state, health, members, reports, moving }
 }
 
@@ -130,23 +130,18 @@ pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, HealthReport) {
     let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &links));
     let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
     let tls = own.iter().map(|(id, report)| (id, report)).collect();
-    (state.revision(), combine(app, &state, leader, &members::members(app), &links, from_leader, &tls))
+    let (members, findings) = (members::members(app), self_report::local(app).findings);
+    let control = ControlCluster { leader, members: &members, links: &links, tls: &tls, findings: &findings };
+    (state.revision(), assess(app, &state, control, from_leader))
 }
 
-fn combine(
+fn assess(
     app: &App,
     state: &Metadata,
-    leader: Result<NodeId, Finding>,
-    members: &[Member],
-    links: &ControlLinks,
+    control: ControlCluster<'_>,
     from_leader: LeaderReport,
-    tls: &BTreeMap<&NodeId, &TlsReport>,
 ) -> HealthReport {
-    let control = ControlCluster { leader, members, links, tls };
-    let mut health =
-        cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms());
-    health.extend(self_report::local(app).findings);
-    health
+    cluster::assess(state, control, from_leader, app.coordinator.heard_of(), app.clock.wall_ms())
 }
 
 /// Returns the finding for a control node that has no leader.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use ruvector_cluster_raft::{Phase, ReadError};
+use ruvector_cluster_raft::{Fault, Phase, ReadError};
 use serde_json::json;
 
 use crate::api::app::App;
@@ -36,6 +36,10 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> HandlerResult {
             Phase::Running => String::new(),
         };
         return unready(format!("the cluster is not bootstrapped yet{why}"));
+    }
+    // A blocked port doesn't count: a load balancer may keep it closed until the node is ready.
+    if app.node.faults().get(&app.node.raft_id()) == Some(&Fault::DiskStalled) {
+        return unready("the disk of this control node hangs, or is too slow to store its log".into());
     }
     let leader = || app.node.leadership().borrow().leader.clone();
     let Some(last) = leader() else { return unready("no leader is known".into()) };

@@ -141,7 +141,13 @@ impl Cluster {
         );
         let report = serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap();
         let (members, links, tls) = ([voter("n1", None)], Default::default(), BTreeMap::new());
-        let control = ControlCluster { leader: Ok(id("n1")), members: &members, links: &links, tls: &tls };
+        let control = ControlCluster {
+            leader: Ok(id("n1")),
+            members: &members,
+            links: &links,
+            tls: &tls,
+            findings: &[],
+        };
         cluster::assess(&self.state, control, report, HeardOf::default(), NOW.wall_ms)
     }
 

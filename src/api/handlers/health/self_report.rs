@@ -7,6 +7,8 @@ use axum::extract::State;
 use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Member;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_raft::Fault;
 
 use crate::api::app::App;
 use crate::api::handlers::resume::recovery;
@@ -15,7 +17,7 @@ use crate::api::peers::Peers;
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
 use crate::health::control_links::{ControlLinks, RoundTrips};
-use crate::health::control_nodes;
+use crate::health::{control_faults, control_nodes};
 
 /// `POST /v1/self`, from another control node.
 pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {
@@ -25,7 +27,8 @@ pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {
 /// Builds this control node's report.
 pub(crate) fn local(app: &App) -> SelfReport {
     let full = NodeId::new(app.node.name()).ok().filter(|_| app.node.status().disk_full);
-    let findings = full.iter().map(control_nodes::disk_full).chain(recovery::refusals(app));
+    let findings =
+        full.iter().map(control_nodes::disk_full).chain(faults(app)).chain(recovery::refusals(app));
     let report = app.security.get().map(|security| security.report(&app.published()));
     SelfReport {
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
@@ -35,6 +38,21 @@ pub(crate) fn local(app: &App) -> SelfReport {
         tls: security::tls_report(app),
         round_trips: round_trips(app),
     }
+}
+
+/// Describes this node's fault. The leader also describes those of the other members.
+fn faults(app: &App) -> impl Iterator<Item = Finding> {
+    let mut faults = app.node.faults();
+    faults.retain(|raft_id, _| app.leads() || *raft_id == app.node.raft_id());
+    app.node.members().into_iter().filter_map(move |member| {
+        let describe = match faults.get(&member.info.raft_id)? {
+            Fault::DiskStalled => control_faults::disk_stalled,
+            Fault::LogStalled => control_faults::log_stalled,
+            Fault::PeerPortBlocked => control_faults::peer_port_blocked,
+            Fault::ClientPortBlocked => control_faults::client_port_blocked,
+        };
+        Some(describe(&NodeId::new(&member.info.name).ok()?))
+    })
 }
 
 fn round_trips(app: &App) -> RoundTrips {
