@@ -393,6 +393,7 @@ impl ControlNode {
             disk.lift_failures();
             disk.set_capacity(None);
             disk.set_stalled(false);
+            disk.set_syncs_held(false);
             disk.set_sync_time(Some(Duration::from_micros(200)));
         });
     }

@@ -271,6 +271,13 @@ impl Net {
         is_unreached
     }
 
+    /// Whether the link passes both a request and its response.
+    fn can_connect(&self, from: &str, to: &str) -> bool {
+        let (there, back) = ((from.to_owned(), to.to_owned()), (to.to_owned(), from.to_owned()));
+        let state = self.state();
+        !(state.unreached.contains(&there) || state.cut.contains(&there) || state.cut.contains(&back))
+    }
+
     /// Returns when a message sent now arrives, or `None` if it is lost.
     fn arrival(&self, from: &str, to: &str) -> Option<Instant> {
         let mut state = self.state();

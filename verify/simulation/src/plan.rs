@@ -43,6 +43,17 @@ const LAST_FIXED_SIZE_SEED: u64 = 40;
 /// The seeds up to this one have no [`Plan::control_round_trip_ms`] and no lasting faults, so that they keep detecting the mutants.
 const LAST_LOCAL_SEED: u64 = 100;
 
+/// A fault of the control nodes that stays until the cluster has adapted to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VoterFault {
+    LeaderDiskHangs,
+    FollowerDiskHangs,
+    /// All disks turn slow, and the leader dies.
+    SlowDisks,
+    /// No request from a node reaches the leader, but its own get responses.
+    LeaderBlocked,
+}
+
 /// The configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -160,6 +171,18 @@ impl Plan {
     #[must_use]
     pub fn breaks_links(&self) -> bool {
         self.seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&self.seed) && !self.mixes_transports
+    }
+
+    /// Returns the run's lasting fault of the control nodes. Any eight consecutive seeds cover all, and each meets each
+    /// round trip.
+    pub(crate) fn voter_fault(&self) -> Option<VoterFault> {
+        let fault = match self.seed / 2 % 4 {
+            0 => VoterFault::LeaderDiskHangs,
+            1 => VoterFault::FollowerDiskHangs,
+            2 => VoterFault::SlowDisks,
+            _ => VoterFault::LeaderBlocked,
+        };
+        (self.seed > LAST_LOCAL_SEED && !REGRESSIONS.contains(&self.seed)).then_some(fault)
     }
 
     /// Whether the run creates, drops and purges collections, and switches an alias between them.

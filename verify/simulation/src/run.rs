@@ -5,6 +5,7 @@ mod collections;
 mod outage;
 mod repair;
 mod restore;
+mod unfit_voters;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -399,6 +400,9 @@ impl Run {
         }
         if self.world().plan.breaks_links() && !self.world().recorder.is_broken() {
             self.broken_links(bound).await;
+        }
+        if let Some(fault) = self.world().plan.voter_fault().filter(|_| !self.world().recorder.is_broken()) {
+            self.unfit_voters(fault, bound).await;
         }
         for client in std::mem::take(&mut self.data_clients) {
             self.watching(client.stop()).await;

@@ -125,6 +125,12 @@ impl Transport for NetTransport {
                 Ok(pieces)
             }
         });
+        // A firewall also drops the requests on an open stream.
+        let (net, link) = (self.net.clone(), (own.clone(), to.clone()));
+        let messages = messages.then(move |message| {
+            let is_dropped = net.is_unreached(&link.0, &link.1);
+            async move { if is_dropped { std::future::pending().await } else { message } }
+        });
         let sending = pump(self.net.clone(), (own, to), messages.map(Ok).boxed(), pipe);
         drop(self.host.spawn(sending));
         let opened =
@@ -149,6 +155,17 @@ impl Transport for NetTransport {
             tokio::time::timeout(timeout, call).await.map_err(|_| no_answer(seed, "no answer in time"))?;
         let answer = answer.map_err(|error| failed(seed, error))?;
         answer.ok_or_else(|| no_answer(seed, "no hello"))
+    }
+
+    async fn test_connection(&self, url: &str, timeout: Duration) -> Result<(), TransportError> {
+        let addr = address_of(url);
+        // The kernel accepts a connection, even for a paused process.
+        let (listener, _) = self.net.service(&addr).ok_or_else(|| failed(&addr, CallError::Refused))?;
+        if self.net.can_connect(self.host.name(), listener.name()) {
+            return Ok(());
+        }
+        tokio::time::sleep(timeout).await;
+        Err(no_answer(&addr, "no connection in time"))
     }
 
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {
