@@ -18,6 +18,7 @@ mod cow;
 mod effects;
 mod entry;
 mod events;
+mod holdings;
 pub(crate) mod integrity;
 mod location;
 mod logged;

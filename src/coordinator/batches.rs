@@ -7,6 +7,11 @@ use crate::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, Op, Sp
 /// The size limit of the changes in one command (docs/internals/design.md, "Commands and batches").
 pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
 
+/// The limit on the copies of the nodes that one command declares down or alive. A verdict is short, but apply visits
+/// each copy of its node, and linearizable reads wait for that. This many cost about as much as a batch of failovers.
+/// A single verdict may exceed the limit.
+pub(super) const MAX_VERDICT_COPIES: u64 = 12_000;
+
 /// An upper bound on the JSON size of a change, excluding its node ids and text.
 const CHANGE_BYTES: usize = 240;
 
@@ -41,23 +46,32 @@ pub(super) fn drop_stale_changes(op: Op, base: Revision, metadata: &Metadata) ->
 }
 
 /// Splits changes into batches within the limits of one command.
-pub(super) fn batches(changes: Vec<Change>) -> Vec<Vec<Change>> {
+pub(super) fn batches(changes: Vec<Change>, metadata: &Metadata) -> Vec<Vec<Change>> {
     let mut batches: Vec<Vec<Change>> = Vec::new();
-    let mut bytes = 0;
+    let (mut batch_bytes, mut batch_copies) = (0, 0);
     for change in changes {
-        let size = size_bytes(&change);
+        let (bytes, copies) = (size_bytes(&change), verdict_copies(&change, metadata));
+        let fits = batch_bytes + bytes <= MAX_BATCH_BYTES
+            && (copies == 0 || batch_copies + copies <= MAX_VERDICT_COPIES);
         match batches.last_mut() {
-            Some(batch) if batch.len() < MAX_BATCH && bytes + size <= MAX_BATCH_BYTES => {
-                bytes += size;
+            Some(batch) if fits && batch.len() < MAX_BATCH => {
+                batch_bytes += bytes;
+                batch_copies += copies;
                 batch.push(change);
             }
             Some(_) | None => {
-                bytes = size;
+                (batch_bytes, batch_copies) = (bytes, copies);
                 batches.push(vec![change]);
             }
         }
     }
     batches
+}
+
+/// Returns the number of copies on the node of a verdict, and 0 for any other change.
+fn verdict_copies(change: &Change, metadata: &Metadata) -> u64 {
+    let (Change::Down { node, .. } | Change::Alive { node, .. }) = change else { return 0 };
+    metadata.copies_of(node)
 }
 
 /// Returns an upper bound on the encoded size of a change.

@@ -18,7 +18,7 @@ use super::batches::batches;
 use super::routine::{self, Observed};
 use super::splits::{is_dividing, plan_automatic_splits, plan_split_steps};
 use super::unfit_primaries::Handovers;
-use super::verdicts::Verdicts;
+use super::verdicts::{MAX_FAILOVERS, Verdicts};
 use crate::leader_view::{LeaderView, Now};
 use crate::load::LoadWatch;
 use crate::metadata::{Change, CoordinateStops, Metadata, NewMigration, NodeRow, Op, SplitCommand};
@@ -54,6 +54,14 @@ pub struct Decision {
     pub load_watch: Option<LoadWatch>,
 }
 
+impl Decision {
+    /// Returns whether the decision has reached the limit on failovers, so that more may be due.
+    pub(super) fn is_partial(&self) -> bool {
+        let changes = self.ops.iter().filter_map(Op::changes).flatten();
+        changes.filter(|change| matches!(change, Change::Failover { .. })).count() >= MAX_FAILOVERS
+    }
+}
+
 /// Computes the operations that are due in `lanes`. The same inputs always give the same operations.
 pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[Lane<'_>]) -> Decision {
     let (mut decision, mut changes) = (Decision::default(), Vec::new());
@@ -76,7 +84,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
             }
         }
     }
-    let batches = batches(changes).into_iter();
+    let batches = batches(changes, metadata).into_iter();
     let batches =
         batches.map(|changes| CoordinateStops::batch(changes, metadata, leader_view.liveness.stopped()));
     // Failovers and moves come first. A split that they make stale is dropped or rejected.
@@ -86,8 +94,15 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
 
 fn urgent_changes(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
     let verdicts = Verdicts::due(metadata, leader_view, now);
-    let mut changes = verdicts.changes(metadata, leader_view, now);
-    // The other changes share a command with the verdicts, so they must fit the state after those.
+    let mut changes = verdicts.changes(metadata);
+    let failovers = verdicts.failovers(metadata, leader_view, now);
+    let is_partial = failovers.len() >= MAX_FAILOVERS;
+    changes.extend(failovers);
+    // Any other change might concern a shard whose failover is left to the next decision.
+    if is_partial {
+        return changes;
+    }
+    // The other changes follow the verdicts in the log, so they must fit the state after those.
     let after_verdicts = verdicts.answering(metadata);
     let handovers = Handovers::due(&after_verdicts, leader_view, now);
     let mut steps = migration::steps(&after_verdicts, leader_view, now);

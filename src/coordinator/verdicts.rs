@@ -7,13 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
 use super::minority::majority_among;
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::{Change, Metadata, ShardRow};
+use crate::metadata::{Change, MAX_BATCH, Metadata, ShardRow};
 use crate::migration::Answering;
+
+/// The most failovers in one decision. Heartbeats and Raft's messages wait while the leader decides, and choosing this
+/// many primaries takes about as long as applying one batch.
+pub(super) const MAX_FAILOVERS: usize = 8 * MAX_BATCH;
 
 /// Verdicts that are due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,15 +43,20 @@ impl Verdicts {
         }
     }
 
-    /// Returns the verdicts, followed by the failovers that these and earlier verdicts require.
-    pub(super) fn changes(&self, metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+    /// Returns the changes that commit the verdicts.
+    pub(super) fn changes(&self, metadata: &Metadata) -> Vec<Change> {
         let run_of = |node: &NodeId| metadata.node(node).map(|row| (row.id.clone(), row.incarnation));
         let alive = self.returning.iter().filter_map(run_of);
         let down = self.going_down.iter().filter_map(run_of);
         let mut changes: Vec<Change> =
             alive.map(|(node, incarnation)| Change::Alive { node, incarnation }).collect();
         changes.extend(down.map(|(node, incarnation)| Change::Down { node, incarnation }));
-        // Failovers share a command with the verdicts, so they see liveness as it will be after those.
+        changes
+    }
+
+    /// Returns up to [`MAX_FAILOVERS`] of the failovers that these and earlier verdicts require.
+    pub(super) fn failovers(&self, metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
+        // Failovers follow the verdicts in the log, so they see liveness as it will be after those.
         let answering = self.answering(metadata);
         // Counts this decision's promotions too, so that one node doesn't inherit all shards.
         let mut primaries = BTreeMap::new();
@@ -56,16 +65,22 @@ impl Verdicts {
             !answering.is_alive(node) || (is_on(Mutant::FailoverOfLivePrimary) && is_late())
         };
         let is_suspected = |node: &NodeId| leader_view.liveness.suspicions().is_suspected(node);
-        for node in
-            metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node) || is_suspected(node))
-        {
+        let failed =
+            metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node) || is_suspected(node));
+        let mut led: Vec<ShardId> = failed.flat_map(|node| led_by(metadata, node)).collect();
+        // Neighbouring shards share the leaves of the state's maps, so a batch of neighbours copies few leaves.
+        // A single batch copies the same leaves in any order.
+        if led.len() > MAX_BATCH {
+            led.sort();
+        }
+        let due = metadata.shards_at(&led).filter(|shard| !shard.lost).filter_map(|shard| {
+            let primary = shard.primary.as_ref()?;
             // A primary that is only suspected may still work, so it is not replaced by a copy that is suspected too.
             let may_take_over =
-                |to: &NodeId| answering.is_alive(to) && (counts_as_down(node) || !is_suspected(to));
-            for shard in led_by(metadata, node) {
-                changes.extend(failover(metadata, may_take_over, leader_view, shard, &mut primaries));
-            }
-        }
+                |to: &NodeId| answering.is_alive(to) && (!is_suspected(to) || counts_as_down(primary));
+            failover(metadata, may_take_over, leader_view, shard, &mut primaries)
+        });
+        let mut failovers: Vec<Change> = due.take(MAX_FAILOVERS).collect();
         for (node, unreached) in leader_view.liveness.suspicions().broken_links() {
             // One node is no majority. The primaries of failed nodes were replaced above.
             if unreached.len() < 2
@@ -75,13 +90,15 @@ impl Verdicts {
             {
                 continue;
             }
-            for shard in led_by(metadata, node).filter(|shard| !shard.founding) {
-                let Some(majority) = majority_among(leader_view, shard, unreached) else { continue };
+            let led = led_by(metadata, node).filter_map(|id| metadata.shard(id));
+            let due = led.filter(|shard| !shard.founding && !shard.lost).filter_map(|shard| {
+                let majority = majority_among(leader_view, shard, unreached)?;
                 let may_take_over = |to: &NodeId| answering.is_alive(to) && majority.contains(&to);
-                changes.extend(failover(metadata, may_take_over, leader_view, shard, &mut primaries));
-            }
+                failover(metadata, may_take_over, leader_view, shard, &mut primaries)
+            });
+            failovers.extend(due.take(MAX_FAILOVERS - failovers.len()));
         }
-        changes
+        failovers
     }
 
     pub(super) fn answering<'a>(&'a self, metadata: &'a Metadata) -> Answering<'a> {
@@ -89,9 +106,11 @@ impl Verdicts {
     }
 }
 
-fn led_by<'a>(metadata: &'a Metadata, node: &'a NodeId) -> impl Iterator<Item = &'a ShardRow> {
-    let shards = metadata.shards_of(node).filter_map(|id| metadata.shard(id));
-    shards.filter(move |shard| shard.primary.as_ref() == Some(node) && !shard.lost)
+fn led_by(metadata: &Metadata, node: &NodeId) -> impl Iterator<Item = ShardId> {
+    // A node that stays down is visited in every round. The count ends the scan at once if it leads nothing.
+    let count = usize::try_from(metadata.primaries_of(node)).unwrap_or(usize::MAX);
+    let led = metadata.roles_of(node).filter(|(_, role)| *role == Role::Primary).take(count);
+    led.map(|(shard, _)| shard)
 }
 
 /// Picks the new primary among the in-sync copies that may take over. Prefers a copy that is not suspected, then a fit one, then

@@ -20,6 +20,7 @@ mod idempotency;
 mod integrity;
 mod members;
 mod migrations;
+mod node_effects;
 mod nodes;
 mod recovery;
 mod registration;

@@ -207,12 +207,13 @@ impl Metadata {
         &self,
         id: ShardId,
     ) -> impl Iterator<Item = (ShardId, ShardStatus, CollectionId)> {
-        self.shards.from(&id).map(|(id, entry)| (*id, entry.status, entry.collection))
+        let shards = self.shards.from(&id).zip(self.statuses.from(&id));
+        shards.map(|((id, entry), (_, status))| (*id, *status, entry.collection))
     }
 
     /// Counts a collection's shards by status. The cost grows with the shards of named collections only.
     pub(crate) fn shard_counts_in(&self, id: CollectionId) -> ShardCounts {
-        let status = |shard: &ShardId| self.shards.get(shard).map(|entry| entry.status);
+        let status = |shard: &ShardId| self.statuses.get(shard).copied();
         if id.is_default() {
             let mut counts = self.counts;
             for status in self.named_shards.iter().filter_map(|((_, shard), ())| status(shard)) {

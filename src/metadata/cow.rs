@@ -13,6 +13,9 @@ use std::sync::Arc;
 /// Maximum number of entries per node. It is small because a write copies this many entries per level.
 const FANOUT: usize = 32;
 
+/// Maximum number of entries in a leaf whose values are single bytes. Allocating such a leaf costs more than filling it.
+const BYTE_FANOUT: usize = 256;
+
 /// An ordered map whose clones share their nodes.
 #[derive(Debug)]
 pub(super) struct CowMap<K, V> {
@@ -20,7 +23,7 @@ pub(super) struct CowMap<K, V> {
     len: usize,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 enum Node<K, V> {
     Leaf(Vec<(K, V)>),
     Inner(Vec<(K, Arc<Node<K, V>>)>),
@@ -32,6 +35,21 @@ type Split<K, V> = Option<(K, Arc<Node<K, V>>)>;
 impl<K, V> Clone for CowMap<K, V> {
     fn clone(&self) -> Self {
         Self { root: Arc::clone(&self.root), len: self.len }
+    }
+}
+
+/// Only a write clones a node, so a leaf gets capacity for a few inserts. Otherwise the first would copy it again.
+impl<K: Clone, V: Clone> Clone for Node<K, V> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Leaf(entries) if entries.len() < FANOUT => {
+                let mut copy = Vec::with_capacity(entries.len() + 4);
+                copy.extend_from_slice(entries);
+                Self::Leaf(copy)
+            }
+            Self::Leaf(entries) => Self::Leaf(entries.clone()),
+            Self::Inner(children) => Self::Inner(children.clone()),
+        }
     }
 }
 
@@ -62,7 +80,8 @@ fn is_above<K: Ord, T>(entries: &[(K, T)], key: &K) -> bool {
 
 /// Splits `entries` if there are too many. After an append only the new entry is split off, so ascending inserts fill the nodes.
 fn split_off<K: Clone, T>(entries: &mut Vec<(K, T)>, inserted_at: usize) -> Option<(K, Vec<(K, T)>)> {
-    if entries.len() <= FANOUT {
+    let fanout = if size_of::<T>() == 1 { BYTE_FANOUT } else { FANOUT };
+    if entries.len() <= fanout {
         return None;
     }
     let at = if inserted_at + 1 == entries.len() { entries.len() - 1 } else { entries.len() / 2 };
@@ -166,6 +185,32 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
                 }
             }
         }
+    }
+
+    /// Returns the values of those `keys` that are present. The searches advance in lockstep, so their cache misses
+    /// overlap.
+    pub(super) fn get_many<'a>(&'a self, keys: &[K]) -> impl Iterator<Item = &'a V> {
+        let mut nodes: Vec<&Node<K, V>> = vec![&*self.root; keys.len()];
+        let mut ranges: Vec<&[(K, V)]> = Vec::with_capacity(keys.len());
+        // All searches reach their leaves in the same pass.
+        while ranges.len() < keys.len() {
+            for (node, key) in nodes.iter_mut().zip(keys) {
+                match *node {
+                    Node::Inner(children) => *node = &*children[child_of(children, key)].1,
+                    Node::Leaf(entries) => ranges.push(entries),
+                }
+            }
+        }
+        while ranges.iter().any(|range| range.len() > 1) {
+            for (range, key) in ranges.iter_mut().zip(keys) {
+                let (entries, half) = (*range, range.len() / 2);
+                let start = std::hint::select_unpredictable(entries[half].0 <= *key, half, 0);
+                *range = &entries[start..][..entries.len() - half];
+            }
+        }
+        let found =
+            ranges.into_iter().zip(keys).filter_map(|(range, key)| range.first().filter(|(k, _)| k == key));
+        found.map(|(_, value)| value)
     }
 
     pub(super) fn contains(&self, key: &K) -> bool {
@@ -387,6 +432,8 @@ mod tests {
                     earlier = Some((map.clone(), model.clone()));
                 }
             }
+            let keys: Vec<u16> = (from..600).chain(0..from).collect();
+            prop_assert!(map.get_many(&keys).eq(keys.iter().filter_map(|key| model.get(key))));
             prop_assert!(map.owned().eq(map.iter().map(|(k, v)| (*k, *v))));
             prop_assert_eq!(entries(&map), model.iter().map(|(k, v)| (*k, *v)).collect::<Vec<_>>());
             let tail: Vec<_> = map.from(&from).map(|(k, v)| (*k, *v)).collect();

@@ -1,29 +1,23 @@
 //! Read-only queries of the replicated state. A query scans all shards only if its name says so. For example, the method `shards`
 //! scans them.
 
+use std::hint::black_box;
+
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
 
 use super::command::FIRST_VERSION;
 use super::events::{EventRow, StoredEvent};
+use super::holdings::Holdings;
 use super::migration::MigrationRow;
 use super::node::{DEAD_ARE_DRAINED, NodeRow};
 use super::security::SecurityState;
 use super::shard::{RetiringRow, ShardRow};
-use super::state::{Founded, Holdings, Metadata, Restored};
+use super::state::{Founded, Metadata, Restored};
 use super::wall_clock::DayOffset;
 
-impl Holdings {
-    /// Iterates over the node's roles in shard order, including `retiring`.
-    pub(super) fn roles(&self) -> impl Iterator<Item = (ShardId, Role)> {
-        self.held.iter().filter_map(|(shard, held)| held.role.map(|role| (*shard, role)))
-    }
-
-    /// Iterates in order over the shards for which the node is primary, replica or learner copy.
-    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
-        self.roles().filter(|(_, role)| *role != Role::Retiring).map(|(shard, _)| shard)
-    }
-}
+/// How many shards [`Metadata::shards_at`] loads at a time. They fit into a core's first-level cache.
+const PREFETCH_SHARDS: usize = 32;
 
 impl Metadata {
     /// Returns the tokens, the keys and whether they are enforced.
@@ -165,7 +159,7 @@ impl Metadata {
 
     /// Iterates over the status of each shard in id order.
     pub fn shard_statuses(&self) -> impl Iterator<Item = (ShardId, ShardStatus)> {
-        self.shards.iter().map(|(id, entry)| (*id, entry.status))
+        self.statuses.iter().map(|(id, status)| (*id, *status))
     }
 
     /// Iterates over the shards in id order, starting at `id`.
@@ -176,6 +170,23 @@ impl Metadata {
     /// Looks up a shard.
     pub fn shard(&self, id: ShardId) -> Option<&ShardRow> {
         self.shards.get(&id).map(|entry| &*entry.row)
+    }
+
+    /// Looks up many shards, and skips the unknown ones. In a large state, one lookup is a chain of cache misses. This
+    /// loads the rows in groups, so that the processor overlaps their misses.
+    pub(crate) fn shards_at<'a>(&'a self, ids: &[ShardId]) -> impl Iterator<Item = &'a ShardRow> {
+        ids.chunks(PREFETCH_SHARDS).flat_map(move |ids| {
+            let rows: Vec<&ShardRow> = self.shards.get_many(ids).map(|entry| &*entry.row).collect();
+            // Safe Rust has no prefetch instruction, so these loops read values that nothing uses.
+            for row in &rows {
+                black_box((row.primary.is_some(), row.replicas.len(), row.in_sync.len(), row.founding));
+            }
+            for row in &rows {
+                black_box(row.replicas.first().map(|node| node.as_str().len()));
+                black_box(row.in_sync.last().map(|node| node.as_str().len()));
+            }
+            rows
+        })
     }
 
     /// Returns the number of shards from bootstrap, or 0 before bootstrap.
@@ -255,7 +266,7 @@ impl Metadata {
     /// Returns an upper bound for the revision at which the node's assignment of the shard last changed. Returns `None` if it
     /// never had one.
     pub fn assignment_changed_at(&self, node: &NodeId, shard: ShardId) -> Option<Revision> {
-        self.holdings.get(node)?.held.get(&shard).map(|held| held.changed)
+        self.holdings.get(node)?.changed_at(shard)
     }
 
     /// Returns whether the node's assignments changed after `since`. Returns `false` for an unknown node.
@@ -294,10 +305,19 @@ impl Metadata {
 
     /// Computes the shard's status. If several apply, returns the worst (docs/reference/api.md, "Map and shards").
     pub fn shard_status(&self, shard: &ShardRow) -> ShardStatus {
+        self.shard_status_with(shard, || shard.in_sync.iter().filter(|node| self.is_alive(node)).count())
+    }
+
+    /// Like [`Metadata::shard_status`]. `count_alive` returns the number of in-sync copies on live nodes.
+    pub(super) fn shard_status_with(
+        &self,
+        shard: &ShardRow,
+        count_alive: impl FnOnce() -> usize,
+    ) -> ShardStatus {
         if shard.primary.is_none() || shard.founding {
             return ShardStatus::Unassigned;
         }
-        let alive = shard.in_sync.iter().filter(|node| self.is_alive(node)).count();
+        let alive = count_alive();
         if alive == 0 || shard.lost {
             ShardStatus::Unavailable
         } else if alive < self.replication_factor_of(shard.id) {

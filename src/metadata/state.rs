@@ -5,11 +5,12 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::{
     CollectionId, Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId,
 };
-use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::wire::{RebalancePolicy, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
 use super::cow::CowMap;
 use super::events::Events;
+use super::holdings::Holdings;
 use super::logged;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
@@ -45,6 +46,9 @@ pub struct Metadata {
     // Derived from the above.
     /// An upper bound for the last revision that can affect the leader's decisions.
     pub(super) decisive_revision: Revision,
+    /// Each shard's status, which follows from its row and its nodes' liveness. It has the same keys as `shards`. It is
+    /// separate, because a verdict changes statuses all over the map, and a leaf without pointers is cheap to copy.
+    pub(super) statuses: CowMap<ShardId, ShardStatus>,
     pub(super) counts: ShardCounts,
     pub(super) active: CowMap<MigrationId, ()>,
     /// The shards with a split in progress.
@@ -110,11 +114,10 @@ pub(super) struct PolicyRow {
     pub(super) revision: Revision,
 }
 
-/// A shard's row, and the status derived from it and its nodes' liveness.
+/// A shard's row and its collection.
 #[derive(Clone, Debug)]
 pub(super) struct ShardEntry {
     pub(super) row: Arc<ShardRow>,
-    pub(super) status: ShardStatus,
     /// Derived from the shard's cuts and the collections' ids.
     pub(super) collection: CollectionId,
 }
@@ -125,10 +128,18 @@ impl Metadata {
         if !collection.is_default() {
             self.named_shards.insert((collection, row.id), ());
         }
-        self.shards
-            .insert(row.id, ShardEntry { row: Arc::new(row), status: ShardStatus::Unassigned, collection });
+        self.statuses.insert(row.id, ShardStatus::Unassigned);
+        self.shards.insert(row.id, ShardEntry { row: Arc::new(row), collection });
         self.counts.total += 1;
         self.counts.unassigned += 1;
+    }
+
+    /// Sets a shard's status, and updates the counts. Copies nothing if the status stays the same.
+    pub(super) fn set_status(&mut self, id: ShardId, status: ShardStatus) {
+        let Some(before) = self.statuses.get(&id).copied().filter(|before| *before != status) else { return };
+        self.statuses.insert(id, status);
+        *counts_of(&mut self.counts, before) = counts_of(&mut self.counts, before).saturating_sub(1);
+        *counts_of(&mut self.counts, status) += 1;
     }
 }
 
@@ -140,33 +151,6 @@ pub(super) struct Remembered {
     pub(super) fingerprint: String,
     pub(super) at_ms: u64,
     pub(super) outcome: Outcome,
-}
-
-/// A node's roles, and when its assignment of each shard last changed.
-///
-/// This index is derived, not replicated. A control node that loads from rows has no history before `known_since`, so a delta
-/// from an earlier revision needs the full assignments instead.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Holdings {
-    /// The role per shard. A bounded number of removed shards remain as tombstones (`role: None`) for deltas.
-    pub(super) held: CowMap<ShardId, Held>,
-    /// The same shards, indexed by the revision of their last change.
-    pub(super) changed: CowMap<(Revision, ShardId), ()>,
-    /// The number of primaries.
-    pub(super) primaries: u64,
-    /// The number of primary, replica and learner copies.
-    pub(super) copies: u64,
-    /// The number of tombstones.
-    pub(super) gone: u64,
-    /// Deltas from this revision on are complete.
-    pub(super) known_since: Revision,
-}
-
-/// A node's role in a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Held {
-    pub(super) role: Option<Role>,
-    pub(super) changed: Revision,
 }
 
 /// Returns the counter for `status`.

@@ -16,6 +16,7 @@ mod restored;
 mod runtime_settings;
 mod script;
 mod security;
+mod sharing;
 mod wall_clock;
 
 pub(crate) use properties::states_of;

@@ -27,7 +27,7 @@ pub use map::map;
 pub use noted::Noted;
 
 use super::events::{ACTOR_FROM, Edit, StoredEvent};
-use super::state::Holdings;
+use super::holdings::Holdings;
 use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::text::reword_stored;
 

@@ -18,6 +18,10 @@ use crate::text::reword_stored;
 /// The pause between reads, so that a busy cluster does not wake this task for each write.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The most failovers that get a line each in one read. This task runs beside Raft, and the lines of a lost rack would
+/// delay the remaining failovers, and overflow the log's queue.
+const MAX_LOGGED_FAILOVERS: usize = 100;
+
 pub(super) async fn run(
     node: Node,
     mut published: watch::Receiver<Arc<Metadata>>,
@@ -28,9 +32,18 @@ pub(super) async fn run(
     while let Some(Ok(())) = ending.run_until_cancelled(published.changed()).await {
         let state = published.borrow_and_update().clone();
         if node.leads() {
+            let mut failovers = 0;
             for event in state.events(seen, usize::MAX) {
                 metrics.observe_event(&event.kind);
-                log(event);
+                let is_failover = event.kind == "failover";
+                failovers += usize::from(is_failover);
+                if !is_failover || failovers <= MAX_LOGGED_FAILOVERS {
+                    log(event);
+                }
+            }
+            if failovers > MAX_LOGGED_FAILOVERS {
+                let omitted = failovers - MAX_LOGGED_FAILOVERS;
+                tracing::info!(omitted, "too many failovers to log each; GET /v1/events lists the latest");
             }
         }
         seen = state.revision();

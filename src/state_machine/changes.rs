@@ -35,7 +35,7 @@ const ROW_BYTES: usize = 704;
 const TEXT_BYTES: usize = 48;
 /// The size of a shard number in JSON.
 const NUMBER_BYTES: usize = 6;
-/// The memory that a change of a node's copies pins in its two indexes: one tree path in each.
+/// The memory that a change of a node's copies pins in its index: one tree path.
 const PATH_BYTES: usize = 4 << 10;
 
 /// The changes of one log entry. They are serialized when the first watcher requests them.

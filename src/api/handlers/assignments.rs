@@ -37,10 +37,14 @@ pub(crate) async fn assignments(
     if seen.is_some_and(|state_id| state.lost_revision(state_id).is_some()) {
         return Err(HttpError::rolled_back());
     }
-    subscription.build(&state, since)?;
+    let body = subscription.build(&state, since)?;
     if wants_stream(&headers) {
         return Ok(stream(app, subscription, since, permit));
     }
+    if subscription.has_update(&state, since) {
+        return response::ok(body.assigned.revision, &body);
+    }
+    drop(body);
     let mut waiting = Waiting { app: app.clone(), node: Some(subscription.node.clone()) };
     let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
     waiting.node = None;

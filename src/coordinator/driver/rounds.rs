@@ -1,7 +1,7 @@
 //! The coordinator's task on the leader. It decides each [`Lane`] at that lane's own pace, and proposes the result.
 //!
 //! - **Urgent** decisions are made in every *round*. They are proposed one at a time, so a data node's status
-//!   changes in the order in which it was decided.
+//!   changes in the order in which it was decided. A mass failover takes several consecutive rounds.
 //! - A **background** decision scans the whole state on another thread, while the rounds continue. Its input is a
 //!   clone of the state and of the leader view, both taken under one lock. Each round proposes its urgent
 //!   operations, and then those of the last background decision until the next round is due. So a failover waits
@@ -63,6 +63,8 @@ struct Snapshot {
 /// The result of a round's urgent decision.
 struct Urgent {
     ops: Vec<Op>,
+    /// Whether more failovers may be due than `ops` has.
+    is_partial: bool,
     /// The time until the next lease expires.
     next_expiry: Option<Duration>,
     /// The decisive revision that the round saw. A newer one triggers the next round.
@@ -135,7 +137,7 @@ impl Driver {
         let mut background = Background::new(Instant::now());
         loop {
             let round_began = Instant::now();
-            let Some(Urgent { ops, next_expiry, seen }) = self.decide_urgent() else { return };
+            let Some(Urgent { ops, is_partial, next_expiry, seen }) = self.decide_urgent() else { return };
             let took = round_began.elapsed();
             background.observe(&published.borrow());
             // Limit deciding to about a tenth of the time, however many nodes there are.
@@ -145,6 +147,11 @@ impl Driver {
                 background.waiting.clear();
                 background.is_dirty = true;
                 tokio::time::sleep(BACKGROUND_AFTER).await;
+            }
+            if is_partial {
+                // The remaining failovers wait neither for the usual pause nor for a snapshot to plan on.
+                sleep_until(round_began + ROUND_EVERY).await;
+                continue;
             }
             if !background.waiting.is_empty() {
                 // No pause: the next round proposes the next batch, after whatever has become urgent.
@@ -207,7 +214,12 @@ impl Driver {
             let next_expiry = leader_view.liveness.next_expiry_ms(now.boot_ms);
             let after = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(now.boot_ms));
             let seen = metadata.decisive_revision();
-            Urgent { ops: decision.ops, next_expiry: next_expiry.map(after), seen }
+            Urgent {
+                is_partial: decision.is_partial(),
+                ops: decision.ops,
+                next_expiry: next_expiry.map(after),
+                seen,
+            }
         })
     }
 

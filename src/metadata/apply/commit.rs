@@ -16,23 +16,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
+use smallvec::SmallVec;
 
+use super::node_effects::NodeEffects;
 use super::tx::{Before, Tx};
 use crate::metadata::bounds::MAX_HISTORY;
 use crate::metadata::effects::Modified;
+use crate::metadata::holdings::Holdings;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::rows::RowId;
 use crate::metadata::shard::ShardRow;
-use crate::metadata::state::{Held, Holdings, Metadata, counts_of};
+use crate::metadata::state::Metadata;
 
-/// Minimum number of tombstones (shards that left a node) retained per node for assignment deltas.
-const MIN_GONE: u64 = 1_000;
+/// For each node, the shards whose assignments changed, with its new role. A shard may be listed twice.
+type Touched = BTreeMap<NodeId, Roles>;
 
-/// For each node, the shards whose assignments changed.
-type Touched = BTreeMap<NodeId, BTreeSet<ShardId>>;
+/// In a large cluster, a batch touches thousands of nodes, and each only a few times.
+type Roles = SmallVec<[(ShardId, Option<Role>); 4]>;
 
 /// The part of a shard that appears in the assignments of each node with a copy.
 #[derive(PartialEq)]
@@ -55,11 +58,6 @@ impl<'a> Shown<'a> {
             migration: migration.map(|m| (m.id, m.phase, m.kind, m.to.as_ref())),
         }
     }
-}
-
-/// Returns the fields of a node that appear in other nodes' assignments.
-fn shown_of_node(row: &NodeRow) -> (&str, u64, bool) {
-    (&row.addr, row.incarnation.0, row.is_down())
 }
 
 /// Returns whether the rows are equal except for revisions and labels.
@@ -93,7 +91,7 @@ impl Tx<'_> {
     pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
         self.drop_unchanged();
         self.activate_collections();
-        let touched = self.touched();
+        let mut touched = self.touched();
         let changed = self.founded
             || self.policy_changed
             || self.day_set
@@ -120,9 +118,12 @@ impl Tx<'_> {
             false => Modified::CollectionRemoved(*id),
         }));
         self.stamp(&mut changes);
+        let NodeEffects { mut refreshed, statuses } = NodeEffects::of(self.state, &self.before);
+        statuses.into_iter().for_each(|(shard, status)| self.state.set_status(shard, status));
         self.count_statuses();
-        for (node, shards) in touched {
-            if self.reindex(&node, &shards) {
+        refreshed.keys().for_each(|node| _ = touched.entry(node.clone()).or_default());
+        for (node, roles) in touched {
+            if self.reindex(&node, &roles, refreshed.remove(&node)) {
                 changes.push(Modified::Assignments(node));
             }
         }
@@ -168,7 +169,7 @@ impl Tx<'_> {
             && (nodes.is_empty() || !self.state.has_placement_rules())
     }
 
-    /// Returns the nodes whose assignments changed, each with the affected shards.
+    /// Returns the nodes whose assignments changed, each with the affected shards. [`NodeEffects`] has the rest.
     fn touched(&self) -> Touched {
         let mut touched = Touched::new();
         let moved = self.before.migrations.keys().filter_map(|id| self.state.migration(*id).map(|m| m.shard));
@@ -179,37 +180,23 @@ impl Tx<'_> {
             if self.split.contains(&id)
                 || Shown::of(before, self.migration_before(before)) != Shown::of(now, self.migration_now(now))
             {
-                before.copies().chain(now.copies()).for_each(|node| touch(&mut touched, node, id));
-                retiring_holders(self.state, id).for_each(|node| touch(&mut touched, node, id));
+                touch_holders(&mut touched, self.state, now);
+                let left = before.copies().filter(|node| now.role_of(node).is_none());
+                left.for_each(|node| touch(&mut touched, node, id, self.state.role_of(id, node)));
             }
         }
-        for (shard, node) in self.before.retiring.keys() {
-            touch(&mut touched, node, *shard);
+        let retiring = self.before.retiring.keys().map(|(shard, node)| (node, *shard));
+        for (node, shard) in retiring.chain(self.removed_copies.iter().map(|(node, shard)| (node, *shard))) {
+            touch(&mut touched, node, shard, self.state.role_of(shard, node));
         }
-        self.removed_copies.iter().for_each(|(node, shard)| touch(&mut touched, node, *shard));
         for row in self.collections.iter().flat_map(|id| self.state.shards_in(*id)) {
-            let holders = row.copies().chain(retiring_holders(self.state, row.id));
-            holders.for_each(|node| touch(&mut touched, node, row.id));
+            touch_holders(&mut touched, self.state, row);
         }
         for (node, before) in &self.before.nodes {
             let now = self.state.node(node);
             if now.map(|row| row.incarnation) != before.as_ref().map(|row| row.incarnation) {
                 // The assignments response includes the node's own incarnation.
                 touched.entry(node.clone()).or_default();
-            }
-            if now.map(shown_of_node) == before.as_deref().map(shown_of_node) {
-                continue;
-            }
-            for (shard, role) in self.state.roles_of(node) {
-                touch(&mut touched, node, shard);
-                // A retiring copy appears in no other node's assignment.
-                if role == Role::Retiring {
-                    continue;
-                }
-                let row = self.state.shard(shard);
-                let holders = row.into_iter().flat_map(ShardRow::copies);
-                let holders = holders.chain(retiring_holders(self.state, shard));
-                holders.for_each(|holder| touch(&mut touched, holder, shard));
             }
         }
         // Every node's assignments carry `min_in_sync`.
@@ -282,35 +269,23 @@ impl Tx<'_> {
         }
     }
 
-    /// Updates the status and the status counts for the shards whose row, nodes or replication factor changed.
+    /// Updates the status and the status counts for the shards whose row, collection or replication factor changed.
     fn count_statuses(&mut self) {
-        let mut shards: BTreeSet<ShardId> = self.before.shards.keys().copied().collect();
-        for (id, before) in &self.before.nodes {
-            let down = |row: &NodeRow| row.is_down();
-            if self.state.node(id).map(down) != before.as_deref().map(down) {
-                shards.extend(self.state.shards_of(id));
-            }
-        }
+        let mut shards: Vec<ShardId> = self.before.shards.keys().copied().collect();
         if self.changes_replication() {
             shards.extend(self.state.shards().map(|row| row.id));
         }
         shards.extend(self.collections.iter().flat_map(|id| self.state.shards_in(*id)).map(|row| row.id));
         for id in shards {
-            let Some(row) = self.state.shard(id) else { continue };
-            let status = self.state.shard_status(row);
-            let Some(entry) = self.state.shards.get_mut(&id) else { continue };
-            let before = std::mem::replace(&mut entry.status, status);
-            let counts = &mut self.state.counts;
-            *counts_of(counts, before) = counts_of(counts, before).saturating_sub(1);
-            *counts_of(counts, status) += 1;
+            let Some(status) = self.state.shard(id).map(|row| self.state.shard_status(row)) else { continue };
+            self.state.set_status(id, status);
         }
     }
 
-    /// Indexes the node's current roles in `shards`, and raises its `assignments_revision`. Returns whether the
+    /// Indexes the node's changed assignments, and raises its `assignments_revision`. Returns whether the
     /// node exists. A batch of assignments calls this for thousands of nodes, so it looks each up only once.
-    fn reindex(&mut self, node: &NodeId, shards: &BTreeSet<ShardId>) -> bool {
+    fn reindex(&mut self, node: &NodeId, roles: &Roles, refreshed: Option<Vec<ShardId>>) -> bool {
         let revision = self.revision;
-        let roles: Vec<_> = shards.iter().map(|shard| (*shard, self.state.role_of(*shard, node))).collect();
         let Some(row) = self.state.nodes.get_mut(node) else {
             self.state.holdings.remove(node);
             return false;
@@ -319,10 +294,13 @@ impl Tx<'_> {
         let mut created = None;
         let holdings = match self.state.holdings.get_mut(node) {
             Some(holdings) => Arc::make_mut(holdings),
-            None => created.insert(Holdings { known_since: revision, ..Holdings::default() }),
+            None => created.insert(Holdings::new(revision)),
         };
-        for (shard, role) in roles {
+        for &(shard, role) in roles {
             holdings.set(shard, role, revision);
+        }
+        if let Some(shards) = refreshed {
+            holdings.refresh(shards, revision);
         }
         holdings.trim();
         if let Some(holdings) = created {
@@ -374,6 +352,8 @@ impl Tx<'_> {
             self.state.events.add(event);
         }
         stored.extend(self.state.trim_events().into_iter().map(RowId::events_of));
+        // A batch adds and evicts a thousand events, which share a few rows.
+        stored.dedup();
     }
 
     fn forget_ended(&mut self, stored: &mut Vec<RowId>) {
@@ -386,55 +366,13 @@ impl Tx<'_> {
     }
 }
 
-impl Holdings {
-    /// Records the node's role in a shard as of `revision`.
-    pub(in crate::metadata) fn set(&mut self, shard: ShardId, role: Option<Role>, revision: Revision) {
-        let before = self.held.insert(shard, Held { role, changed: revision });
-        if let Some(before) = before {
-            self.changed.remove(&(before.changed, shard));
-            self.tally(before.role, |count| count.saturating_sub(1));
-        }
-        self.changed.insert((revision, shard), ());
-        self.tally(role, |count| count + 1);
-    }
-
-    fn tally(&mut self, role: Option<Role>, change: impl Fn(u64) -> u64) {
-        match role {
-            Some(Role::Primary) => {
-                self.primaries = change(self.primaries);
-                self.copies = change(self.copies);
-            }
-            Some(Role::Replica | Role::Learner) => self.copies = change(self.copies),
-            Some(Role::Retiring) => {}
-            None => self.gone = change(self.gone),
-        }
-    }
-
-    /// Drops the tombstones once there are too many. This raises the oldest revision from which a delta can be served.
-    fn trim(&mut self) {
-        if self.gone <= MIN_GONE.max(self.copies.saturating_mul(2)) {
-            return;
-        }
-        let gone = self.held.iter().filter(|(_, held)| held.role.is_none());
-        let gone: Vec<_> = gone.map(|(shard, held)| (held.changed, *shard)).collect();
-        for (changed, shard) in gone {
-            self.held.remove(&shard);
-            self.changed.remove(&(changed, shard));
-            self.known_since = self.known_since.max(changed);
-        }
-        self.gone = 0;
-    }
+fn touch(touched: &mut Touched, node: &NodeId, shard: ShardId, role: Option<Role>) {
+    touched.entry(node.clone()).or_default().push((shard, role));
 }
 
-fn touch(touched: &mut Touched, node: &NodeId, shard: ShardId) {
-    if let Some(shards) = touched.get_mut(node) {
-        shards.insert(shard);
-    } else {
-        touched.insert(node.clone(), BTreeSet::from([shard]));
+/// Touches the nodes that have a copy of the shard, even a retiring one. `row` is its current row.
+fn touch_holders(touched: &mut Touched, state: &Metadata, row: &ShardRow) {
+    for node in row.copies().chain(state.retiring_in(row.id).map(|retiring| &retiring.node)) {
+        touch(touched, node, row.id, row.role_of(node).or(Some(Role::Retiring)));
     }
-}
-
-/// Returns the nodes that have a retiring copy of the shard.
-fn retiring_holders(state: &Metadata, shard: ShardId) -> impl Iterator<Item = &NodeId> {
-    state.retiring_in(shard).map(|row| &row.node)
 }

@@ -1,6 +1,7 @@
 //! Applies the commands that edit a data node, set its intent, declare it down or alive, or delete it. Also applies the commands
 //! that bootstrap the cluster and set the rebalance policy.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision, ShardId, Thousandths};
@@ -225,8 +226,7 @@ impl Tx<'_> {
             None => self.event("node_down", about, format!("the lease of {id} ran out")),
         }
         // A verdict shrinks no in-sync set: the node's copy may turn out to be the last one.
-        let held: Vec<ShardId> = self.state.shards_of(id).collect();
-        for shard in held {
+        for shard in self.handed_over_to(id) {
             let mut shard = self.shard(shard)?;
             let migration = self.migration_of(&shard).filter(|m| m.to.as_ref() == Some(id));
             let migration =
@@ -237,6 +237,16 @@ impl Tx<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns those of the node's shards whose primary role is being handed over to it, without reading the others.
+    fn handed_over_to(&self, id: &NodeId) -> Vec<ShardId> {
+        // The index of active migrations lacks those that this command has created.
+        let written = self.before.migrations.keys().filter_map(|migration| self.state.migration(*migration));
+        let migrations = self.state.active_migrations().chain(written);
+        let hand_overs = migrations.filter(|m| m.phase == Phase::HandingOver && m.to.as_ref() == Some(id));
+        let shards: BTreeSet<ShardId> = hand_overs.map(|m| m.shard).collect();
+        self.state.shards_of(id).filter(|shard| shards.contains(shard)).take(shards.len()).collect()
     }
 
     /// Marks a node as alive. The leader has received a heartbeat from it that is not behind on assignments.

@@ -31,11 +31,11 @@ fn check_counts(state: &Metadata, findings: &mut Findings) {
     let split_off = state.tables.splits.iter().filter(|(id, row)| row.cuts.parent_of(**id).is_some()).count();
     let first: u64 = state.collections().map(|row| u64::from(row.num_shards)).sum();
     let mut counts = ShardCounts { total: first + split_off as u64, ..ShardCounts::default() };
-    for (id, entry) in state.shards.iter() {
-        let status = state.shard_status(&entry.row);
-        findings.require(status == entry.status, 9, || {
-            format!("shard {id} has the outdated status {:?}", entry.status)
-        });
+    let same = state.shards.iter().map(|(id, _)| id).eq(state.statuses.iter().map(|(id, _)| id));
+    findings.require(same, 9, || "the index of statuses does not match the shards".to_owned());
+    for (row, (id, indexed)) in state.shards().zip(state.shard_statuses()) {
+        let status = state.shard_status(row);
+        findings.require(status == indexed, 9, || format!("shard {id} has the outdated status {indexed:?}"));
         *counts_of(&mut counts, status) += 1;
     }
     findings.require(counts == state.counts, 9, || {
@@ -64,10 +64,9 @@ fn check_holdings(state: &Metadata, findings: &mut Findings) {
         let gone = of_role(|role| role.is_none());
         let tallied = (holdings.primaries, holdings.copies, holdings.gone) == (primaries, copies, gone);
         findings.require(tallied, 9, || format!("the copy counts of {node} do not match its index"));
-        let mut changed: Vec<_> = holdings.held.iter().map(|(shard, held)| (held.changed, *shard)).collect();
-        changed.sort_unstable();
-        let same = changed.into_iter().eq(holdings.changed.iter().map(|(key, ())| *key));
-        findings.require(same, 9, || format!("the index of assignment changes of {node} is inconsistent"));
+        let newest = holdings.held.iter().filter_map(|(shard, _)| holdings.changed_at(*shard)).max();
+        let is_covered = newest <= state.node(node).map(|row| row.assignments_revision);
+        findings.require(is_covered, 9, || format!("an assignment of {node} is newer than its row says"));
         let roles = holdings.held.iter().filter_map(|(shard, held)| held.role.map(|role| (*shard, role)));
         indexed.extend(roles.map(|(shard, role)| ((node.clone(), shard), role)));
     }

@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{Role, ShardCounts};
+use ruvector_cluster_protocol::wire::Role;
 use serde::de::DeserializeOwned;
 
 use super::super::apply::COMMAND_VERSION;
+use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
 use super::super::recovery::RestoredRow;
 use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
-use super::super::state::{Founded, Head, Holdings, Metadata, Remembered, ShardEntry, counts_of};
+use super::super::state::{Founded, Head, Metadata, Remembered, ShardEntry};
 use super::super::wall_clock::DayOffset;
 use super::combined::{CombinedNode, CombinedPolicy, CombinedShard};
 use super::{FORMAT, GUARDED, RowId};
@@ -213,28 +214,22 @@ impl Metadata {
         let mut holdings: BTreeMap<NodeId, Holdings> = BTreeMap::new();
         for node in self.nodes() {
             let known_since = node.assignments_revision;
-            holdings.insert(node.id.clone(), Holdings { known_since, ..Holdings::default() });
+            holdings.insert(node.id.clone(), Holdings::new(known_since));
         }
         let mut hold = |node: &NodeId, shard: ShardId, role: Role| {
             if let Some(holdings) = holdings.get_mut(node) {
                 holdings.set(shard, Some(role), holdings.known_since);
             }
         };
-        let mut counts = ShardCounts { total: self.counts.total, ..ShardCounts::default() };
-        let mut shards = self.shards.clone();
-        for (id, ShardEntry { row, collection, .. }) in self.shards.iter() {
+        for (id, ShardEntry { row, .. }) in self.shards.clone().iter() {
             for node in row.copies() {
                 row.role_of(node).into_iter().for_each(|role| hold(node, row.id, role));
             }
-            let status = self.shard_status(row);
-            *counts_of(&mut counts, status) += 1;
-            shards.insert(*id, ShardEntry { row: Arc::clone(row), status, collection: *collection });
+            self.set_status(*id, self.shard_status(row));
         }
         for row in self.retiring() {
             hold(&row.node, row.shard, Role::Retiring);
         }
-        self.shards = shards;
-        self.counts = counts;
         for (node, holdings) in holdings {
             self.holdings.insert(node, Arc::new(holdings));
         }

@@ -314,7 +314,7 @@ fn each_collection_has_its_own_replication_factor() {
     cluster.create_active("docs");
     cluster.initialize(0, "a");
     let statuses =
-        |cluster: &Cluster| [0, 2].map(|shard| cluster.state.shards.get(&ShardId(shard)).unwrap().status);
+        |cluster: &Cluster| [0, 2].map(|shard| *cluster.state.statuses.get(&ShardId(shard)).unwrap());
     cluster.ok(update("docs", Some(2), None));
     assert_eq!(statuses(&cluster), [ShardStatus::Active, ShardStatus::Degraded]);
     cluster.ok(update("docs", Some(1), None));

@@ -42,10 +42,10 @@ pub(crate) fn changed_assignments(
     if since < holdings.known_since {
         return Err(Compacted { known_since: holdings.known_since });
     }
-    let after = (Revision(since.0.saturating_add(1)), ShardId(0));
-    let mut changed: Vec<ShardId> = holdings.changed.from(&after).map(|((_, shard), ())| *shard).collect();
-    changed.sort_unstable();
-    for shard in changed {
+    if !state.assignments_changed(node, since) {
+        return Ok(Some(complete(state, answer)));
+    }
+    for shard in holdings.changed_after(since) {
         match assignment(state, shard, node) {
             Some(assignment) => answer.assignments.push(assignment),
             None => answer.removed.push(shard),

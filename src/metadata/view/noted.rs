@@ -9,10 +9,10 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::{CollectionChange, ShardStatus, WatchChange};
 
+use super::super::holdings::Holdings;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
-use super::super::state::Holdings;
 use super::super::{Metadata, Modified};
 use super::{MigrationSoft, NodeSoft, ShardSoft, collections, migration, node_holding, shard_in};
 
@@ -37,12 +37,12 @@ impl Noted {
     pub(crate) fn capture(state: &Metadata, changed: &Modified) -> Option<Self> {
         let kind = match changed {
             Modified::Shard(id) => {
-                let entry = state.shards.get(id)?;
+                let (entry, status) = (state.shards.get(id)?, *state.statuses.get(id)?);
                 let (collection, from) = (entry.collection, state.cuts_of(*id).parent_of(*id));
                 if collection == CollectionId::DEFAULT {
-                    Kind::Shard(Arc::clone(&entry.row), entry.status, from)
+                    Kind::Shard(Arc::clone(&entry.row), status, from)
                 } else {
-                    let shard = shard_in(&entry.row, entry.status, ShardSoft::default());
+                    let shard = shard_in(&entry.row, status, ShardSoft::default());
                     Kind::Collection(Box::new(CollectionChange::CollectionShard { collection, shard, from }))
                 }
             }

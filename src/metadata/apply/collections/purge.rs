@@ -105,9 +105,10 @@ impl Tx<'_> {
         let retiring: Vec<NodeId> = self.state.retiring_in(id).map(|row| row.node.clone()).collect();
         retiring.iter().for_each(|node| self.forget_retiring(id, node));
         let state = &mut *self.state;
-        if let Some(entry) = state.shards.remove(&id) {
+        state.shards.remove(&id);
+        if let Some(status) = state.statuses.remove(&id) {
             state.counts.total -= 1;
-            *counts_of(&mut state.counts, entry.status) -= 1;
+            *counts_of(&mut state.counts, status) -= 1;
         }
         state.named_shards.remove(&(collection, id));
         state.splitting.remove(&id);
