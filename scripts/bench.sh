@@ -7,7 +7,7 @@
 #   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
 #   scripts/bench.sh tls          writes, reads and failover, with and without TLS and tokens
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
-#   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map and 5,000 watchers as the shard count grows
+#   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map, watchers and a lost rack as the shard count grows
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
@@ -24,11 +24,12 @@
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated
-#                                 (writes, reads, watch, failover)
+#                                 (writes, reads, watch, failover; assignment and mass-failover of scale, which also take --rounds)
 #   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
+#                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
 #                                 or of splits, traffic, growth and replication (split)
 #                                 or of one-node, three-nodes and their rows; data only prepares the vectors (search)
 #                                   one-node: indexing, cpu, exact (exact-flat, exact-hnsw), backup, i8-disk, i8-memory, i8-recall
@@ -42,7 +43,8 @@
 #   --queries N                   the number of queries of cpu and i8-recall, by default and at most 1000; exact takes up to 100 (search)
 #                                 or of each size, by default 2000 (sidecar)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
-#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale); one count, by default 6 (search, three-nodes)
+#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale; mass-failover omits the last);
+#                                 one count, by default 6 (search, three-nodes)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
 #   --splits N, --vectors N       the number of splits, by default 100, and of vectors per shard, by default 10000 (split)
 #   --growth-vectors N            the number of vectors that the growing cluster loads, by default 1000000 (split)
@@ -85,6 +87,7 @@ while [ $# -gt 0 ]; do
             compare+=(--compare "$path")
             ;;
         # The benchmark program validates these.
+        "scale --only") scale+=("$1" "$2") ;;
         "availability "*) availability+=("$1" "$2") ;;
         "search "*)
             search+=("$1" "$2")
@@ -160,7 +163,7 @@ done
 if wants watch; then run bench-control watch ${compared[@]+"${compared[@]}"} ${watch[@]+"${watch[@]}"}; fi
 if wants tls; then run bench-control tls ${control[@]+"${control[@]}"}; fi
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
-if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
+if wants scale; then run bench-control scale ${compared[@]+"${compared[@]}"} ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
 if wants collections; then
     run bench-migration collections

@@ -128,6 +128,7 @@ pub(crate) async fn start_build(
     processes: &mut Processes,
     build: usize,
     program: &Path,
+    flags: &[String],
 ) -> Result<Cluster> {
     let (urls, peer_urls) = free_urls()?;
     let addr = |url: &String| url.trim_start_matches("http://").to_owned();
@@ -150,7 +151,7 @@ pub(crate) async fn start_build(
             "--seeds",
             &seeds,
         ];
-        let args = args.map(str::to_owned).into_iter().chain(control_args_for(SHARDS)).collect();
+        let args = args.map(str::to_owned).into_iter().chain(flags.iter().cloned()).collect();
         processes.start_program(name, &listen, program, args)?;
     }
     find_leader(client, names, urls).await

@@ -52,7 +52,8 @@ pub(crate) async fn run(others: &[PathBuf], processes: &mut Processes) -> Result
     ];
     let mut peers = vec![("etcd".to_owned(), etcd)];
     for (build, program) in others.iter().enumerate() {
-        let cluster = clusters::start_build(&client, processes, build, program).await?;
+        let flags = clusters::control_args_for(clusters::SHARDS);
+        let cluster = clusters::start_build(&client, processes, build, program, &flags).await?;
         let (killed, transferred) = measure_control(&client, processes, cluster).await?;
         let title = program.display().to_string();
         rows.push(row(&format!("{title}, leader killed"), &killed));

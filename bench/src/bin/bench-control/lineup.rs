@@ -62,6 +62,12 @@ impl Lineup {
         Ok(Self { titles, programs })
     }
 
+    /// Returns the title and the binary of each build, without etcd.
+    pub(crate) fn builds(&self) -> Vec<(&str, &Path)> {
+        let systems = self.titles.iter().zip(&self.programs);
+        systems.filter_map(|(title, program)| Some((title.as_str(), program.as_deref()?))).collect()
+    }
+
     /// Starts and warms up a cluster of each system, with [`DATA_NODES`] records. Returns them in the order of the titles.
     ///
     /// # Errors
@@ -76,7 +82,8 @@ impl Lineup {
         for index in alternating_order(round, self.programs.len()) {
             let cluster = match &self.programs[index] {
                 Some(program) => {
-                    let cluster = clusters::start_build(client, processes, index, program).await?;
+                    let flags = clusters::control_args_for(clusters::SHARDS);
+                    let cluster = clusters::start_build(client, processes, index, program, &flags).await?;
                     clusters::register(client, &cluster, DATA_NODES).await?;
                     clusters::wait_for_shards(client, &cluster).await?;
                     cluster

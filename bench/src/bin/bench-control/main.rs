@@ -42,8 +42,8 @@ struct Options {
 struct Common {
     #[command(flatten)]
     dirs: Dirs,
-    /// The number of rounds of `writes`, `reads`, `watch` and `tls`. The median over the rounds is reported. The order of the
-    /// systems alternates, so an odd number favours some of them.
+    /// The number of rounds of `writes`, `reads`, `watch`, `tls`, and the comparisons of `scale`. The median over the
+    /// rounds is reported. The order of the systems alternates, so an odd number favours some of them.
     #[arg(long, default_value_t = 6, value_parser = at_least::<1>)]
     rounds: usize,
     /// The duration of each timed load, in seconds.
@@ -95,14 +95,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 10)]
         minutes: u64,
     },
-    /// Measures memory use, recovery time, snapshots and request latency as the number of shards grows.
-    Scale {
-        #[command(flatten)]
-        common: Common,
-        /// The shard counts to measure, separated by commas.
-        #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000, 1_000_000])]
-        shards: Vec<usize>,
-    },
+    /// Measures memory use, recovery time, snapshots, request latency and mass failover as the number of shards grows.
+    Scale(scale::Options),
     /// Serves a file as a constant response. This is the baseline of the read benchmark.
     #[command(hide = true)]
     Bare {
@@ -139,9 +133,11 @@ async fn main() -> ExitCode {
         Benchmark::Tls(common) => {
             run_benchmark(&common, async |common, processes| tls::run(common, processes).await).await
         }
-        Benchmark::Scale { common, shards } => {
-            run_benchmark(&common, async |common, processes| scale::run(common, &shards, processes).await)
-                .await
+        Benchmark::Scale(options) => {
+            run_benchmark(&options.compared.common, async |_, processes| {
+                scale::run(&options, processes).await
+            })
+            .await
         }
         Benchmark::Steady { common, minutes } => {
             run_benchmark(&common, async |_, processes| steady::run(minutes, processes).await).await

@@ -1,25 +1,32 @@
 //! The scale benchmark: measures memory and time with 10,000 shards on 100 data nodes, then at ten and a hundred times that size.
+//! It also measures the loss of a rack.
 
+mod assignment;
 mod follower;
+mod mass_failover;
 mod report;
 mod requests;
 mod snapshots;
 
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
 use reqwest::Method;
-use ruvector_cluster_bench::figures::rounded;
+use ruvector_cluster_bench::figures::{rounded, table};
 use ruvector_cluster_bench::machine;
+use ruvector_cluster_bench::program::at_least;
 use ruvector_cluster_local::processes::Processes;
 use tokio::time::Instant;
 
-use crate::Common;
 use crate::client::Client;
 use crate::clusters::{self, Cluster};
+use crate::lineup::Lineup;
 use crate::load::{self, Clients};
 use crate::watchers::{self, Plan};
 use crate::writes;
+use crate::{Common, Compared};
 use follower::Installed;
 use requests::Map;
 use snapshots::SnapshotCost;
@@ -34,6 +41,29 @@ const WATCH: Plan = Plan { watchers: Clients::unshared(5_000), nodes: &[1], chan
 const ELECTION_TIMEOUT: &str = "1s";
 /// How long the assignment of all shards may take.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The options of the scale benchmark.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    pub(crate) compared: Compared,
+    /// The shard counts, separated by commas. By default 10000, 100000 and, except in `mass-failover`, 1000000.
+    #[arg(long, value_delimiter = ',', value_parser = at_least::<300>)]
+    shards: Vec<usize>,
+    /// The parts to run, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "sizes,mass-failover")]
+    only: Vec<Part>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Part {
+    /// Memory, catch-up, snapshots and requests. Measures only this build, once.
+    Sizes,
+    /// Only the first assignment of `sizes`, in rounds and with the other builds.
+    Assignment,
+    /// The loss of 20 of 60 data nodes, in rounds and with the other builds.
+    MassFailover,
+}
 
 /// Resident memory of the leader and of a follower, in bytes.
 #[derive(Clone, Copy)]
@@ -60,11 +90,70 @@ struct Size {
     installed: Installed,
 }
 
-/// Runs the benchmark for each shard count and prints the results. After a failure, prints those of the earlier counts.
+/// Runs the chosen parts, and prints their results.
 ///
 /// # Errors
 /// If a cluster or a request fails, or there is an election.
-pub(crate) async fn run(common: &Common, shards: &[usize], processes: &mut Processes) -> Result<()> {
+pub(crate) async fn run(options: &Options, processes: &mut Processes) -> Result<()> {
+    const SHARDS: &[usize] = &[10_000, 100_000, 1_000_000];
+    let shards_or = |default: &'static [usize]| {
+        if options.shards.is_empty() { default } else { options.shards.as_slice() }
+    };
+    let compared = &options.compared;
+    for part in &options.only {
+        match part {
+            Part::Sizes => run_sizes(&compared.common, shards_or(SHARDS), processes).await?,
+            Part::Assignment => {
+                let measure = async |program: &Path, shards: usize| {
+                    assignment::measure(processes, program, shards).await
+                };
+                let rows = compare(compared, shards_or(SHARDS), measure, assignment::cells).await?;
+                table(assignment::TITLE, assignment::HEAD, &rows);
+            }
+            Part::MassFailover => {
+                let measure = async |program: &Path, shards: usize| {
+                    mass_failover::measure(processes, program, shards).await
+                };
+                let rows = compare(compared, shards_or(&SHARDS[..2]), measure, mass_failover::cells).await?;
+                table(mass_failover::TITLE, mass_failover::HEAD, &rows);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Measures the builds in turn, in rounds with alternating order. Returns a table row for each shard count and build.
+async fn compare<T>(
+    options: &Compared,
+    shard_counts: &[usize],
+    mut measure: impl AsyncFnMut(&Path, usize) -> Result<T>,
+    cells: fn(&[T]) -> Vec<String>,
+) -> Result<Vec<Vec<String>>> {
+    let lineup = Lineup::new(options)?;
+    let (builds, mut rows) = (lineup.builds(), Vec::new());
+    for &shards in shard_counts {
+        let mut results: Vec<Vec<T>> = builds.iter().map(|_| Vec::new()).collect();
+        for index in
+            (0..options.common.rounds).flat_map(|round| clusters::alternating_order(round, builds.len()))
+        {
+            let (title, program) = builds[index];
+            let what = format!("{title} with {shards} shards");
+            let result = measure(program, shards).await.with_context(|| format!("cannot measure {what}"))?;
+            step(&format!("{what}: {}", cells(std::slice::from_ref(&result)).join(" | ")));
+            results[index].push(result);
+        }
+        for ((title, _), rounds) in builds.iter().zip(&results) {
+            rows.push([vec![rounded(shards as f64), (*title).to_owned()], cells(rounds)].concat());
+        }
+    }
+    Ok(rows)
+}
+
+/// Measures each shard count and prints the results. After a failure, prints those of the earlier counts.
+///
+/// # Errors
+/// If a cluster or a request fails, or there is an election.
+async fn run_sizes(common: &Common, shards: &[usize], processes: &mut Processes) -> Result<()> {
     let client = Client::new()?;
     let empty = memory_of_empty_cluster(&client, processes).await?;
     let mut sizes = Vec::new();
@@ -100,9 +189,7 @@ fn memory(processes: &Processes, control: &Cluster) -> Result<Memory> {
 
 async fn measure(common: &Common, client: &Client, shards: usize, processes: &mut Processes) -> Result<Size> {
     let nodes = shards / SHARDS_PER_NODE;
-    let mut args = clusters::control_args_for(shards);
-    args.extend(["--election-timeout", ELECTION_TIMEOUT].map(str::to_owned));
-    processes.set_control_args(args);
+    processes.set_control_args(control_args(shards));
     let control = clusters::start_control_cluster(client, processes).await?;
     let term = clusters::term(client, &control).await?;
     let began = Instant::now();
@@ -154,6 +241,17 @@ async fn measure(common: &Common, client: &Client, shards: usize, processes: &mu
     })
 }
 
+fn control_args(shards: usize) -> Vec<String> {
+    let mut args = clusters::control_args_for(shards);
+    args.extend(["--election-timeout", ELECTION_TIMEOUT].map(str::to_owned));
+    args
+}
+
+/// Returns the CPU time that all control nodes together have used.
+fn cpu_time(processes: &Processes, control: &Cluster) -> Result<Duration> {
+    Ok(control.cpu_times(processes)?.into_iter().sum())
+}
+
 fn step(what: &str) {
     eprintln!("  {what}");
 }
@@ -172,6 +270,6 @@ async fn wait_until_assigned(client: &Client, control: &Cluster, shards: usize) 
             began.elapsed() < ASSIGN_TIMEOUT,
             "timed out waiting for the last shard to be assigned: {shard}"
         );
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
