@@ -8,8 +8,7 @@ use crate::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, Op, Sp
 pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
 
 /// The limit on the copies of the nodes that one command declares down or alive. A verdict is short, but apply visits
-/// each copy of its node, and linearizable reads wait for that. This many cost about as much as a batch of failovers.
-/// A single verdict may exceed the limit.
+/// each copy of its node, and linearizable reads wait for that. A single verdict may exceed the limit.
 pub(super) const MAX_VERDICT_COPIES: u64 = 12_000;
 
 /// An upper bound on the JSON size of a change, excluding its node ids and text.

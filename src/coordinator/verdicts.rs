@@ -15,8 +15,8 @@ use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, MAX_BATCH, Metadata, ShardRow};
 use crate::migration::Answering;
 
-/// The most failovers in one decision. Heartbeats and Raft's messages wait while the leader decides, and choosing this
-/// many primaries takes about as long as applying one batch.
+/// The most failovers in one decision. Heartbeats and Raft's messages wait while the leader decides. It spans several
+/// batches, since each decision scans the failed nodes' roles again.
 pub(super) const MAX_FAILOVERS: usize = 8 * MAX_BATCH;
 
 /// Verdicts that are due.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Maximum number of entries per node. It is small because a write copies this many entries per level.
 const FANOUT: usize = 32;
 
-/// Maximum number of entries in a leaf whose values are single bytes. Allocating such a leaf costs more than filling it.
+/// Maximum number of entries in a leaf whose values are single bytes. Copying it is mostly an allocation.
 const BYTE_FANOUT: usize = 256;
 
 /// An ordered map whose clones share their nodes.

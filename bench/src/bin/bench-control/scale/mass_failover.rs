@@ -1,7 +1,7 @@
 //! Measures the loss of a rack: 20 of 60 simulated data nodes stop their heartbeats at the same moment.
 //!
-//! The simulated nodes register, open their shards, list their copies once, and then send a heartbeat every second. They
-//! don't poll for assignments. Each shard has a copy in each of three racks, so every shard loses one.
+//! The simulated nodes register, open their shards, list their copies once, and then send a heartbeat every second.
+//! They don't poll for assignments. Each shard has a copy in each of three racks, so every shard loses one.
 
 use std::cell::Cell;
 use std::convert::Infallible;
