@@ -57,8 +57,6 @@ pub use error::{
     CallError, FatalError, GreetError, MembershipError, ProposeError, REMOVED, REMOVED_BEFORE, ReadError,
     StartError,
 };
-#[doc(hidden)] // Public only for the server.
-pub use fitness::Fault;
 pub use machine::{Applied, Outcome, RestoreError, StateMachine, StoredState};
 pub use member::{Greeting, Leadership, LeadershipState, Member, MemberInfo, MemberRole};
 pub use membership::Seat;

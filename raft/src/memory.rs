@@ -34,7 +34,8 @@ struct Inner {
 
 /// The inbound traffic that a firewall rejects. Responses to the node's own requests still pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blocked {
+#[cfg_attr(not(test), expect(dead_code, reason = "only this crate's tests set a firewall"))]
+pub(crate) enum Blocked {
     /// None.
     Nothing,
     /// Only test connections. Messages count as sent on an established connection.
@@ -95,7 +96,8 @@ impl MemoryNetwork {
     }
 
     /// Sets the firewall in front of `addr`.
-    pub fn set_blocked(&self, addr: &str, blocked: Blocked) {
+    #[cfg(test)]
+    pub(crate) fn set_blocked(&self, addr: &str, blocked: Blocked) {
         let mut inner = self.lock();
         inner.blocked.insert(addr.to_owned(), blocked);
         inner.cut.changed.send_modify(|count| *count += 1);

@@ -203,7 +203,6 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`TransportError`], if there is no connection within `timeout`.
-    #[doc(hidden)] // Public only for the simulation.
     async fn test_connection(&self, _url: &str, _timeout: Duration) -> Result<(), TransportError> {
         Ok(())
     }

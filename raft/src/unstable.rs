@@ -1,6 +1,9 @@
 //! Internals for the project's other crates. They are outside the compatibility promise, and any version may change or remove them.
 
+use std::collections::BTreeMap;
+
 use crate::Node;
+pub use crate::fitness::Fault;
 pub use crate::recover::{Loaded, StateSource};
 pub use crate::replay::replay_skipped;
 pub use crate::runtime::blocking;
@@ -9,4 +12,15 @@ pub use crate::runtime::blocking;
 #[must_use]
 pub fn loaded_state(node: &Node) -> Loaded {
     node.core.loaded
+}
+
+/// Returns the faults of this node and of the members that respond to it, by Raft id.
+#[must_use]
+pub fn member_faults(node: &Node) -> BTreeMap<u64, Fault> {
+    node.core.faults()
+}
+
+/// Returns whether requests from other control nodes arrive at this node now, or no other voter can test that.
+pub async fn is_reachable(node: &Node) -> bool {
+    node.is_reachable().await
 }

@@ -60,7 +60,7 @@ impl Host for ControlNode {
     }
 
     async fn is_reachable(&self) -> bool {
-        self.node.is_reachable().await
+        ruvector_cluster_raft::unstable::is_reachable(&self.node).await
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use crate::SledRows;
 pub use crate::rows::verifier::Verifier;
+pub use crate::wal::latency::{disk_latency, probe_disk};
 
 /// Creates a control node's row store in `dir`. It verifies existing files before it opens them. Without a `verifier`, it can do
 /// that only after a graceful stop.

@@ -41,7 +41,7 @@ mod crash_tests;
 mod end_mark;
 mod frame;
 mod index;
-mod latency;
+pub(crate) mod latency;
 mod progress;
 mod read;
 mod recover;

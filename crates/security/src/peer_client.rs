@@ -75,7 +75,6 @@ impl PeerClient {
     ///
     /// # Errors
     /// [`SendError::NotSent`].
-    #[doc(hidden)] // Public only for the Raft crate.
     pub async fn test_connection(&self, url: &str) -> Result<(), SendError> {
         let uri = url.parse::<Uri>().map_err(|error| SendError::NotSent(error.into()))?;
         // This connector is always ready.

@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
+use ruvector_cluster_storage::unstable::disk_latency;
 use ruvector_cluster_storage::{SnapshotStore, Space, Storage, Wal};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -124,7 +125,7 @@ impl Core {
     }
 
     pub(crate) fn report(&self) -> Report {
-        let (state, disk) = (self.leadership(), self.wal.disk_latency());
+        let (state, disk) = (self.leadership(), disk_latency(&self.wal));
         self.fitness().report(disk, state.leader.map(|_| state.term))
     }
 

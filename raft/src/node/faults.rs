@@ -3,14 +3,15 @@
 //!
 //! This task never waits for openraft or for the disk, since either may hang.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use ruvector_cluster_storage::unstable::{disk_latency, probe_disk};
 
 use super::core::Core;
-use super::{Node, probes};
+use super::probes;
 use crate::error::FatalError;
 use crate::fitness::{Fault, Replication};
 use crate::timeouts::Observation;
@@ -21,24 +22,15 @@ const DISK_PROBE_AFTER: Duration = Duration::from_secs(1);
 /// probe, and until its result is fetched. A leader must not resign then, since nobody may be able to store a vote.
 const SHARED_STALL_INTERVALS: u32 = 5;
 
-impl Node {
-    /// Returns the faults of this node and of the members that respond to it, by Raft id.
-    #[doc(hidden)] // Public only for the server.
-    #[must_use]
-    pub fn faults(&self) -> BTreeMap<u64, Fault> {
-        self.core.faults()
-    }
-}
-
 /// Runs until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
     let (mut previous, mut replaceable_intervals) = (None, 0_u32);
     loop {
         tokio::time::sleep(probes::INTERVAL).await;
-        if let Err(error) = core.wal.probe_disk(DISK_PROBE_AFTER) {
+        if let Err(error) = probe_disk(&core.wal, DISK_PROBE_AFTER) {
             return core.stop_with(FatalError::Storage(error.to_string()));
         }
-        let latency = core.fitness().quorum_disk_latency(core.wal.disk_latency());
+        let latency = core.fitness().quorum_disk_latency(disk_latency(&core.wal));
         core.links.timeouts.observe(Observation::Disks { latency });
         observe_replication(&core);
 

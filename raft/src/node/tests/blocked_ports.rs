@@ -91,6 +91,6 @@ async fn fault_that_all_voters_share_causes_no_election() {
     for addr in [Cluster::client, Cluster::peer] {
         (0..3).for_each(|at| cluster.set_blocked(&addr(&cluster, at), Blocked::NewConnections));
         assert_stable(&cluster).await;
-        assert!(cluster.running().all(|(_, node)| node.faults().is_empty()));
+        assert!(cluster.running().all(|(_, node)| node.core.faults().is_empty()));
     }
 }

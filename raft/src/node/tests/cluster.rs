@@ -100,7 +100,8 @@ impl Cluster {
     pub(super) async fn wait_for_fault(&self, at: usize, fault: Option<Fault>) {
         let id = self.node(at).raft_id();
         let agrees = |(other, node): (usize, &Node)| {
-            node.faults().get(&id) == fault.as_ref() || (other != at && !node.round_trips().contains_key(&id))
+            node.core.faults().get(&id) == fault.as_ref()
+                || (other != at && !node.round_trips().contains_key(&id))
         };
         eventually(&format!("n{at} has {fault:?}"), async || self.running().all(agrees)).await;
     }

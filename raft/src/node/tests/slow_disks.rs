@@ -24,7 +24,7 @@ async fn slow_disks_elect_a_leader_and_are_no_fault() {
         cluster.crash(old, 1);
         while !cluster.running().any(|(_, node)| node.leads()) {
             assert!(killed.elapsed() < sync * FAILOVER_SYNCS, "{slow} of {size}: {:?}", cluster.describe());
-            assert!(cluster.running().all(|(_, node)| node.faults().is_empty()));
+            assert!(cluster.running().all(|(_, node)| node.core.faults().is_empty()));
             sleep(Duration::from_millis(100)).await;
         }
         println!("{slow} of {size} at {sync:?}: a leader after {:?}", killed.elapsed());

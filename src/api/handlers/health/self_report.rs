@@ -8,7 +8,7 @@ use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::Member;
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_raft::Fault;
+use ruvector_cluster_raft::unstable::{Fault, member_faults};
 
 use crate::api::app::App;
 use crate::api::handlers::resume::recovery;
@@ -42,7 +42,7 @@ pub(crate) fn local(app: &App) -> SelfReport {
 
 /// Describes this node's fault. The leader also describes those of the other members.
 fn faults(app: &App) -> impl Iterator<Item = Finding> {
-    let mut faults = app.node.faults();
+    let mut faults = member_faults(&app.node);
     faults.retain(|raft_id, _| app.leads() || *raft_id == app.node.raft_id());
     app.node.members().into_iter().filter_map(move |member| {
         let describe = match faults.get(&member.info.raft_id)? {
