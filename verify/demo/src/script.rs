@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use reqwest::Method;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::map::NodeView;
@@ -50,7 +51,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// Between two plans the coordinator waits ten times a plan's duration, and one may have started just before the last change.
 const PLANS_APART: u32 = 25;
 /// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(quick_or_full(100, 25));
 
 #[derive(Deserialize)]
 struct Migrations {
