@@ -24,7 +24,7 @@ use futures::future::OptionFuture;
 use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Gossip;
-use ruvector_cluster_raft::unstable::loaded_state;
+use ruvector_cluster_raft::unstable::{announce_stop, loaded_state};
 use ruvector_cluster_raft::{FatalError, Node, NodeConfig};
 use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
@@ -209,6 +209,7 @@ impl Running {
 
     /// Ends watches and long polls. Other requests may finish.
     fn begin_shutdown(&self) {
+        announce_stop(&self.node);
         self.ending.cancel();
     }
 

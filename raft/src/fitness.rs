@@ -6,12 +6,13 @@
 //! whether its own ports are blocked, and includes the conclusion in its own report.
 //!
 //! Invariants:
-//! - A node yields the leadership only to a majority of voters without a fault. So a fault that most voters share
+//! - A node yields the leadership only to a voter with no fault and a working quorum. So a fault that all voters share
 //!   causes no election, and a node that abstains from elections is never needed as a candidate.
 //! - A port counts as blocked only on the word of voters that reach the same port of another member.
 //! - Durations are counted in probes. A node that was paused has missed nothing by that measure.
 //!
-//! Caveat: releases up to 0.1.12 send no report. They are judged by their probes and by the progress of their logs.
+//! Caveat: releases up to 0.1.12 send no report. They are judged by their probes and by the progress of their logs,
+//! and are otherwise assumed to be able to take over. So the first invariant holds fully only without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub enum Fault {
     /// A sync takes 5 s or longer.
     #[error("its disk has stalled")]
     DiskStalled,
-    /// It lacks committed entries, and acknowledges none. Only the leader knows this.
+    /// It lacks entries, and acknowledges none. Only the leader knows this.
     #[error("its log does not advance")]
     LogStalled,
     /// Most voters can't connect to its peer port.
@@ -105,7 +106,7 @@ pub(crate) struct Response {
 /// How far a member's log is, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replication {
-    /// It has all committed entries, or its position is unknown.
+    /// It has all entries, or its position is unknown.
     Current,
     Behind {
         matched: u64,
@@ -137,13 +138,15 @@ impl Peer {
     }
 
     fn fault(&self) -> Option<Fault> {
+        self.response.as_ref()?;
         let lagging = (self.stalled_intervals >= STALLED_INTERVALS).then_some(Fault::LogStalled);
         let reported = self.report().and_then(Report::fault);
         reported.filter(|fault| fault.affects_quorum()).or(lagging).or(reported)
     }
 
-    fn is_fit(&self) -> bool {
-        self.response.as_ref().is_some_and(|response| !response.is_disk_full) && self.fault().is_none()
+    fn counts_for_quorum(&self) -> bool {
+        self.response.as_ref().is_some_and(|response| !response.is_disk_full)
+            && !self.fault().is_some_and(Fault::affects_quorum)
     }
 
     /// Returns whether it fails to reach this port of the node `own`, although it reaches that of another member.
@@ -164,11 +167,23 @@ pub(crate) struct Fitness {
     voters: BTreeSet<u64>,
     peers: BTreeMap<u64, Peer>,
     closed: BTreeSet<(u64, Port)>,
+    is_stopping: bool,
 }
 
 impl Fitness {
     pub(crate) fn new(own: u64) -> Self {
-        Self { own, voters: BTreeSet::new(), peers: BTreeMap::new(), closed: BTreeSet::new() }
+        Self {
+            own,
+            voters: BTreeSet::new(),
+            peers: BTreeMap::new(),
+            closed: BTreeSet::new(),
+            is_stopping: false,
+        }
+    }
+
+    /// Records that this node closes its ports on purpose.
+    pub(crate) fn observe_stop(&mut self) {
+        self.is_stopping = true;
     }
 
     /// Sets the membership. Observations of other nodes are ignored.
@@ -186,7 +201,6 @@ impl Fitness {
         let Some(peer) = self.peers.get_mut(&member) else { return };
         peer.response = response;
         if peer.response.is_none() {
-            peer.stalled_intervals = 0;
             return;
         }
         peer.sends_probes |= peer.report().is_some();
@@ -246,7 +260,7 @@ impl Fitness {
         let responding = self.peers.iter().filter(|(_, peer)| peer.response.is_some());
         Report {
             disk_ms: u64::try_from(disk.as_millis()).unwrap_or(u64::MAX),
-            blocked: Port::ALL.into_iter().find(is_blocked),
+            blocked: Port::ALL.into_iter().find(is_blocked).filter(|_| !self.is_stopping),
             led_term,
             responding: responding.map(|(id, _)| *id).collect(),
             closed: self.closed.clone(),
@@ -258,15 +272,18 @@ impl Fitness {
         self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.fault()?))).collect()
     }
 
-    /// Returns the voters that could lead without this node and without any other that has a fault.
-    pub(crate) fn successors(&self) -> BTreeSet<u64> {
-        let fit = || self.other_voters().filter(|(_, peer)| peer.is_fit());
+    /// Returns the voters that have no fault, and a working quorum without this node, whose fault is `own`.
+    pub(crate) fn successors(&self, own: Fault) -> BTreeSet<u64> {
+        // Two nodes with blocked client ports must not count on each other. Both would abstain, and may have the longest logs.
+        let helps =
+            |peer: &Peer| peer.counts_for_quorum() && (own.affects_quorum() || peer.fault().is_none());
+        let working = || self.other_voters().filter(|(_, peer)| helps(peer));
         let has_quorum = |(id, peer): &(u64, &Peer)| {
             let reaches =
                 |other| other == *id || peer.report().is_none_or(|report| report.reaches(other, Port::Peer));
-            self.is_majority(fit().filter(|(other, _)| reaches(*other)).count())
+            self.is_majority(working().filter(|(other, _)| reaches(*other)).count())
         };
-        fit().filter(has_quorum).map(|(id, _)| id).collect()
+        working().filter(|(_, peer)| peer.fault().is_none()).filter(has_quorum).map(|(id, _)| id).collect()
     }
 
     /// Returns the disk latency that the fastest quorum of responding voters has to wait for. A voter without a report

@@ -178,8 +178,11 @@ impl Core {
         if reached > remaining.len() / 2 {
             return Ok(());
         }
-        let why =
-            format!("{reached} of {} responded; no response from {}", remaining.len(), failed.join(", "));
+        let (of, failed) = (remaining.len(), failed.join(", "));
+        let why = match faults.is_empty() {
+            true => format!("{reached} of {of} responded; no response from {failed}"),
+            false => format!("{reached} of {of} can acknowledge entries, but not {failed}"),
+        };
         Err(MembershipError::QuorumLost { why })
     }
 

@@ -24,3 +24,8 @@ pub fn member_faults(node: &Node) -> BTreeMap<u64, Fault> {
 pub async fn is_reachable(node: &Node) -> bool {
     node.is_reachable().await
 }
+
+/// Announces that the client port closes for a graceful stop, so that the node doesn't report it as blocked.
+pub fn announce_stop(node: &Node) {
+    node.core.fitness().observe_stop();
+}

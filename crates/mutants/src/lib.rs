@@ -186,7 +186,9 @@ static ON: OnceLock<Option<Mutant>> = OnceLock::new();
 pub fn is_on(mutant: Mutant) -> bool {
     let from_environment = || {
         let name = std::env::var("RUVECTOR_CLUSTER_MUTANT").ok()?;
-        eprintln!("warning: RUVECTOR_CLUSTER_MUTANT={name} disables a safety rule, so this process may lose data");
+        eprintln!(
+            "warning: RUVECTOR_CLUSTER_MUTANT={name} disables a safety rule, so this process may lose data"
+        );
         Some(
             Mutant::named(&name)
                 .unwrap_or_else(|| panic!("RUVECTOR_CLUSTER_MUTANT: there is no mutant {name:?}")),

@@ -29,7 +29,10 @@ fn peers_without_reports_show_a_blocked_port_by_their_missing_probes() {
     respond(&mut fitness, UNRETURNED_PROBES - 1, |_| None);
     assert_eq!((own_fault(&fitness), fitness.expects_probes()), (None, true));
     respond(&mut fitness, 1, |_| None);
-    assert_eq!((own_fault(&fitness), fitness.successors()), (Some(Fault::PeerPortBlocked), [2, 3].into()));
+    assert_eq!(
+        (own_fault(&fitness), fitness.successors(Fault::PeerPortBlocked)),
+        (Some(Fault::PeerPortBlocked), [2, 3].into())
+    );
     fitness.observe_probe_from(2);
     assert_eq!(own_fault(&fitness), None, "one broken link is not this node's fault");
 }
@@ -38,7 +41,33 @@ fn peers_without_reports_show_a_blocked_port_by_their_missing_probes() {
 fn peers_that_reach_nobody_neither_accuse_nor_succeed() {
     let mut fitness = node();
     respond(&mut fitness, 100, |_| Some(Report::default()));
-    assert_eq!((own_fault(&fitness), fitness.successors()), (None, [].into()));
+    assert_eq!((own_fault(&fitness), fitness.successors(Fault::PeerPortBlocked)), (None, [].into()));
+}
+
+#[test]
+fn voter_with_a_blocked_client_port_helps_to_replace_only_a_worse_leader() {
+    let mut fitness = node();
+    respond(&mut fitness, 1, |peer| {
+        let blocked = (peer == 2).then_some(Port::Client);
+        Some(Report { blocked, responding: [1, 5 - peer].into(), ..Report::default() })
+    });
+    assert_eq!(fitness.successors(Fault::DiskStalled), [3].into());
+    assert_eq!(fitness.successors(Fault::ClientPortBlocked), [].into());
+}
+
+#[test]
+fn closed_port_of_a_stopping_node_is_no_fault() {
+    let mut fitness = node();
+    respond(&mut fitness, CLOSED_REPORTS, |peer| {
+        Some(Report {
+            closed: [(1, Port::Client)].into(),
+            responding: [1, 5 - peer].into(),
+            ..Report::default()
+        })
+    });
+    assert_eq!(own_fault(&fitness), Some(Fault::ClientPortBlocked));
+    fitness.observe_stop();
+    assert_eq!(own_fault(&fitness), None);
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl Core {
         }
     }
 
-    pub(super) fn fitness(&self) -> MutexGuard<'_, Fitness> {
+    pub(crate) fn fitness(&self) -> MutexGuard<'_, Fitness> {
         self.fitness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -41,7 +41,7 @@ pub(super) async fn run(core: Arc<Core>) {
             None => tracing::info!("this control node is fit to lead again"),
         }
         previous = fault;
-        let successors = fault.map(|_| core.fitness().successors()).unwrap_or_default();
+        let successors = fault.map(|fault| core.fitness().successors(fault)).unwrap_or_default();
         if core.raft.runtime_config().is_elect_enabled() != successors.is_empty() {
             core.raft.runtime_config().elect(successors.is_empty());
         }
@@ -55,12 +55,18 @@ pub(super) async fn run(core: Arc<Core>) {
 
 fn observe_replication(core: &Core) {
     let metrics = core.raft.metrics().borrow_watched().clone();
-    let committed = metrics.local_committed.filter(|_| core.leadership().mine.is_some()).map(|id| id.index());
-    let snapshot = metrics.snapshot.map(|id| id.index());
+    // A stalled quorum also stops the commit index, so the end of the log counts. But a leader with a stalled disk may be
+    // unable to send that.
+    let expected = match core.report().fault() {
+        _ if core.leadership().mine.is_none() => None,
+        Some(Fault::DiskStalled) => metrics.local_committed.map(|id| id.index()),
+        _ => core.wal.last_index(),
+    };
+    let purged = metrics.purged.map(|id| id.index());
     for member in core.members() {
-        let replication = match member.matched.filter(|matched| Some(*matched) < committed) {
+        let replication = match member.matched.filter(|matched| Some(*matched) < expected) {
             None => Replication::Current,
-            Some(matched) if Some(matched) < snapshot => Replication::BehindSnapshot { matched },
+            Some(matched) if Some(matched) < purged => Replication::BehindSnapshot { matched },
             Some(matched) => Replication::Behind { matched },
         };
         core.fitness().observe_replication(member.info.raft_id, replication);

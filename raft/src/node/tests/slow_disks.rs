@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::slow_links::assert_stable;
 use super::*;
 use crate::error::{FatalError, MembershipError};
-use crate::fitness::Fault;
+use crate::fitness::{Fault, Response};
 use crate::member::MemberRole;
 use crate::membership::Seat;
 
@@ -92,6 +92,22 @@ async fn leader_keeps_serving_reads_if_most_disks_hang() {
             cluster.node(leader).confirm(leadership).await.unwrap();
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_log_is_noticed_although_it_stops_the_commit_index() {
+    let (mut cluster, leader) = Cluster::with_default_timing(3).await;
+    let hung = (leader + 1) % 3;
+    cluster.crash((leader + 2) % 3, 1);
+    cluster.members[&hung].disk.set_syncs_held(true);
+    let (node, id) = (cluster.node(leader), cluster.node(hung).raft_id());
+    assert!(node.propose("a=1".into()).await.is_err());
+    eventually("the log counts as stalled", async || {
+        // A node of 0.1.12 doesn't report its disk.
+        node.core.fitness().observe_response(id, Some(Response { report: None, is_disk_full: false }));
+        node.core.faults().get(&id) == Some(&Fault::LogStalled)
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
