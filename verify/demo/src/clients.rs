@@ -24,7 +24,7 @@ const SEARCHERS: usize = 1;
 /// Number of readers that target only a few shards.
 pub(crate) const HOT_READERS: usize = 6;
 /// Keys of each writer.
-const KEYS: usize = 100;
+const KEYS: usize = quick_or_full(15, 100);
 /// The delay between two operations of one worker, because the demo shares its machine with nine nodes.
 const PACE: Pace = Pace::Pause(Duration::from_millis(quick_or_full(100, 2)));
 const HOT_PACE: Pace = if IS_OPTIMIZED { Pace::Unpaced } else { Pace::Pause(Duration::from_millis(10)) };

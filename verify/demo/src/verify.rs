@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use futures::{StreamExt, TryStreamExt};
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_witness::ledger::Ledger;
 
 use crate::clients::{TOLERANCE, is_digit, metadata_of, version_of};
@@ -11,7 +12,7 @@ use crate::digits::Digit;
 /// Concurrent requests.
 const CONCURRENCY: usize = 8;
 /// Digits whose neighbours are compared.
-const SEARCHES: usize = 200;
+const SEARCHES: usize = quick_or_full(50, 200);
 /// Neighbours of each.
 const NEIGHBOURS: usize = 10;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{Hotspots, Intent, Node, Plan};
@@ -23,7 +24,8 @@ use ruvector_cluster_witness::control::{get, write};
 /// The skewed load counts as detected once a node is reported at this multiple of its share.
 const HOTSPOT_FACTOR: Thousandths = Thousandths(1_300);
 /// The load counts as balanced once the hottest node is at most this multiple of the mean.
-const BALANCED_FACTOR: f64 = 1.2;
+/// A debug build has fewer shards, whose load can be divided less evenly.
+const BALANCED_FACTOR: f64 = quick_or_full(1.35, 1.2);
 /// How long requests are counted to measure each node's load.
 const SAMPLING_PERIOD: Duration = Duration::from_secs(3);
 
