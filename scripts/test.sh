@@ -37,10 +37,12 @@ quick_tests=(
 )
 # Single scenarios that need too much CPU time without optimization, and have no cases to leave out. They run with --ci.
 slow_tests=(
-    coordinator::tests::{day::,load::{a_burst,both_halves,steady_skew},bytes::{byte_moves_are_explained,bytes_are_balanced}}
-    many_small_collections_stay_even change_log_is_bounded_by_bytes
-    store::tests::recall::{overwrites_hide,quantized_index,split_vectors}
-    limits::{excess_searches,oversized_point,large_points_are_read,a_batch_of_large} update_covers_several_pages
+    coordinator::tests::{day::,load::,bytes::,gossip_delays,stalled_migration,unfit::{mass_unreach,unfit_node_gets}}
+    many_small_collections_stay_even change_log_is_bounded_by_bytes long_poll_returns_before every_kind_of_operation_takes
+    disk_use_is_bounded fill_traffic_is_proportional long_journal_is_rotated output_over_the_limit
+    store::tests::recall:: slightly_changed_vectors equal_vectors_do_not_hide quantized_search_misses_no_point
+    limits::{excess_searches,oversized_point,large_points_are_read,a_batch_of_large} covers_several_pages
+    queries_equal_the_model_under delete_by_filter_keeps_points
 )
 if [ "$tier" != quick ]; then slow_tests=(); fi
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ruvector_cluster_effort::quick_or_full;
 use ruvector_cluster_storage::{Wal, WalOptions};
 
 use super::*;
@@ -46,8 +47,8 @@ fn hold(cluster: &Cluster, at: usize, held: bool) {
 #[tokio::test]
 async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
     let cluster = bootstrapped().await;
-    let mut held_back = 0;
-    for round in 0..24_usize {
+    let (rounds, mut held_back) = (quick_or_full(4, 24), 0);
+    for round in 0..rounds {
         let leader = cluster.leader().await;
         // Block each pair of nodes in turn, including the leader. Every fourth round blocks only one node, which must have no
         // effect.
@@ -84,7 +85,7 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
         }
         (0..3).for_each(|at| hold(&cluster, at, false));
     }
-    assert!(held_back >= 12, "only {held_back} proposals were held back");
+    assert!(held_back >= rounds / 2, "only {held_back} proposals were held back");
     cluster.put("last", "1").await;
     cluster.converge("last", "1").await;
 }
