@@ -129,6 +129,42 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The same for crates/data-node/src.
+const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
+    ("control_thread", &[]),
+    ("files", &[]),
+    ("key_map", &[]),
+    ("system_memory", &[]),
+    ("replica", &[]),
+    ("agent", &["files"]),
+    ("security", &["control_thread", "files"]),
+    ("copies", &["agent", "replica"]),
+    ("handler", &["agent", "control_thread", "copies", "replica"]),
+    ("testing", &[]),
+    ("store", &["copies", "key_map", "replica"]),
+    ("storage", &["agent", "copies", "files", "replica", "store", "system_memory"]),
+    ("peers", &["copies", "replica", "store"]),
+    ("integrity", &["copies", "peers", "replica", "storage", "store"]),
+    ("gateway", &["agent", "copies", "peers", "replica", "storage", "store"]),
+    (
+        "node",
+        &[
+            "agent",
+            "control_thread",
+            "copies",
+            "gateway",
+            "integrity",
+            "peers",
+            "replica",
+            "security",
+            "storage",
+            "store",
+            "system_memory",
+        ],
+    ),
+    ("unstable", &["agent", "copies", "key_map", "replica"]),
+];
+
 /// The modules of src that hold no I/O of any kind, and the exceptions within.
 const PURE: &[&str] = &[
     "metadata",
@@ -323,16 +359,22 @@ fn check_seams(source: &Source) -> Vec<String> {
 
 /// Modules of src name each other only along [`ARROWS`].
 fn check_arrows(source: &Source) -> Vec<String> {
-    let module = top_module(&source.path);
-    if !source.path.starts_with("src/") || ["lib", "main"].contains(&module.as_str()) {
+    let (path, arrows) = match source.path.strip_prefix("crates/data-node/") {
+        Some(path) => (path, DATA_NODE_ARROWS),
+        None => (source.path.as_str(), ARROWS),
+    };
+    let module = top_module(path);
+    // A test of one layer may run a whole data node.
+    let is_node_test = arrows == DATA_NODE_ARROWS && source.is_test();
+    if !path.starts_with("src/") || is_node_test || ["lib", "main"].contains(&module.as_str()) {
         return Vec::new();
     }
-    let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == module) else {
+    let Some((_, allowed)) = arrows.iter().find(|(name, _)| *name == module) else {
         return vec![format!("{}: module {module} stands in no table of tests/tidy.rs", source.path)];
     };
     let code = without_tests(&code_of(&source.text));
     let mut wrong = Vec::new();
-    for (other, line) in paths_from(&code, "crate", module_depth(&source.path)) {
+    for (other, line) in paths_from(&code, "crate", module_depth(path)) {
         let is_module = other.starts_with(|c: char| c.is_ascii_lowercase());
         if is_module && other != module && !allowed.contains(&other.as_str()) {
             wrong.push(format!("{}:{line}: an arrow {module} -> {other} is not drawn", source.path));
@@ -853,8 +895,13 @@ fn the_short_example_is_short() {
 
 #[test]
 fn the_table_of_arrows_has_no_circle() {
+    assert_no_circle(ARROWS);
+    assert_no_circle(DATA_NODE_ARROWS);
+}
+
+fn assert_no_circle(arrows: &[(&str, &[&str])]) {
     let mut open: BTreeMap<&str, BTreeSet<&str>> =
-        ARROWS.iter().map(|(name, to)| (*name, to.iter().copied().collect())).collect();
+        arrows.iter().map(|(name, to)| (*name, to.iter().copied().collect())).collect();
     while let Some(leaf) = open.iter().find(|(_, to)| to.is_empty()).map(|(name, _)| *name) {
         open.remove(leaf);
         open.values_mut().for_each(|to| {
@@ -970,6 +1017,9 @@ fn what_the_shell_reaches_past_a_seam_is_refused() {
 
 #[test]
 fn arrows_that_are_not_drawn_are_refused() {
+    assert_refused(check_arrows, "crates/data-node/src/storage/journaled.rs", "use crate::node::ShardStore;");
+    assert_refused(check_arrows, "crates/data-node/src/integrity.rs", "use super::gateway::Gateway;");
+    assert_accepted(check_arrows, "crates/data-node/src/gateway/local.rs", "use crate::storage::dir;");
     assert_refused(check_arrows, "src/metadata/apply.rs", "use crate::placement::plan;");
     assert_refused(check_arrows, "src/placement.rs", "use super::coordinator::Soft;");
     assert_refused(check_arrows, "src/placement/quota.rs", "use super::super::api;");

@@ -10,6 +10,10 @@
 //!
 //! `node` depends on `agent`, `replica` and `copies`. `agent` and `replica` depend on no other module in this list.
 //!
+//! `node` only assembles these private layers, and exports their public types. Each imports only from those before it:
+//! `store` (the trait for a database), `storage` (the data directory), `peers` (calls to other data nodes), and then
+//! `integrity` (repairs and scrubs) and `gateway` (clients' requests).
+//!
 //! # The layers of a write
 //!
 //! Storage is layered into the five traits below. The first opens a node's copies, and a write passes through the other four. The
@@ -39,11 +43,16 @@ pub mod agent;
 mod control_thread;
 pub mod copies;
 mod files;
+mod gateway;
 pub mod handler;
+mod integrity;
 mod key_map;
 pub mod node;
+mod peers;
 pub mod replica;
 pub mod security;
+mod storage;
+mod store;
 mod system_memory;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

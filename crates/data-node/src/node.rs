@@ -30,35 +30,16 @@
 //! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and role-based
 //! authorization (docs/operating/security.md).
 
-mod addressing;
 mod admission;
-mod collections;
+mod collection_handle;
 mod compat;
-mod content;
-mod damage;
-mod dir;
-mod gateway;
 mod host;
-mod idle_timeout;
-mod integrity;
-mod journaled;
-mod limits;
 mod link_checks;
-mod messenger;
 mod monitoring;
-mod node_store;
 mod opening;
-mod peer_error;
-mod peers;
-mod reachability;
 mod readiness;
-mod request_error;
-mod row;
-mod search_fault;
-mod sectors;
 mod serve;
 mod shutdown;
-mod store;
 
 use std::collections::BTreeMap;
 use std::future::IntoFuture;
@@ -84,30 +65,27 @@ use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
 
-use collections::Scope;
+use crate::gateway::Gateway;
+use crate::gateway::fence::Scope;
+pub use crate::gateway::limits::ReceivedBody;
+pub use crate::gateway::request_error::{BatchError, GatewayError, Misdirected, RequestError};
+use crate::gateway::server_state::ServerState;
+pub use crate::gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead, SearchOptions, Searched};
+use crate::peers::Peers;
+pub use crate::peers::{MAX_PEER_BODY_BYTES, PEER_PATH};
+pub use crate::storage::dir::{DataDir, DataDirError, Identity};
+pub use crate::storage::journaled::Kept;
+use crate::storage::node_store::NodeCopies;
+pub use crate::storage::node_store::{keep_cluster_id, keep_generation};
+pub use crate::storage::open_files::raise_open_files;
+pub use crate::storage::sectors::read_around_bad_sectors;
+pub use crate::store::damage::Damage;
+pub use crate::store::row::{Row, Space, Stamp, StoreFault};
+pub use crate::store::search_fault::SearchFault;
+pub use crate::store::{NAMED_ONLY_LAYOUT, ShardStore, View};
 #[expect(deprecated, reason = "the released path")]
 pub use compat::CopyError;
-pub use damage::Damage;
-pub use dir::{DataDir, DataDirError, Identity};
-use gateway::Gateway;
-pub use gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead, SearchOptions, Searched};
-pub use journaled::Kept;
-pub use limits::{ReceivedBody, raise_open_files};
-use node_store::NodeCopies;
-pub use node_store::{keep_cluster_id, keep_generation};
 pub use opening::OpenError;
-use peers::Peers;
-pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
-pub use row::{Row, Space, Stamp, StoreFault};
-pub use search_fault::SearchFault;
-pub use sectors::read_around_bad_sectors;
-use shutdown::ServerState;
-pub use store::{NAMED_ONLY_LAYOUT, ShardStore, View};
-
-/// The path prefix of other data nodes' requests.
-pub const PEER_PATH: &str = "/peer/v1/";
-/// The maximum size of a request body, in bytes. Other data nodes send chunks and write batches as JSON with base64 values.
-pub const MAX_PEER_BODY_BYTES: usize = 64 << 20;
 
 /// The configuration of a data node.
 #[derive(Clone, Debug)]
@@ -216,18 +194,18 @@ pub enum NodeError {
     Agent(#[from] AgentError),
 }
 
-struct Inner<S: ShardStore> {
+pub(crate) struct Inner<S: ShardStore> {
     node_id: NodeId,
     /// The host part of the node's address.
     host: String,
-    copies: Arc<NodeCopies<S>>,
-    gateway: Gateway<S>,
+    pub(crate) copies: Arc<NodeCopies<S>>,
+    pub(crate) gateway: Gateway<S>,
     router: Router,
     control: ControlClient,
     peers: Peers,
     security: Option<Arc<NodeSecurity>>,
-    for_agent: Arc<host::NodeHost<S>>,
-    lease: LeaseWatch,
+    pub(crate) for_agent: Arc<host::NodeHost<S>>,
+    pub(crate) lease: LeaseWatch,
     readiness: Mutex<readiness::Readiness>,
     write_seconds: Histogram,
     /// The node's configuration as text.
@@ -239,7 +217,7 @@ struct Inner<S: ShardStore> {
 ///
 /// Its reads, writes and searches go to the collection `default`, unless the handle comes from [`DataNode::collection`].
 pub struct DataNode<S: ShardStore> {
-    inner: Arc<Inner<S>>,
+    pub(crate) inner: Arc<Inner<S>>,
     scope: Scope,
     /// The options of that collection.
     options: Arc<S::Options>,

@@ -17,10 +17,10 @@ use ruvector_cluster_protocol::origin::{self, AllowedOrigins};
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
 
-use super::limits::{self, ReceivedBody};
-use super::request_error::{Misdirected, RequestError};
-use super::store::ShardStore;
 use super::{DataNode, Inner, PEER_PATH};
+use crate::gateway::limits::{self, ReceivedBody};
+use crate::gateway::request_error::{Misdirected, RequestError};
+use crate::store::ShardStore;
 
 impl<S: ShardStore> DataNode<S> {
     /// Reads the request body of a client or another node, within the node's limits. Rejects requests that are addressed to

@@ -11,22 +11,23 @@ use ruvector_cluster_protocol::wire::{
     IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
 };
 
-use super::dir::DataDir;
-use super::integrity::Integrity;
-use super::node_store::NodeCopies;
-use super::peers::Peers;
-use super::reachability::Reachability;
-use super::search_fault;
-use super::shutdown::{self, ServerState};
-use super::store::ShardStore;
+use super::shutdown;
 use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
+use crate::gateway::server_state::ServerState;
+use crate::integrity::Integrity;
+use crate::peers::Peers;
+use crate::peers::reachability::Reachability;
+use crate::storage::dir::DataDir;
+use crate::storage::node_store::NodeCopies;
+use crate::storage::search_fault;
+use crate::store::ShardStore;
 
 /// The agent's view of the node.
-pub(super) struct NodeHost<S: ShardStore> {
+pub(crate) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
-    pub(super) integrity: Integrity<S>,
+    pub(crate) integrity: Integrity<S>,
     pub(super) peers: Peers,
     pub(super) reachability: Reachability,
     pub(super) server_state: ServerState,

@@ -14,10 +14,10 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use super::Inner;
-use super::peer_error::{Cause, PeerError, has_responded};
-use super::peers::Peers;
-use super::reachability::{Check, Checked, HANDSHAKES, Probe, Race, Reachability};
-use super::store::ShardStore;
+use crate::peers::Peers;
+use crate::peers::peer_error::{Cause, PeerError, has_responded};
+use crate::peers::reachability::{Check, Checked, HANDSHAKES, Probe, Race, Reachability};
+use crate::store::ShardStore;
 
 /// The interval of the rounds.
 const EVERY: Duration = Duration::from_secs(1);

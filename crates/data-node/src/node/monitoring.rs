@@ -6,10 +6,10 @@ use prometheus_client::metrics::histogram::Histogram;
 use ruvector_cluster_protocol::metrics::{Scrape, response};
 use ruvector_cluster_protocol::wire::operator::DebugReport;
 
-use super::journaled::JOURNAL_SYNCS;
-use super::store::ShardStore;
 use super::{DataNode, HeldCopy};
 use crate::agent::ShardHost;
+use crate::storage::journaled::JOURNAL_SYNCS;
+use crate::store::ShardStore;
 
 impl<S: ShardStore> DataNode<S> {
     /// Returns the response to `GET /metrics` (docs/operating/monitoring.md).

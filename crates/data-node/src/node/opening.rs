@@ -10,19 +10,20 @@ use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_security::SecurityError;
 use tokio_util::sync::CancellationToken;
 
-use super::collections::{Collections, Scope};
-use super::gateway::Gateway;
 use super::host::NodeHost;
-use super::integrity::Integrity;
-use super::node_store::Directory;
-use super::peers::Peers;
-use super::reachability::Reachability;
-use super::shutdown::ServerState;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
 use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox, Reporter};
 use crate::control_thread::ControlThread;
 use crate::copies::{Copies, Parts, TokioSpawn};
+use crate::gateway::Gateway;
+use crate::gateway::fence::Scope;
+use crate::gateway::server_state::ServerState;
+use crate::integrity::Integrity;
+use crate::peers::Peers;
+use crate::peers::reachability::Reachability;
 use crate::security::{NodeSecurity, SecurityConfig};
+use crate::storage::collections::Collections;
+use crate::storage::node_store::Directory;
 
 /// Why [`DataNode::open_secure`] has failed.
 #[derive(thiserror::Error)]

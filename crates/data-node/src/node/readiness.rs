@@ -14,8 +14,8 @@ use ruvector_cluster_protocol::wire::{CollectionState, NodeStatus};
 use tokio::time::Instant;
 
 use super::DataNode;
-use super::store::ShardStore;
 use crate::agent::ShardHost;
+use crate::store::ShardStore;
 
 /// How often a node checks whether it has caught up, until it has.
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);

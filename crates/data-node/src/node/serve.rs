@@ -8,16 +8,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::collections::NameFence;
-use super::content::Stage;
-use super::peers::relay::{RELAY_PATH, relayed_path};
-use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, SearchCall, WriteCall};
-use super::request_error::RequestError;
-use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
 use crate::copies::ConfirmCall;
+use crate::gateway::request_error::RequestError;
+use crate::peers::name_fence::NameFence;
+use crate::peers::relay::{RELAY_PATH, relayed_path};
+use crate::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, SearchCall, WriteCall};
 use crate::replica::encoding;
 use crate::replica::input::ClientWrite;
+use crate::store::ShardStore;
+use crate::store::content::Stage;
 
 /// Longer queries are decoded on a blocking thread, so that they don't delay replication.
 const SHORT_QUERY_BYTES: usize = 64 << 10;
@@ -30,7 +30,7 @@ struct BadRequest {
 
 impl<S: ShardStore> Inner<S> {
     /// Handles `POST path` with `body`.
-    pub(super) async fn answer(&self, sender: Option<&Identity>, path: &str, body: &[u8]) -> Response<Bytes> {
+    pub(crate) async fn answer(&self, sender: Option<&Identity>, path: &str, body: &[u8]) -> Response<Bytes> {
         match self.handle(sender, path, body).await {
             Ok(json) => respond(StatusCode::OK, "application/json", json),
             Err(BadRequest { status, why }) => {

@@ -1,0 +1,89 @@
+//! Keeps a request from being served under a name that its collection has lost.
+//!
+//! A gateway resolves a name from its cached map, which may be outdated for any time. So each call carries the name, and the
+//! revision of the record that had it. The called node refuses if its own record is newer and lacks the name. The control nodes
+//! know when every primary has a record, and so when no new request is served by the old target.
+
+use std::sync::Arc;
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
+use ruvector_cluster_protocol::wire::CollectionRecord;
+
+use crate::agent::collections::refuses_name;
+use crate::gateway::request_error::RequestError;
+use crate::peers::name_fence::NameFence;
+use crate::peers::peer_error::PeerError;
+use crate::storage::collections::Collections;
+use crate::store::ShardStore;
+
+impl NameFence {
+    fn is_refused_by(&self, record: &CollectionRecord) -> bool {
+        refuses_name(record, &self.name, self.revision)
+    }
+
+    fn changed(&self) -> RequestError {
+        RequestError::CollectionChanged(self.name.clone())
+    }
+}
+
+/// The collection that a request goes to. Without a fence, that is `default`, under a name that it can't lose.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Scope(pub(crate) Option<Arc<NameFence>>);
+
+impl Scope {
+    pub(crate) fn id(&self) -> CollectionId {
+        self.0.as_ref().map_or(CollectionId::DEFAULT, |fence| fence.collection)
+    }
+
+    pub(crate) fn fence(&self) -> Option<&NameFence> {
+        self.0.as_deref()
+    }
+
+    /// Returns the collection in `map`, unless it has lost the name there.
+    pub(crate) fn view<'a>(&self, map: &'a CompactMap) -> Result<CollectionView<'a>, RequestError> {
+        let has_name = |view: &CollectionView<'_>| {
+            self.fence().is_none_or(|fence| view.record.is_some_and(|record| record.has_name(&fence.name)))
+        };
+        let name = || self.fence().map(|fence| fence.name.clone()).unwrap_or_default();
+        map.collection_by_id(self.id())
+            .filter(has_name)
+            .ok_or_else(|| RequestError::CollectionChanged(name()))
+    }
+
+    /// Fails if `response` is another node's refusal of the name.
+    pub(crate) fn check<T>(&self, response: Option<&Result<T, PeerError>>) -> Result<(), RequestError> {
+        match (self.fence(), response) {
+            (Some(fence), Some(Err(PeerError::Status(NameFence::REFUSED)))) => Err(fence.changed()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<S: ShardStore> Collections<S> {
+    /// Runs `call` on this node's copies, and returns its result unless the collection has lost the name.
+    ///
+    /// The name is checked again afterwards. A call may wait until this node is promoted, and the record that comes with the
+    /// promotion may lack the name. A write has then taken effect, but is not acknowledged.
+    pub(crate) async fn fenced<F: Future>(
+        &self,
+        fence: Option<&NameFence>,
+        call: impl FnOnce() -> F,
+    ) -> Result<F::Output, RequestError> {
+        let record = || match fence.map(|fence| (fence, self.record(fence.collection))) {
+            Some((fence, Some(record))) if fence.is_refused_by(&record) => Err(fence.changed()),
+            found => Ok(found.and_then(|(_, record)| record)),
+        };
+        let had_record = record()?.is_some();
+        let result = call().await;
+        if is_on(Mutant::NameNotRechecked) {
+            return Ok(result);
+        }
+        match (fence, record()?) {
+            // The collection has left this node meanwhile, so its last record is unknown.
+            (Some(fence), None) if had_record => Err(fence.changed()),
+            _ => Ok(result),
+        }
+    }
+}

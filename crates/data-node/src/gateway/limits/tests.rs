@@ -1,0 +1,215 @@
+mod node;
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures::stream::{self, Stream, StreamExt};
+use http::StatusCode;
+
+use super::*;
+use crate::peers::MAX_PEER_BODY_BYTES;
+
+const MIB: usize = 1 << 20;
+const CLIENTS: &str = "/v1/vectors";
+const WRITES: &str = "/peer/v1/shards/3/writes";
+const MESSAGES: &str = "/peer/v1/shards/3/messages";
+
+/// Returns a stream of `count` pieces of 1 MiB, and counts them as they are consumed.
+fn pieces(count: usize, taken: &AtomicUsize) -> impl Stream<Item = io::Result<Bytes>> {
+    let piece = Bytes::from(vec![0; MIB]);
+    stream::iter(0..count).map(move |_| {
+        taken.fetch_add(1, Ordering::SeqCst);
+        Ok(piece.clone())
+    })
+}
+
+async fn receive_mib(budgets: &Budgets, path: &str, mib: usize) -> Result<ReceivedBody, RequestError> {
+    receive(budgets, path, Some((mib * MIB) as u64), pieces(mib, &AtomicUsize::new(0))).await
+}
+
+#[tokio::test]
+async fn oversized_body_is_drained_and_rejected() {
+    let (budgets, mib) = (Budgets::default(), MAX_PEER_BODY_BYTES / MIB + 1);
+    for path in [CLIENTS, WRITES, MESSAGES] {
+        for length in [None, Some((mib * MIB) as u64)] {
+            let taken = AtomicUsize::new(0);
+            let refused = receive(&budgets, path, length, pieces(mib, &taken)).await.unwrap_err();
+            assert_eq!(refused.status(), StatusCode::PAYLOAD_TOO_LARGE, "{path}");
+            assert!(refused.to_string().contains(&MAX_PEER_BODY_BYTES.to_string()), "{refused}");
+            assert_eq!(taken.load(Ordering::SeqCst), mib, "{path}: the client would see a broken connection");
+            assert!(!refused.is_retryable());
+        }
+        assert_eq!(receive_mib(&budgets, path, mib - 1).await.unwrap().len(), MAX_PEER_BODY_BYTES);
+    }
+}
+
+/// Without this limit, thirty concurrent batches of tiny points are all admitted, and all time out.
+#[test]
+fn key_limit_rejects_large_batches_but_not_small_writes() {
+    let limits = Limits::new(1);
+    let mut held: Vec<Permit> = Vec::new();
+    let refused = loop {
+        match limits.keys.take_for(10_000) {
+            Ok(place) => held.push(place),
+            Err(refused) => break refused,
+        }
+    };
+    assert_eq!((held.len(), refused.status()), (3, StatusCode::TOO_MANY_REQUESTS));
+    assert!(limits.keys.take_for(1).is_ok());
+    drop(held);
+    assert!(limits.keys.take_for(1_000_000).is_ok(), "one that is larger than all is taken alone");
+}
+
+#[tokio::test]
+async fn client_budget_exempts_small_bodies_and_peers() {
+    let (budgets, mut held) = (Budgets::default(), Vec::new());
+    let refused = loop {
+        match receive_mib(&budgets, CLIENTS, 16).await {
+            Ok(body) => held.push(body),
+            Err(refused) => break refused,
+        }
+    };
+    assert!((4..=16).contains(&held.len()), "{} bodies of 16 MiB", held.len());
+    assert_eq!((refused.status(), refused.is_retryable()), (StatusCode::TOO_MANY_REQUESTS, true));
+    let short = stream::iter([io::Result::Ok(Bytes::from_static(b"{}"))]);
+    assert_eq!(&***receive(&budgets, CLIENTS, None, short).await.as_ref().unwrap(), b"{}");
+    for path in [WRITES, MESSAGES] {
+        assert!(receive_mib(&budgets, path, 16).await.is_ok(), "{path} waits for clients");
+    }
+    held.pop();
+    assert!(receive_mib(&budgets, CLIENTS, 16).await.is_ok(), "an answered request makes room");
+}
+
+#[tokio::test]
+async fn body_over_budget_is_drained() {
+    let (budgets, taken) = (Budgets::default(), AtomicUsize::new(0));
+    let _held = (
+        receive_mib(&budgets, CLIENTS, 64).await.unwrap(),
+        receive_mib(&budgets, CLIENTS, 63).await.unwrap(),
+    );
+    let refused = receive(&budgets, CLIENTS, Some(8 * MIB as u64), pieces(8, &taken)).await.unwrap_err();
+    assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(taken.load(Ordering::SeqCst), 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_body_times_out_and_frees_budget() {
+    let budgets = Budgets::default();
+    let taken = AtomicUsize::new(0);
+    let endless = || pieces(1, &taken).chain(stream::pending()).boxed_local();
+    let both = (
+        receive(&budgets, CLIENTS, Some(64 * MIB as u64), endless()),
+        receive(&budgets, CLIENTS, Some(64 * MIB as u64), endless()),
+    );
+    let both = tokio::join!(both.0, both.1);
+    assert_eq!(both.0.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
+    assert_eq!(both.1.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
+    assert!(receive_mib(&budgets, CLIENTS, 64).await.is_ok());
+}
+
+#[tokio::test]
+async fn truncated_body_is_an_error() {
+    let taken = AtomicUsize::new(0);
+    let broken = pieces(1, &taken).chain(stream::iter([Err(io::ErrorKind::BrokenPipe.into())]));
+    let refused = receive(&Budgets::default(), CLIENTS, None, broken.boxed_local()).await.unwrap_err();
+    assert_eq!(refused, RequestError::BrokenOff);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_permit_is_bounded() {
+    let permits = Permits::new(1, "searches");
+    let held = permits.take().unwrap();
+    assert_eq!(permits.take().unwrap_err(), RequestError::Overloaded("searches"));
+    assert_eq!(permits.take_waiting().await.unwrap_err(), RequestError::Overloaded("searches"));
+    let (next, ()) = tokio::join!(permits.take_waiting(), async { drop(held) });
+    assert!(next.is_ok());
+}
+
+async fn job<T: Send + 'static>(
+    search: &SearchThreads<'_>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    search.run(|turn| async { tokio::task::spawn_blocking(|| turn.run(work)).await.ok() }).await
+}
+
+#[tokio::test]
+async fn cancelled_search_is_skipped_and_reads_do_not_wait() {
+    let threads = StoreThreads::start(1).unwrap();
+    let (first, second) = (threads.search(), threads.search());
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let running = job(&first, move || released.recv().unwrap_or_default());
+    let begun = Arc::new(AtomicBool::new(false));
+    let given_up = {
+        let begun = begun.clone();
+        job(&second, move || begun.store(true, Ordering::SeqCst))
+    };
+    let mut given_up = Box::pin(given_up);
+    let mut running = Box::pin(running);
+    assert!(futures::poll!(&mut running).is_pending());
+    assert!(futures::poll!(&mut given_up).is_pending());
+    drop(given_up);
+    assert_eq!(threads.read(async { tokio::task::spawn_blocking(|| 7).await.unwrap() }).await, 7);
+    release.send(()).unwrap();
+    running.await.unwrap();
+    assert_eq!(job(&threads.search(), || 8).await, Some(8));
+    assert!(!begun.load(Ordering::SeqCst));
+}
+
+#[tokio::test]
+async fn endless_search_lets_others_run_and_ends_with_its_request() {
+    let threads = StoreThreads::start(2).unwrap();
+    let (long, (end, mut ended)) = (threads.search(), tokio::sync::mpsc::unbounded_channel());
+    let jobs = std::iter::repeat_n(end, 8).map(|end| {
+        job(&long, move || {
+            while turns::keep_searching() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            end.send(()).unwrap();
+        })
+    });
+    let others = async {
+        for n in 0..3 {
+            assert_eq!(job(&threads.search(), move || n).await, Some(n));
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = futures::future::join_all(jobs) => panic!("the search ended before its request"),
+        done = tokio::time::timeout(Duration::from_secs(30), others) => done.unwrap(),
+    }
+    drop(long);
+    let ends = [ended.recv().await, ended.recv().await, ended.recv().await];
+    assert_eq!(ends, [Some(()), Some(()), None], "one job per core has started");
+}
+
+#[tokio::test]
+async fn search_of_many_shards_lets_others_run_between_them() {
+    let (threads, finished) = (StoreThreads::start(1).unwrap(), Arc::new(AtomicUsize::new(0)));
+    let (long, short) = (threads.search(), threads.search());
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let rank = move || finished.fetch_add(1, Ordering::SeqCst);
+    let slow = job(&long, move || released.recv().map(|()| std::thread::sleep(turns::SLICE)));
+    let all_queued = async { release.send(()).unwrap() };
+    let (_, long, short, ()) = tokio::join!(slow, job(&long, rank.clone()), job(&short, rank), all_queued);
+    assert_eq!((short, long), (Some(0), Some(1)));
+}
+
+#[tokio::test]
+async fn panic_in_a_search_frees_its_core() {
+    let threads = StoreThreads::start(1).unwrap();
+    assert_eq!(job(&threads.search(), || panic!("a damaged file")).await, None::<()>);
+    assert_eq!(job(&threads.search(), || 8).await, Some(8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_searches_let_short_ones_start_up_to_a_limit() {
+    let (running, mut searches) = (Arc::new(Running::new(1)), tokio::task::JoinSet::new());
+    for _ in 0..LONG_SEARCHES_PER_CORE + SEARCHES_PER_CORE {
+        let (permit, running) = (running.short.take_waiting().await.unwrap(), running.clone());
+        searches.spawn(async move { running.run(permit, std::future::pending::<()>()).await });
+    }
+    running.short.take_waiting().await.unwrap_err();
+    searches.shutdown().await;
+    assert_eq!(running.run(running.short.take().unwrap(), async { 7 }).await, 7);
+}

@@ -1,0 +1,205 @@
+//! Shares the cores between searches, round robin.
+//!
+//! A search has one *job* for each of its shards on this node. Jobs wait for a core in one queue, in the
+//! order of arrival. Once the jobs of a search have run for [`SLICE`], its waiting jobs move to the back.
+//! A job that alone runs for that long pauses in [`View::keep_searching`], and moves there too. So a short
+//! search waits for about one slice of each long search, however large that is.
+//!
+//! Invariant: paused jobs precede the other jobs of their search. So a search has at most one started job
+//! per core.
+//!
+//! Caveat: a paused job keeps its thread. If no spare thread is left, a job doesn't pause.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::Instant;
+
+use crate::store::View;
+
+/// Most searches take less, so they run in the order of arrival, without a pause.
+pub(super) const SLICE: Duration = Duration::from_millis(25);
+
+thread_local! {
+    /// The turn of the job that this thread runs.
+    static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
+}
+
+/// The cores of a node.
+pub(super) struct Scheduler {
+    queue: Mutex<Queue>,
+    spare_threads: Semaphore,
+}
+
+/// No job waits while a core is free.
+struct Queue {
+    free_cores: usize,
+    jobs: VecDeque<Job>,
+}
+
+struct Job {
+    search: Arc<Search>,
+    grant: oneshot::Sender<Core>,
+}
+
+/// The state that the jobs of one search share.
+pub(super) struct Search {
+    scheduler: Arc<Scheduler>,
+    /// The time that its jobs have run since they last moved to the back.
+    used: Mutex<Duration>,
+    is_cancelled: AtomicBool,
+}
+
+/// The right to run. On drop, it passes to the first waiting job.
+struct Core(Option<Arc<Scheduler>>);
+
+/// A job's time on a core.
+pub(crate) struct Turn {
+    search: Arc<Search>,
+    core: Option<Core>,
+    began: Instant,
+}
+
+impl Scheduler {
+    pub(super) fn new(cores: usize, spare_threads: usize) -> Arc<Self> {
+        let queue = Mutex::new(Queue { free_cores: cores, jobs: VecDeque::new() });
+        Arc::new(Self { queue, spare_threads: Semaphore::new(spare_threads) })
+    }
+
+    /// Takes the first waiting job. If there is none, counts a core as free.
+    fn next_job(&self) -> Option<Job> {
+        let mut queue = lock(&self.queue);
+        let job = queue.jobs.pop_front();
+        queue.free_cores += usize::from(job.is_none());
+        job
+    }
+}
+
+impl Queue {
+    fn move_to_back(&mut self, search: &Arc<Search>) {
+        // The sort is stable.
+        self.jobs.make_contiguous().sort_by_key(|job| Arc::ptr_eq(&job.search, search));
+    }
+}
+
+impl Search {
+    pub(super) fn new(scheduler: Arc<Scheduler>) -> Arc<Self> {
+        Arc::new(Self { scheduler, used: Mutex::default(), is_cancelled: AtomicBool::new(false) })
+    }
+
+    /// Waits for a core for one job.
+    pub(super) async fn turn(self: &Arc<Self>) -> Option<Turn> {
+        let core = match self.core_or_enqueue() {
+            Ok(core) => core,
+            Err(granted) => granted.await.ok()?,
+        };
+        Some(Turn { search: self.clone(), core: Some(core), began: Instant::now() })
+    }
+
+    fn core_or_enqueue(self: &Arc<Self>) -> Result<Core, oneshot::Receiver<Core>> {
+        let mut queue = lock(&self.scheduler.queue);
+        if queue.free_cores > 0 {
+            queue.free_cores -= 1;
+            return Ok(Core(Some(self.scheduler.clone())));
+        }
+        // Abandoned jobs must not grow the queue, even while all cores are stuck on a disk.
+        if queue.jobs.len() == queue.jobs.capacity() {
+            queue.jobs.retain(|job| !job.grant.is_closed());
+        }
+        let (grant, granted) = oneshot::channel();
+        queue.jobs.push_back(Job { search: self.clone(), grant });
+        Err(granted)
+    }
+
+    /// Asks the started jobs to stop. Their results must not be used afterwards.
+    pub(super) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Core {
+    fn drop(&mut self) {
+        let Some(scheduler) = self.0.take() else { return };
+        while let Some(job) = scheduler.next_job() {
+            match job.grant.send(Self(Some(scheduler.clone()))) {
+                Ok(()) => return,
+                // The job was abandoned. Emptying its core avoids a recursion.
+                Err(mut unused) => unused.0 = None,
+            }
+        }
+    }
+}
+
+impl Turn {
+    /// Runs a job on this thread, which must be allowed to block.
+    pub(crate) fn run<T>(self, job: impl FnOnce() -> T) -> T {
+        /// Ends the turn, even if the job panics.
+        struct End;
+        impl Drop for End {
+            fn drop(&mut self) {
+                TURN.set(None);
+            }
+        }
+        TURN.set(Some(self));
+        let _end = End;
+        job()
+    }
+
+    /// Blocks until the waiting searches have had their turns.
+    fn pause(&mut self) {
+        let Scheduler { queue, spare_threads } = &*self.search.scheduler;
+        let Ok(_thread) = spare_threads.try_acquire() else { return };
+        let (grant, granted) = oneshot::channel();
+        let mut queue = lock(queue);
+        if queue.jobs.iter().all(|job| Arc::ptr_eq(&job.search, &self.search)) {
+            return;
+        }
+        queue.jobs.push_front(Job { search: self.search.clone(), grant });
+        queue.move_to_back(&self.search);
+        drop(queue);
+        drop(self.core.take());
+        self.core = granted.blocking_recv().ok();
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut used = lock(&self.search.used);
+        *used += self.began.elapsed();
+        if *used >= SLICE {
+            *used = Duration::ZERO;
+            lock(&self.search.scheduler.queue).move_to_back(&self.search);
+        }
+    }
+}
+
+impl<S> View<'_, S> {
+    /// Returns false once the request has timed out or its client has disconnected. The search should then
+    /// return `Ok` with any result, which is discarded. An error would count as a fault of the database.
+    ///
+    /// A long search should call this at least every few milliseconds, on the thread that it was called on.
+    /// The call is cheap, but may block while other searches take their turns. So hold no lock across it.
+    pub fn keep_searching(&self) -> bool {
+        keep_searching()
+    }
+}
+
+pub(super) fn keep_searching() -> bool {
+    TURN.with_borrow_mut(|turn| {
+        // A search that is called directly has no request, and no competitors.
+        let Some(turn) = turn else { return true };
+        if turn.began.elapsed() >= SLICE {
+            turn.pause();
+            turn.began = Instant::now();
+        }
+        !turn.search.is_cancelled.load(Ordering::Relaxed)
+    })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,99 @@
+//! Runs clients' reads and searches on this node's copies.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+
+use super::limits::SearchThreads;
+use crate::copies::{Blocking, Outcome};
+use crate::peers::{Consistency, ReadCall};
+use crate::replica::store::StoreError;
+use crate::replica::wire::Write;
+use crate::storage::journaled::Kept;
+use crate::storage::node_store::NodeCopies;
+use crate::store::ShardStore;
+
+/// Reads the last write of a key, if this node's copy may serve the call.
+pub(super) async fn read<S: ShardStore>(
+    copies: &NodeCopies<S>,
+    shard: ShardId,
+    ReadCall { epoch, key, consistency, .. }: ReadCall,
+) -> Outcome<Write> {
+    let read = move |store: &Kept<S>| logged(shard, store, store.read(shard, &key)).flatten();
+    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        let read = read.clone();
+        async move { store.run(read).await.flatten() }
+    };
+    match consistency {
+        Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
+        Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+    }
+}
+
+/// Searches `shard`, if this node's copy may serve the search. The search takes a thread only once the copy may serve, so a
+/// shard that has to wait delays no other. `max_wait` limits that wait, but not the search itself.
+pub(super) async fn search<S: ShardStore>(
+    copies: &NodeCopies<S>,
+    threads: &SearchThreads<'_>,
+    (shard, epoch, cut_count): (ShardId, Option<Epoch>, usize),
+    query: Arc<S::Query>,
+    consistency: Consistency,
+    max_wait: Option<Duration>,
+) -> Outcome<S::Found> {
+    let search = move |store: &Kept<S>| logged(shard, store, store.search_part(cut_count, &query));
+    // Odd while the search is queued or running.
+    let steps = &AtomicUsize::new(0);
+    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        let search = search.clone();
+        async move {
+            steps.fetch_add(1, Ordering::Relaxed);
+            let found =
+                threads.run(|turn| store.run(move |store| turn.run(|| search(store)))).await.flatten();
+            steps.fetch_add(1, Ordering::Relaxed);
+            found
+        }
+    };
+    let mut searching = pin!(async {
+        match consistency {
+            Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
+            Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+        }
+    });
+    let Some(max_wait) = max_wait else { return searching.await };
+    loop {
+        let before = steps.load(Ordering::Relaxed);
+        match tokio::time::timeout(max_wait, &mut searching).await {
+            Ok(outcome) => return outcome,
+            Err(_) if before.is_multiple_of(2) && steps.load(Ordering::Relaxed) == before => {
+                return Outcome::Unavailable;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Returns the result of a read or search, and logs its error.
+fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, StoreError>) -> Option<T> {
+    match read {
+        Ok(found) => {
+            if let Some(times) = store.unreadable.passed() {
+                tracing::info!(%shard, times, "reads of the shard succeed again");
+            }
+            Some(found)
+        }
+        // The copy is moving away, has other cuts than the request, or reports a search fault; or the node stops.
+        Err(StoreError::Missing) => None,
+        Err(error) => {
+            // Requests are retried many times a second, so this is logged at a limited rate.
+            if let Some(times) = store.unreadable.came(SystemClock.boot_ms()) {
+                tracing::error!(%shard, error = with_causes(&error), times, "a read or search of the shard failed");
+            }
+            None
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Explains a write that failed because its shard has fewer in-sync copies than the setting `min_in_sync`.
+//!
+//! Only the primary enforces the setting. Its refusal carries no reason, because released nodes must be able
+//! to decode it. So the gateway looks for the reason in its map, after the write has failed.
+
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::map;
+use tokio::time::timeout;
+
+use super::{Attempts, Gateway};
+use crate::store::ShardStore;
+
+/// How long refused writes are retried, so that a copy that was dropped after a short stall can return.
+/// Retrying until the deadline would hold permits that the writes to other shards need.
+const RETRY_FOR: Duration = Duration::from_secs(1);
+
+/// How long to wait for the map to show a change of the in-sync set that the primary already knows.
+const MAP_LAG: Duration = Duration::from_millis(100);
+
+impl<S: ShardStore> Gateway<S> {
+    /// Returns the reason to stop retrying refused writes, if `shard` lacks copies.
+    pub(super) fn lasting_shortfall(&self, shard: ShardId, attempts: &Attempts) -> Option<String> {
+        self.shortfall(shard).filter(|_| attempts.have_lasted(RETRY_FOR))
+    }
+
+    /// Returns the reason for an unknown outcome, if `shard` has just lost the copies that a write needs.
+    pub(super) async fn recent_shortfall(&self, shard: ShardId) -> Option<String> {
+        if self.min_in_sync(shard) <= 1 {
+            return None;
+        }
+        let mut maps = self.router.cache().subscribe();
+        drop(timeout(MAP_LAG, maps.wait_for(|_| self.shortfall(shard).is_some())).await);
+        self.shortfall(shard)
+    }
+
+    fn min_in_sync(&self, shard: ShardId) -> u32 {
+        let of_named = || {
+            let map = self.router.cache().load()?;
+            let id = map.collection_of(shard).filter(|id| !id.is_default())?;
+            Some(map.collection_by_id(id)?.record?.min_in_sync)
+        };
+        of_named().unwrap_or_else(|| self.lease.min_in_sync())
+    }
+
+    fn shortfall(&self, shard: ShardId) -> Option<String> {
+        let (held, minimum) = (self.router.cache().load()?, self.min_in_sync(shard) as usize);
+        let count = map::shard_of(&held, shard)?.in_sync().count();
+        let copies = if count == 1 { "copy" } else { "copies" };
+        // An empty set belongs to a shard that is not assigned yet.
+        (1..minimum).contains(&count).then(|| {
+            format!(
+                "shard {shard} has {count} in-sync {copies}, but min_in_sync is {minimum}: writes resume \
+                 when enough copies have caught up (see `ruvector-cluster health`)"
+            )
+        })
+    }
+}

@@ -1,0 +1,197 @@
+//! The errors of clients' requests, and the HTTP response for each.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use ruvector_cluster_protocol::BodyError;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId};
+use ruvector_cluster_protocol::origin::ForeignPage;
+use ruvector_cluster_security::Denied;
+
+use crate::replica::Key;
+
+/// Why a request failed after it was attempted: the content of [`RequestError::Failed`].
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GatewayError {
+    /// The request names an older epoch than the shard's, which this variant carries.
+    #[error("the request's epoch is stale: the shard's epoch is {0}")]
+    StaleEpoch(Epoch),
+    /// No primary responded in time. Nothing was done, except that a batch may be partly written.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Some writes may or may not take effect.
+    #[error("the outcome of some writes is unknown; you can retry them")]
+    Unknown,
+}
+
+/// The error for a request that was meant for another node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this is data node {node} of {}, but the request is addressed to another node or cluster: reload the shard map", .cluster.as_deref().map_or("no cluster yet".to_owned(), |id| format!("cluster {id}")))]
+pub struct Misdirected {
+    /// The node that got the request.
+    pub node: NodeId,
+    /// Its cluster, once that is known.
+    pub cluster: Option<String>,
+}
+
+/// Why a request was rejected or failed. Nothing was done, except in the cases of [`RequestError::Failed`] and
+/// [`RequestError::CollectionChanged`].
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// This node, or another that the request needs, is at a limit: 429. The same request may succeed a second later.
+    #[error("too many {0} at once; nothing was done")]
+    Overloaded(&'static str),
+    /// Part of the request exceeds a fixed size limit: 413.
+    #[error("{what} has {bytes} bytes, more than the limit of {limit_bytes}; nothing was done")]
+    #[non_exhaustive]
+    TooLarge {
+        /// The oversized part, for the error message.
+        what: String,
+        /// Its size, as far as it was read.
+        bytes: u64,
+        /// The maximum accepted size.
+        limit_bytes: usize,
+    },
+    /// The body did not arrive in time: 408.
+    #[error("the body did not arrive within {0} s; nothing was done")]
+    TooSlow(u64),
+    /// The connection ended before the body did: 400.
+    #[error("the connection closed before the body was complete; nothing was done")]
+    BrokenOff,
+    /// The body can't be decoded: 400, or 413 if it expands beyond the limit.
+    #[error("{0}; nothing was done")]
+    Undecodable(BodyError),
+    /// The request is meant for another node or cluster: 421.
+    #[error(transparent)]
+    Misdirected(#[from] Misdirected),
+    /// A cross-origin browser request tried to change data: 403.
+    #[error(transparent)]
+    ForeignPage(#[from] ForeignPage),
+    /// The caller is unauthenticated (401), lacks permission (403), or can't be looked up now (503).
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The search needs a shard on this node, which can't decode the query: 501.
+    #[error(
+        "data node {0} does not support this request, probably because it runs an older version: upgrade it"
+    )]
+    Unsupported(NodeId),
+    /// No collection has the name, or this node can't serve `default`: 404.
+    #[error("{0}; nothing was done")]
+    NoCollection(String),
+    /// The collection's config is invalid: 422.
+    #[error("{0}; nothing was done")]
+    UnusableCollection(String),
+    /// The collection no longer has the name that this variant carries: 409. Writes may have taken effect in that collection.
+    /// [`DataNode::follow_name`](crate::node::DataNode::follow_name) finds the name's new collection.
+    #[error("{0:?} no longer refers to the same collection")]
+    CollectionChanged(String),
+    /// The request was attempted, and failed.
+    #[error(transparent)]
+    Failed(#[from] GatewayError),
+}
+
+impl RequestError {
+    /// Returns the HTTP status for the error.
+    #[must_use]
+    pub fn status(&self) -> StatusCode {
+        match self {
+            Self::Overloaded(_) => StatusCode::TOO_MANY_REQUESTS,
+            Self::TooLarge { .. } | Self::Undecodable(BodyError::TooLarge(_)) => {
+                StatusCode::PAYLOAD_TOO_LARGE
+            }
+            Self::TooSlow(_) => StatusCode::REQUEST_TIMEOUT,
+            Self::BrokenOff | Self::Undecodable(_) => StatusCode::BAD_REQUEST,
+            Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
+            Self::ForeignPage(_) => StatusCode::FORBIDDEN,
+            Self::Denied(denied) => denied.status(),
+            Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
+            Self::NoCollection(_) => StatusCode::NOT_FOUND,
+            Self::UnusableCollection(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            Self::CollectionChanged(_) | Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
+            Self::Failed(GatewayError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Failed(GatewayError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
+        }
+    }
+
+    /// Whether the same request may succeed later. If so, the response has a `Retry-After` header.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Overloaded(_) | Self::TooSlow(_) => true,
+            Self::TooLarge { .. }
+            | Self::BrokenOff
+            | Self::Undecodable(_)
+            | Self::Misdirected(_)
+            | Self::ForeignPage(_)
+            | Self::Unsupported(_)
+            | Self::NoCollection(_)
+            | Self::UnusableCollection(_)
+            | Self::CollectionChanged(_) => false,
+            Self::Denied(denied) => denied.status().is_server_error(),
+            Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
+        }
+    }
+
+    /// Builds the complete HTTP response, with a plain-text body.
+    #[must_use]
+    pub fn response(self) -> Response<Bytes> {
+        let (status, headers, text) = self.into();
+        let mut response = Response::new(Bytes::from(text));
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        let text_type = HeaderValue::from_static("text/plain; charset=utf-8");
+        response.headers_mut().insert(header::CONTENT_TYPE, text_type);
+        response
+    }
+}
+
+/// Converts the error to a status, headers and message. Many HTTP frameworks accept such a tuple as a response.
+impl From<RequestError> for (StatusCode, HeaderMap, String) {
+    fn from(error: RequestError) -> Self {
+        let mut headers = HeaderMap::new();
+        if error.is_retryable() {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if error.status() == StatusCode::UNAUTHORIZED {
+            headers.insert(
+                header::WWW_AUTHENTICATE,
+                HeaderValue::from_static(ruvector_cluster_protocol::wire::security::CHALLENGE),
+            );
+        }
+        (error.status(), headers, error.to_string())
+    }
+}
+
+/// Why a batch of writes or deletes failed, and what happened to its keys. Keys in neither list were written or deleted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct BatchError {
+    /// The cause. It is [`GatewayError::Unknown`] or [`RequestError::CollectionChanged`] if `unknown` has any key.
+    pub error: RequestError,
+    /// The keys whose write had no effect.
+    pub not_written: Vec<Key>,
+    /// The keys whose write may have taken effect, or still may.
+    pub unknown: Vec<Key>,
+    /// Why the outcome is unknown, if that is because a shard fell below `min_in_sync`.
+    pub why_unknown: Option<String>,
+}
+
+impl BatchError {
+    pub(crate) fn new(error: RequestError, not_written: Vec<Key>, unknown: Vec<Key>) -> Self {
+        Self { error, not_written, unknown, why_unknown: None }
+    }
+
+    /// Combines the errors of two parts of a batch.
+    pub(crate) fn merge(mut self, other: Self) -> Self {
+        // After a change of the collection, the whole batch is repeated, whatever happened to its other parts.
+        let has_changed = |part: &Self| matches!(part.error, RequestError::CollectionChanged(_));
+        if !has_changed(&self) && (has_changed(&other) || !other.unknown.is_empty()) {
+            self.error = other.error;
+        }
+        self.not_written.extend(other.not_written);
+        self.unknown.extend(other.unknown);
+        self.why_unknown = self.why_unknown.or(other.why_unknown);
+        self
+    }
+}

@@ -1,0 +1,362 @@
+//! Runs a client's search on all shards. One data node receives the search from the client. That node looks up each shard's
+//! primary, and makes one call to each node that holds any of the primaries. For a *stale* search, which may return outdated
+//! results, the node chooses any in-sync copy of each shard instead. It prefers its own copy, as for a stale read (see the
+//! module `stale`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
+use http::StatusCode;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
+use ruvector_cluster_protocol::wire::NodeAddr;
+use tokio::time::{Instant, timeout_at};
+
+use super::local;
+use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
+use crate::copies::Outcome;
+use crate::gateway::fence::Scope;
+use crate::gateway::limits::PERMIT_WAIT;
+use crate::gateway::request_error::{GatewayError, RequestError};
+use crate::peers::peer_error::PeerError;
+use crate::peers::{Consistency, SearchCall};
+use crate::replica::Key;
+use crate::store::ShardStore;
+
+/// How long a partial search waits for a shard whose node is up, but can't serve yet. That covers a handover.
+const PARTIAL_WAIT: Duration = Duration::from_millis(500);
+
+/// Which shards and copies a search uses. The default is the primaries of all shards.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct SearchOptions {
+    /// Lets any in-sync copy serve the search.
+    pub stale: bool,
+    /// Skips the shards that can't serve, instead of waiting for a failover.
+    pub partial: bool,
+    /// Searches only the shards that these keys belong to.
+    pub keys: Option<Vec<Key>>,
+}
+
+impl SearchOptions {
+    fn consistency(&self) -> Consistency {
+        if self.stale { Consistency::Stale } else { Consistency::Linearizable }
+    }
+
+    fn shards(&self, collection: CollectionView<'_>) -> BTreeSet<ShardId> {
+        match &self.keys {
+            Some(keys) => keys.iter().map(|key| collection.shard_of_key(key)).collect(),
+            None => collection.shards().map(|shard| shard.id).collect(),
+        }
+    }
+}
+
+/// The result of a search.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Searched<F> {
+    /// The result of each shard that was searched, in any order.
+    pub found: Vec<F>,
+    /// The shards that a partial search has skipped, in ascending order.
+    pub missing: Vec<ShardId>,
+}
+
+/// The shards that one node is asked to search.
+struct NodeShards {
+    at: NodeAddr,
+    /// The shards, and the epochs that the search was routed by.
+    shards: Vec<(ShardId, Option<Epoch>)>,
+    cuts: CutCounts,
+}
+
+/// The number of cuts of each shard that has any. A copy with another number has other keys, and refuses the search.
+type CutCounts = BTreeMap<ShardId, usize>;
+
+/// What a search has learned about where to send its pending shards.
+#[derive(Default)]
+struct Routes {
+    /// The cuts of the pending shards.
+    cuts: CutCounts,
+    /// For a linearizable search: the primaries that refusals have named.
+    hints: BTreeMap<ShardId, Target>,
+    /// For a stale search: the copies that it has not tried yet. The search backs off only after it has tried them all.
+    untried: BTreeMap<ShardId, Vec<NodeAddr>>,
+    /// The shards that an overloaded node has rejected since the search last backed off.
+    overloaded: BTreeSet<ShardId>,
+    /// The shards that were sent to a node that can't decode the query, and that node.
+    unsupported: BTreeMap<ShardId, NodeId>,
+}
+
+/// What a search does after a round of calls.
+#[derive(Debug, PartialEq, Eq)]
+enum NextStep {
+    /// No shard is pending, or a pending shard has an untried copy.
+    Continue,
+    BackOff,
+    /// All copies were tried, and an overloaded node has rejected a shard that is still pending.
+    Overloaded,
+    /// All copies were tried, and this node can't decode the query for a shard that is still pending.
+    Unsupported(NodeId),
+}
+
+impl Routes {
+    /// Records the cuts of `shards`, and returns the shards.
+    fn plan(&mut self, map: &CompactMap, shards: BTreeSet<ShardId>) -> BTreeSet<ShardId> {
+        self.cuts = shards
+            .iter()
+            .map(|shard| (*shard, map.cut_count(*shard)))
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        shards
+    }
+
+    /// Replaces each pending shard that has split by its parts. A shard that was searched before its cut covers both halves.
+    fn follow_cuts(&mut self, map: &CompactMap, pending: &BTreeSet<ShardId>) -> BTreeSet<ShardId> {
+        let parts = pending
+            .iter()
+            .flat_map(|shard| map.parts_of(*shard, self.cuts.get(shard).copied().unwrap_or(0)))
+            .collect();
+        self.plan(map, parts)
+    }
+
+    /// Decides how to continue with the `pending` shards. Once all their copies were tried, each may be tried again.
+    fn next_step(&mut self, pending: &BTreeSet<ShardId>) -> NextStep {
+        let has_untried = |shard: &ShardId| self.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
+        if pending.is_empty() || pending.iter().any(has_untried) {
+            return NextStep::Continue;
+        }
+        self.untried.clear();
+        let overloaded = std::mem::take(&mut self.overloaded);
+        if let Some(node) = pending.iter().find_map(|shard| self.unsupported.remove(shard)) {
+            NextStep::Unsupported(node)
+        } else if pending.is_disjoint(&overloaded) {
+            NextStep::BackOff
+        } else {
+            NextStep::Overloaded
+        }
+    }
+}
+
+/// The result of a call to one node.
+enum NodeAnswer<F> {
+    /// The outcome of each shard of the call, in order. Empty if the call failed.
+    Searched(Vec<Outcome<F>>),
+    /// The node has too many searches.
+    Overloaded,
+    /// The node can't decode the query.
+    Unsupported,
+}
+
+impl<S: ShardStore> Gateway<S> {
+    /// Searches the shards that `options` selects, and returns each shard's result.
+    ///
+    /// # Errors
+    /// [`RequestError::Overloaded`] if this node or another has too many searches; [`RequestError::Unsupported`];
+    /// [`GatewayError::Unavailable`] if a shard could not be searched in time, unless the search is partial.
+    pub(crate) async fn search(
+        &self,
+        scope: &Scope,
+        query: S::Query,
+        options: &SearchOptions,
+    ) -> Result<Searched<S::Found>, RequestError> {
+        let (held, running) = match options.consistency() {
+            Consistency::Linearizable => (&self.limits.searches, &self.limits.running_searches),
+            Consistency::Stale => (&self.limits.stale_searches, &self.limits.running_stale_searches),
+        };
+        let _permit = held.take()?;
+        let mut attempts = Attempts::new(scope, &self.server_state);
+        let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
+        let mut pending = self
+            .map(&attempts)
+            .await
+            .and_then(|map| Ok(routes.plan(&map, options.shards(scope.view(&map)?))))?;
+        while !pending.is_empty() && !attempts.is_over() {
+            let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
+            let permit = permit?;
+            let asked = self.by_node(&pending, options, &mut routes, &mut attempts)?;
+            let calls = asked.values().map(|shards| self.search_node(shards, &query, options, &attempts));
+            let answers = running.run(permit, join_all(calls)).await;
+            for (NodeShards { at, shards, .. }, answer) in asked.values().zip(answers) {
+                let ids = shards.iter().map(|(shard, _)| *shard);
+                match answer? {
+                    NodeAnswer::Overloaded => routes.overloaded.extend(ids),
+                    NodeAnswer::Unsupported => routes.unsupported.extend(ids.map(|id| (id, at.node.clone()))),
+                    NodeAnswer::Searched(outcomes) => {
+                        for (&(shard, epoch), outcome) in shards.iter().zip(outcomes) {
+                            if let Outcome::Done { body, .. } = outcome {
+                                found.push(body);
+                                pending.remove(&shard);
+                            } else if let Some(epoch) = epoch
+                                && let Some(next) = (Target { at: at.clone(), epoch }).after(&outcome)
+                            {
+                                attempts.hint = Some(next.clone());
+                                routes.hints.insert(shard, next);
+                            }
+                        }
+                    }
+                }
+            }
+            let was_refused =
+                asked.values().flat_map(|node| &node.shards).any(|(id, _)| pending.contains(id));
+            match routes.next_step(&pending) {
+                NextStep::Continue => {}
+                NextStep::Unsupported(node) => return Err(RequestError::Unsupported(node)),
+                _ if options.partial && (!was_refused || attempts.have_lasted(PARTIAL_WAIT)) => break,
+                NextStep::Overloaded if attempts.have_lasted(PERMIT_WAIT) => {
+                    return Err(RequestError::Overloaded("searches"));
+                }
+                NextStep::Overloaded | NextStep::BackOff => self.wait_for_map(&mut attempts).await,
+            }
+            if !pending.is_empty() {
+                let map = self.map(&attempts).await?;
+                pending = scope.view(&map).map(|_| routes.follow_cuts(&map, &pending))?;
+            }
+        }
+        match pending.first() {
+            Some(shard) if !options.partial => Err(self.unavailable(*shard, options.consistency()).into()),
+            Some(_) | None => Ok(Searched { found, missing: pending.into_iter().collect() }),
+        }
+    }
+
+    /// Groups the shards by the node to ask next. Omits a shard that has no such node.
+    fn by_node(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        options: &SearchOptions,
+        routes: &mut Routes,
+        attempts: &mut Attempts,
+    ) -> Result<BTreeMap<NodeId, NodeShards>, GatewayError> {
+        let mut by_node: BTreeMap<NodeId, NodeShards> = BTreeMap::new();
+        for &shard in shards {
+            attempts.hint = routes.hints.remove(&shard);
+            let next = match options.consistency() {
+                Consistency::Linearizable => self
+                    .target(shard, attempts, None)?
+                    .filter(|target| !(options.partial && self.is_suspected(&target.at)))
+                    .map(|target| (target.at, Some(target.epoch))),
+                Consistency::Stale => {
+                    let untried =
+                        routes.untried.entry(shard).or_insert_with(|| self.copies_to_try(shard, attempts));
+                    untried.pop().map(|at| (at, None))
+                }
+            };
+            if let Some((at, epoch)) = next {
+                let asked = by_node.entry(at.node.clone()).or_insert(NodeShards {
+                    at,
+                    shards: Vec::new(),
+                    cuts: CutCounts::new(),
+                });
+                asked.shards.push((shard, epoch));
+                asked.cuts.extend(routes.cuts.get_key_value(&shard));
+            }
+        }
+        Ok(by_node)
+    }
+
+    /// Searches shards on this node for another node, and returns their outcomes in order.
+    pub(crate) async fn search_here(
+        &self,
+        call: SearchCall<S::Query>,
+    ) -> Result<Vec<Outcome<S::Found>>, RequestError> {
+        let SearchCall { query, shards, cuts, consistency, partial, fence, .. } = call;
+        let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
+        let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
+        let query = Arc::new(query);
+        self.collections()
+            .fenced(fence.as_ref(), || self.search_until(shards, &cuts, &query, &options, deadline))
+            .await
+    }
+
+    /// Searches shards on this node. A shard that is not searched by `deadline` counts as unavailable.
+    async fn search_until(
+        &self,
+        shards: Vec<(ShardId, Option<Epoch>)>,
+        cuts: &CutCounts,
+        query: &Arc<S::Query>,
+        options: &SearchOptions,
+        deadline: Instant,
+    ) -> Vec<Outcome<S::Found>> {
+        let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
+        let threads = self.threads.search();
+        let each = shards.into_iter().map(|(shard, epoch)| {
+            let shard = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
+            let search = local::search(&self.copies, &threads, shard, query.clone(), consistency, max_wait);
+            async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
+        });
+        stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await
+    }
+
+    async fn search_node(
+        &self,
+        NodeShards { at, shards, cuts }: &NodeShards,
+        query: &Arc<S::Query>,
+        options: &SearchOptions,
+        attempts: &Attempts,
+    ) -> Result<NodeAnswer<S::Found>, RequestError> {
+        let fence = attempts.scope.fence();
+        if at.node == self.node {
+            let search = || self.search_until(shards.clone(), cuts, query, options, attempts.deadline);
+            return self.collections().fenced(fence, search).await.map(NodeAnswer::Searched);
+        }
+        let call = SearchCall {
+            query: &**query,
+            shards: shards.clone(),
+            cuts: cuts.clone(),
+            consistency: options.consistency(),
+            partial: options.partial,
+            fence: fence.cloned(),
+            layout: self.peers.layout_hash(),
+        };
+        // Giving up early helps only a search that can do without this node. Any other would run there a second time.
+        let (abandon, timeout_ms) = match options.stale || options.partial {
+            true => (AbandonOnce::Suspected, attempts.left_ms().min(HOLD_MS / 2)),
+            false => (AbandonOnce::Superseded, attempts.left_ms()),
+        };
+        let search = self.peers.search(&at.node, &at.addr, &call, timeout_ms);
+        let response = self.forward(at, shards, abandon, search).await;
+        attempts.scope.check(response.as_ref())?;
+        Ok(match response {
+            Some(Ok(outcomes)) => NodeAnswer::Searched(outcomes),
+            Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => NodeAnswer::Overloaded,
+            Some(Err(PeerError::Status(StatusCode::BAD_REQUEST))) => NodeAnswer::Unsupported,
+            None | Some(Err(_)) => NodeAnswer::Searched(Vec::new()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_search_tries_every_copy_before_it_reports_overload() {
+        let (mut routes, shard) = (Routes::default(), ShardId(0));
+        let other = NodeAddr { node: NodeId::new("d2").unwrap(), addr: "h:1".to_owned() };
+        routes.overloaded.insert(shard);
+        routes.untried.insert(shard, vec![other]);
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Continue);
+        routes.untried.insert(shard, Vec::new());
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Overloaded);
+        routes.overloaded.insert(shard);
+        assert_eq!(
+            routes.next_step(&[ShardId(1)].into()),
+            NextStep::BackOff,
+            "another copy has served the shard"
+        );
+    }
+
+    #[test]
+    fn stale_search_tries_every_copy_before_it_reports_an_older_node() {
+        let (mut routes, shard, older) = (Routes::default(), ShardId(0), NodeId::new("d1").unwrap());
+        routes.unsupported.insert(shard, older.clone());
+        routes
+            .untried
+            .insert(shard, vec![NodeAddr { node: NodeId::new("d2").unwrap(), addr: "h:1".to_owned() }]);
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Continue);
+        routes.untried.insert(shard, Vec::new());
+        assert_eq!(routes.next_step(&[shard].into()), NextStep::Unsupported(older));
+    }
+}

@@ -1,0 +1,146 @@
+//! Sends and handles the calls for repairs and scrubs (docs/reference/protocol.md, "Damaged rows").
+
+use futures::future::join_all;
+use http::StatusCode;
+use ruvector_cluster_protocol::ids::{Position, ShardId};
+use ruvector_cluster_protocol::wire::NodeAddr;
+use serde::{Deserialize, Serialize};
+
+use super::Integrity;
+use crate::copies::Outcome;
+use crate::peers::peer_error::PeerError;
+use crate::peers::{Consistency, ReadCall, Timeouts};
+use crate::replica::Key;
+use crate::replica::digest::Digest;
+use crate::replica::wire::{Answer, Write};
+use crate::storage::journaled::Versions;
+use crate::store::ShardStore;
+use crate::store::content::{Stage, Version};
+
+/// The same as for replication messages.
+const TIMEOUTS: Timeouts = Timeouts { idle_ms: 3_000, total_ms: 60_000 };
+/// The number of concurrent reads at a released build.
+const MAX_SINGLE_READS: usize = 32;
+
+/// `POST /peer/v1/shards/{id}/rows`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RowsCall {
+    keys: Vec<Key>,
+}
+
+/// The rows of the first keys of a [`RowsCall`], in order.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Rows {
+    /// The copy's last position before the read.
+    pub(super) at: Option<Position>,
+    /// The number of cuts that it had made after the read.
+    #[serde(default)]
+    pub(super) cuts: Option<usize>,
+    pub(super) rows: Vec<Write>,
+}
+
+/// `POST /peer/v1/shards/{id}/versions`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VersionsCall {
+    after: Option<Key>,
+    upto: Option<Key>,
+    /// The digest of the caller's versions in that range.
+    digest: Digest,
+}
+
+/// The response to a [`VersionsCall`].
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Compared {
+    Same,
+    Differs(Versions),
+}
+
+fn digest_of(versions: &Versions) -> Digest {
+    let of = |Version { key, position, checksum }: Version| {
+        Digest::of_write(&Write {
+            position,
+            key,
+            value: checksum.map(|sum| sum.to_le_bytes().to_vec().into()),
+        })
+    };
+    Digest::of_entries(versions.rows.iter().cloned().map(of))
+}
+
+impl<S: ShardStore> Integrity<S> {
+    /// Returns `None` if this node has no full copy.
+    pub(crate) async fn answer_rows(&self, shard: ShardId, call: RowsCall) -> Option<Rows> {
+        let store = self.copies.store(shard)?;
+        let (at, rows) = store.run(move |kept| kept.read_for_repair(&call.keys)).await??;
+        Some(Rows { at: Some(at), cuts: store.inner().inspect(|content| content.cuts.len()), rows })
+    }
+
+    /// Returns `None` if this node has no full copy.
+    pub(crate) async fn answer_versions(&self, shard: ShardId, call: VersionsCall) -> Option<Compared> {
+        let store = self.copies.store(shard)?;
+        let compared = store.run(move |kept| {
+            let own = kept.versions(call.after.as_ref(), call.upto.as_ref())?;
+            let is_same = own.upto == call.upto && digest_of(&own) == call.digest;
+            Some(if is_same { Compared::Same } else { Compared::Differs(own) })
+        });
+        compared.await?
+    }
+
+    /// Holds back a chunk that has a placeholder for a row at a stage below `from`, or any placeholder if
+    /// that is `None`.
+    pub(crate) fn screen(&self, shard: ShardId, answer: Answer, from: Option<Stage>) -> Answer {
+        let Answer::Chunk { epoch, chunk, .. } = &answer else { return answer };
+        let stage = |key: &Key| self.copies.store(shard)?.inner().inspect(|content| content.stage(key))?;
+        let mut placeholders = chunk.writes.iter().filter(|write| write.is_placeholder());
+        if placeholders.all(|write| from.is_some() && stage(&write.key) >= from) {
+            return answer;
+        }
+        self.copies.node_store().repairs.alarm.notify_one();
+        Answer::NotYet { epoch: *epoch }
+    }
+
+    /// Fetches the first of the `wanted` rows from another copy.
+    pub(super) async fn fetch(&self, from: &NodeAddr, shard: ShardId, wanted: &[Version]) -> Option<Rows> {
+        let call = RowsCall { keys: wanted.iter().map(|row| row.key.clone()).collect() };
+        match self.peers.post(&from.node, &from.addr, &format!("shards/{shard}/rows"), &call, TIMEOUTS).await
+        {
+            Ok(rows) => rows,
+            Err(PeerError::Status(StatusCode::NOT_FOUND)) => {
+                // A released build returns the stamp with a client's read.
+                let reads =
+                    call.keys.into_iter().take(MAX_SINGLE_READS).map(|key| self.read(from, shard, key));
+                Some(Rows {
+                    at: None,
+                    cuts: None,
+                    rows: join_all(reads).await.into_iter().map_while(|row| row).collect(),
+                })
+            }
+            Err(error) => {
+                tracing::debug!(%shard, from = %from.node, %error, "cannot fetch rows for a repair");
+                None
+            }
+        }
+    }
+
+    async fn read(&self, from: &NodeAddr, shard: ShardId, key: Key) -> Option<Write> {
+        let call = ReadCall { epoch: None, key, fence: None, consistency: Consistency::Stale };
+        let read = self.peers.read(&from.node, &from.addr, shard, &call, TIMEOUTS.idle_ms).await;
+        if let Ok(Outcome::Done { body, .. }) = read { Some(body) } else { None }
+    }
+
+    /// Returns another copy's versions of the range of `own`, which starts after `after`.
+    pub(super) async fn versions_at(
+        &self,
+        at: &NodeAddr,
+        shard: ShardId,
+        after: Option<Key>,
+        own: &Versions,
+    ) -> Option<Versions> {
+        let call = VersionsCall { after, upto: own.upto.clone(), digest: digest_of(own) };
+        let path = format!("shards/{shard}/versions");
+        match self.peers.post::<Option<Compared>>(&at.node, &at.addr, &path, &call, TIMEOUTS).await.ok()?? {
+            Compared::Same => Some(own.clone()),
+            Compared::Differs(theirs) => Some(theirs),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Carries the calls between copies over HTTP: replication messages, requests to confirm a primary's epoch, and the failure
+//! detector's probes.
+
+use async_trait::async_trait;
+use http::StatusCode;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::NodeAddr;
+
+use crate::copies::{Addressee, ConfirmCall, ConfirmError, Messenger};
+use crate::peers::peer_error::{Cause, PeerError};
+use crate::peers::{CONFIRM_PATH, Message, Peers, Timeouts};
+use crate::replica::fencing::Confirmation;
+use crate::replica::wire::{Answer, Request};
+
+/// The idle timeout of a call, in milliseconds. It is longer than the 1 s after which a primary drops an unresponsive copy, so that
+/// few duplicates are in flight.
+const IDLE_MS: u64 = 3_000;
+/// The total timeout of a call, in milliseconds. A transfer of 1 MiB takes this long at 17 kB/s.
+const TOTAL_MS: u64 = 60_000;
+
+const TIMEOUTS: Timeouts = Timeouts { idle_ms: IDLE_MS, total_ms: TOTAL_MS };
+
+#[async_trait]
+impl Messenger for Peers {
+    async fn message(
+        &self,
+        to: &NodeAddr,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        self.message_to(to, None, shard, from, request).await
+    }
+
+    async fn message_to(
+        &self,
+        to: &NodeAddr,
+        addressee: Option<Addressee>,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        let placeholders = matches!(request, Request::Chunk { .. });
+        let message =
+            Message { from: from.clone(), to: addressee, layout: self.layout_hash(), placeholders, request };
+        let answer =
+            self.post(&to.node, &to.addr, &format!("shards/{shard}/messages"), &message, TIMEOUTS).await;
+        let log = |error: &PeerError| tracing::debug!(%shard, to = %to.node, %error, "a replication message failed");
+        answer.inspect_err(log).ok()
+    }
+
+    fn delivers_addressee(&self) -> bool {
+        true
+    }
+
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
+        self.post(&to.node, &to.addr, CONFIRM_PATH, &call, TIMEOUTS).await.map_err(|error| match error {
+            PeerError::Status(StatusCode::NOT_FOUND) => ConfirmError::Unsupported,
+            error => {
+                tracing::debug!(to = %to.node, %error, "a request for confirmations failed");
+                ConfirmError::NoResponse
+            }
+        })
+    }
+
+    async fn probe(&self, to: &NodeAddr) -> bool {
+        match Peers::probe(self, &to.node, &to.addr, 0, IDLE_MS).await {
+            // A node with other database options is misconfigured, but it has not failed.
+            Ok(()) | Err(PeerError::NotReached(Cause::OtherLayout { .. })) => true,
+            Err(error) => error.is_response(),
+        }
+    }
+}

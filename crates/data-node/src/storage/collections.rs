@@ -1,0 +1,209 @@
+//! Tracks the collections that a data node holds: their records, their databases' options, and which shards belong to them.
+//!
+//! Records come from the assignments, which always replace the stored ones. After a restore, that may be an older revision.
+//!
+//! Invariants:
+//! - A collection's record is durable before its first copy is created, since a copy can't be opened without the config.
+//! - A record fences names as soon as it arrives, even if it can't be persisted.
+//! - Copies are deleted with their collection only if a control node has said that it was purged. Absence deletes no copy.
+
+pub(crate) mod files;
+mod host;
+mod memory;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
+use ruvector_cluster_protocol::wire::CollectionRecord;
+
+use crate::store::{NAMED_ONLY_LAYOUT, ShardStore};
+use files::{CollectionFiles, Found};
+
+/// The collections of a node. It has `default` only if that has a record.
+pub(crate) struct Collections<S: ShardStore> {
+    files: CollectionFiles,
+    /// The options of `default`.
+    options: S::Options,
+    is_named_only: bool,
+    /// Never locked during I/O.
+    state: RwLock<State<S>>,
+    /// Locked to write a record. The write of a session that has ended may still be in flight.
+    writing: Mutex<()>,
+}
+
+struct State<S: ShardStore> {
+    by_id: BTreeMap<CollectionId, Entry<S>>,
+    /// The shards of named collections.
+    by_shard: BTreeMap<ShardId, CollectionId>,
+    /// The errors of the assigned collections.
+    errors: BTreeMap<CollectionId, String>,
+}
+
+struct Entry<S: ShardStore> {
+    /// `None` if the file is damaged, and no control node has sent the record yet.
+    record: Option<Arc<CollectionRecord>>,
+    /// Why its copies can't be opened, if it has no options.
+    options: Result<S::Options, String>,
+    /// The record on disk.
+    saved: Option<Arc<CollectionRecord>>,
+    /// Its directory is durable.
+    has_dir: bool,
+    /// Its files are being deleted.
+    is_leaving: bool,
+}
+
+impl<S: ShardStore> Collections<S> {
+    /// Reads the collections in `data_dir`. Blocks.
+    pub(crate) fn open(data_dir: &Path, options: S::Options) -> io::Result<Self> {
+        let files = CollectionFiles::new(data_dir);
+        let mut state = State { by_id: BTreeMap::new(), by_shard: BTreeMap::new(), errors: BTreeMap::new() };
+        for Found { id, record, shards } in files.load()? {
+            let record = record.map(Arc::new);
+            let options = match &record {
+                Some(record) => options_of::<S>(&options, record),
+                None => Err("its record is damaged".to_owned()),
+            };
+            state.by_shard.extend(shards.into_iter().map(|shard| (shard, id)));
+            let entry = Entry { saved: record.clone(), record, options, has_dir: true, is_leaving: false };
+            state.by_id.insert(id, entry);
+        }
+        let is_named_only = S::layout(&options) == NAMED_ONLY_LAYOUT;
+        Ok(Self { files, options, is_named_only, state: RwLock::new(state), writing: Mutex::default() })
+    }
+
+    /// Returns the known shards of the named collections that can be opened.
+    pub(crate) fn usable_shards(&self) -> Vec<ShardId> {
+        let state = self.read();
+        let is_usable = |id| state.by_id.get(id).is_some_and(|entry| entry.options.is_ok());
+        state.by_shard.iter().filter(|(_, id)| is_usable(id)).map(|(shard, _)| *shard).collect()
+    }
+
+    /// Returns the directory and the options of a shard's copy. An unknown shard belongs to `default`.
+    pub(crate) fn locate(&self, shard: ShardId) -> Result<(PathBuf, S::Options), String> {
+        let state = self.read();
+        let id = state.by_shard.get(&shard).copied().unwrap_or(CollectionId::DEFAULT);
+        let options = match state.by_id.get(&id) {
+            _ if id.is_default() && self.is_named_only => {
+                Err("this node holds only named collections".to_owned())
+            }
+            _ if id.is_default() => Ok(self.options.clone()),
+            Some(entry) if entry.has_dir && !entry.is_leaving => entry.options.clone(),
+            Some(_) | None => Err(format!("collection {id} has no directory")),
+        };
+        Ok((self.files.copy_dir(id, shard), options?))
+    }
+
+    /// Runs `call` with the options of a shard's collection, unless that has none.
+    pub(crate) fn with_options<T>(&self, shard: ShardId, call: impl FnOnce(&S::Options) -> T) -> Option<T> {
+        let state = self.read();
+        match state.by_shard.get(&shard) {
+            Some(id) => state.by_id.get(id)?.options.as_ref().ok().map(call),
+            None => Some(call(&self.options)),
+        }
+    }
+
+    /// Whether a shard belongs to a named collection.
+    pub(crate) fn is_named(&self, shard: ShardId) -> bool {
+        self.read().by_shard.contains_key(&shard)
+    }
+
+    /// Returns the record that fences the names of a collection.
+    pub(crate) fn record(&self, id: CollectionId) -> Option<Arc<CollectionRecord>> {
+        self.read().by_id.get(&id)?.record.clone()
+    }
+
+    /// Puts an assigned record into effect, and adds `shards` to its collection. Returns why it is refused, if it is.
+    fn accept(&self, record: &Arc<CollectionRecord>, shards: &BTreeSet<ShardId>) -> Result<(), String> {
+        let (mut state, id) = (self.write(), record.id);
+        let State { by_id, by_shard, .. } = &mut *state;
+        let owner = shards.iter().filter_map(|shard| by_shard.get(shard)).find(|owner| **owner != id);
+        let is_other = |known: &Arc<CollectionRecord>| known.created != record.created;
+        let namesake = by_id.get(&id).and_then(|entry| entry.record.as_ref()).is_some_and(is_other);
+        if let Some(other) = owner.copied().or(namesake.then_some(id)) {
+            return Err(format!(
+                "{} belongs to another collection with the same ids: stop the node, and move that directory away",
+                self.files.dir(other).display()
+            ));
+        }
+        let entry = by_id.entry(id).or_insert_with(|| Entry {
+            record: None,
+            options: Err(String::new()),
+            saved: None,
+            has_dir: false,
+            is_leaving: false,
+        });
+        if entry.is_leaving {
+            return Err("the node is still deleting its earlier files of the collection".to_owned());
+        }
+        entry.record = Some(record.clone());
+        if entry.options.is_err() {
+            entry.options = options_of::<S>(&self.options, record);
+        }
+        by_shard.extend(shards.iter().filter(|_| !id.is_default()).map(|shard| (*shard, id)));
+        entry.options.as_ref().map(drop).map_err(String::clone)
+    }
+
+    /// Returns the collection's record, if it differs from the one on disk.
+    fn unsaved(&self, id: CollectionId) -> Option<Arc<CollectionRecord>> {
+        let state = self.read();
+        let entry = state.by_id.get(&id).filter(|entry| !entry.is_leaving && entry.saved != entry.record)?;
+        entry.record.clone()
+    }
+
+    /// Persists the collection's record. Blocks.
+    fn save(&self, id: CollectionId) -> io::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(record) = self.unsaved(id) else { return Ok(()) };
+        self.files.write(&record)?;
+        if let Some(entry) = self.write().by_id.get_mut(&id) {
+            (entry.saved, entry.has_dir) = (Some(record), true);
+        }
+        Ok(())
+    }
+
+    fn shards_of(&self, id: CollectionId) -> BTreeSet<ShardId> {
+        self.read().by_shard.iter().filter(|(_, owner)| **owner == id).map(|(shard, _)| *shard).collect()
+    }
+
+    /// Deletes the files of a collection that is leaving, and forgets it. Its copies must be discarded. Blocks.
+    fn delete(&self, id: CollectionId) -> io::Result<()> {
+        // A write that began before the collection was leaving would create its directory again.
+        drop(self.writing.lock());
+        let deleted = self.files.delete(id);
+        let mut state = self.write();
+        if deleted.is_ok() {
+            state.by_id.remove(&id);
+            state.by_shard.retain(|_, owner| *owner != id);
+        } else if let Some(entry) = state.by_id.get_mut(&id) {
+            // The directory may be renamed already, so a new assignment must create it again.
+            (entry.saved, entry.has_dir, entry.is_leaving) = (None, false, false);
+        }
+        deleted
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State<S>> {
+        // Every change leaves the state valid, so a panic elsewhere does no harm here.
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, State<S>> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the options of a collection's databases, given those of `default`.
+pub(crate) fn options_of<S: ShardStore>(
+    options: &S::Options,
+    record: &CollectionRecord,
+) -> Result<S::Options, String> {
+    if record.id.is_default() {
+        return Ok(options.clone());
+    }
+    S::options_for(options, &record.config).map_err(|error| with_causes(&*error))
+}

@@ -1,0 +1,208 @@
+//! Repairs and scrubs between whole data nodes.
+
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{IntegrityReport, VerifyRequest};
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::damage::corrupt;
+use super::*;
+use crate::agent::ShardHost;
+use crate::node::{DataNode, NodeConfig};
+use crate::replica::tail::TAIL_ENTRIES;
+use crate::replica::wire::Answer;
+use crate::store::content::{Stage, Version, checksum};
+use crate::testing::{Coordinator, CoordinatorOptions};
+
+const SHARD: ShardId = ShardId(0);
+const KEYS: [&str; 3] = ["a", "b", "c"];
+
+struct Node {
+    node: DataNode<Plain>,
+    /// The node responds to other nodes with 502.
+    is_cut_off: Arc<AtomicBool>,
+    _tasks: JoinSet<()>,
+    dir: TempDir,
+}
+
+async fn serve(listener: TcpListener, node: DataNode<Plain>, is_cut_off: Arc<AtomicBool>) {
+    let mut connections = JoinSet::new();
+    let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let (node, is_cut_off, (head, body)) =
+            (node.clone(), is_cut_off.load(Ordering::SeqCst), request.into_parts());
+        async move {
+            let body = body.collect().await?.to_bytes();
+            if is_cut_off {
+                return Ok(http::Response::builder().status(502).body(Full::default()).unwrap());
+            }
+            Ok::<_, hyper::Error>(node.answer_peer(&head, &body).await.map(Full::new))
+        }
+    });
+    while let Ok((stream, _)) = listener.accept().await {
+        let server = auto::Builder::new(TokioExecutor::new());
+        connections.spawn(server.serve_connection(TokioIo::new(stream), service.clone()).into_owned());
+    }
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), polling).await.expect(what);
+}
+
+impl Node {
+    async fn start(coordinator: &Coordinator, id: NodeId) -> Self {
+        let (dir, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let addr = listener.local_addr().unwrap().to_string();
+        let config = NodeConfig {
+            gossip: None,
+            ..NodeConfig::new(id.clone(), addr, ["coordinator.test:7000"], dir.path())
+        };
+        let (node, task) =
+            DataNode::<Plain>::open_under(coordinator.client().unwrap(), config, Gate::default())
+                .await
+                .unwrap();
+        let (mut tasks, is_cut_off) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+        tasks.spawn(serve(listener, node.clone(), is_cut_off.clone()));
+        tasks.spawn(async { task.run(CancellationToken::new(), std::future::pending()).await.unwrap() });
+        coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
+        Self { node, is_cut_off, _tasks: tasks, dir }
+    }
+
+    fn store(&self) -> Arc<Kept<Plain>> {
+        self.node.inner.copies.store(SHARD).unwrap().inner()
+    }
+
+    async fn put(&self, keys: impl IntoIterator<Item = &'static str>) {
+        self.node
+            .try_write(keys.into_iter().map(|key| (key.into(), Some(key.into()))).collect(), None)
+            .await
+            .unwrap();
+    }
+
+    async fn verify(&self) -> IntegrityReport {
+        let host = &self.node.inner.for_agent;
+        let is_done = || {
+            // The mock's responses to heartbeats don't repeat the request.
+            host.on_verify(&[VerifyRequest::new(1, None)]);
+            host.integrity.report().verifying[0].done == 1
+        };
+        until("the scrub", is_done).await;
+        host.integrity.report()
+    }
+}
+
+/// Starts a node for each copy of the only shard, and writes [`KEYS`]. The primary comes first.
+async fn cluster(copies: u8) -> Vec<Node> {
+    let options = CoordinatorOptions {
+        num_shards: 1,
+        replication_factor: copies.into(),
+        lease_ms: 60_000,
+        ..CoordinatorOptions::default()
+    };
+    let (coordinator, mut nodes) = (Coordinator::new(options), Vec::new());
+    for n in 0..copies {
+        nodes.push(Node::start(&coordinator, NodeId::new(format!("d{n}").as_str()).unwrap()).await);
+    }
+    coordinator.found();
+    coordinator.until_opened().await;
+    nodes[0].put(KEYS).await;
+    let is_ready = |node: &Node| {
+        node.node.router().in_sync_copies(SHARD).len() == usize::from(copies)
+            && node.store().get("c").is_ok_and(|value| value.is_some())
+    };
+    until("all copies", || nodes.iter().all(is_ready)).await;
+    nodes.sort_by_key(|node| !node.node.held()[0].status.serving);
+    nodes
+}
+
+#[tokio::test]
+async fn each_row_survives_on_a_different_copy() {
+    let nodes = cluster(3).await;
+    for (node, intact) in nodes.iter().zip(KEYS) {
+        KEYS.into_iter().filter(|key| *key != intact).for_each(|key| corrupt(&node.store(), key));
+    }
+    assert_eq!(nodes[1].node.try_read(&"c".into(), None).await.unwrap().1, Some("c".into()));
+    assert_eq!(nodes[1].node.try_search(()).await.unwrap()[0].all, KEYS);
+    for node in &nodes {
+        let copy = node.verify().await.copies.remove(0);
+        assert!(copy.found_rows >= 2 && !copy.is_unresolved(), "{copy:?}");
+        assert_eq!(KEYS.map(|key| node.store().get(key).unwrap().unwrap()), KEYS);
+    }
+}
+
+#[tokio::test]
+async fn row_waits_for_the_only_good_copy_and_survives_its_fill() {
+    let nodes = cluster(2).await;
+    nodes[1].is_cut_off.store(true, Ordering::SeqCst);
+    for _ in 0..=TAIL_ENTRIES / 512 {
+        nodes[0].put(["a"; 512]).await;
+    }
+    let store = nodes[0].store();
+    corrupt(&store, "b");
+    let chunk = store.read_chunk(None, None, u64::MAX).unwrap();
+    let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
+    let is_sent =
+        |from| nodes[0].node.inner.for_agent.integrity.screen(SHARD, answer.clone(), from) == answer;
+    assert!(!is_sent(Some(Stage::Waiting)), "no other copy was asked yet");
+    until("the first attempt", || is_sent(Some(Stage::Waiting))).await;
+    assert!(!is_sent(None), "a released build would delete the row");
+    assert!(store.get("b").is_err() && store.try_search(&()).is_err() && store.integrity().lost_rows == 0);
+    nodes[1].is_cut_off.store(false, Ordering::SeqCst);
+    until("the repair", || store.get("b").is_ok()).await;
+    assert!(nodes.iter().all(|node| node.store().get("b").unwrap() == Some("b".into())));
+}
+
+#[tokio::test]
+async fn row_without_a_good_copy_is_lost_alone_until_it_is_written() {
+    let nodes = cluster(2).await;
+    nodes.iter().for_each(|node| corrupt(&node.store(), "b"));
+    let error = nodes[0].node.try_read(&"b".into(), None).await.unwrap_err().to_string();
+    assert!(error.contains("damaged in every copy"), "{error}");
+    assert_eq!(nodes[0].node.try_search(()).await.unwrap()[0].all, ["a", "c"]);
+    assert_eq!(nodes[1].verify().await.copies[0].lost_ids, ["b"]);
+    nodes[0].put(["b"]).await;
+    until("the write", || nodes.iter().all(|node| !node.store().integrity().is_unresolved())).await;
+}
+
+/// Such a row was damaged before its first checksum was computed.
+#[tokio::test]
+async fn scrub_replaces_a_row_that_the_majority_contradicts() {
+    let nodes = cluster(3).await;
+    nodes.iter().for_each(|node| _ = node.store().tend(Idle::Yes).unwrap());
+    let store = nodes[0].store();
+    corrupt(&store, "b");
+    let position = store.read_stamps(&["b".into()]).unwrap()[0].unwrap();
+    let wrong = Version { key: "b".into(), position, checksum: Some(checksum("b", position, b"wrong")) };
+    store.copy().unwrap().content.write().unwrap().set_checksum(&wrong);
+    assert_eq!(nodes[1].verify().await.copies, []);
+    let report = nodes[0].verify().await;
+    assert_eq!((report.copies[0].repaired_rows, report.verifying[0].incomplete), (1, 0));
+    assert_eq!(store.get("b").unwrap(), Some("b".into()));
+}
+
+#[tokio::test]
+async fn scrub_repairs_and_reports_the_files_of_the_node() {
+    let node = cluster(1).await.remove(0);
+    assert_eq!(node.verify().await.node_files, None);
+    for (count, name) in (1..).zip(["identity.json", "identity.spare"]) {
+        let path = node.dir.path().join(name);
+        let intact = std::fs::read(&path).unwrap();
+        std::fs::write(&path, &intact[..20]).unwrap();
+        // The node forgets a request that is no longer listed.
+        node.node.inner.for_agent.on_verify(&[]);
+        let files = node.verify().await.node_files.unwrap();
+        assert_eq!((files.found_files, files.repaired_files), (count, count));
+        assert!(files.detail.contains(name) && std::fs::read(&path).unwrap() == intact);
+    }
+}

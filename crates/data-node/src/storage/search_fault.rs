@@ -1,0 +1,45 @@
+//! Reports the copies whose rows are intact, but whose index can't answer searches.
+//!
+//! Such a fault reaches only heartbeats, so that the leader moves the primary role. The copy's replica never learns of it. It
+//! would leave the in-sync set, and a row that breaks every copy's index could then not be deleted.
+
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, IndexBacklog, Role};
+
+use crate::copies::{CopyStore as _, Failing};
+use crate::storage::node_store::NodeCopies;
+use crate::store::ShardStore;
+use crate::store::search_fault::SearchFault;
+
+/// Returns the fault of this node's copy of `shard`.
+pub(crate) fn of<S: ShardStore>(copies: &NodeCopies<S>, shard: ShardId) -> Option<SearchFault> {
+    copies.store(shard)?.inner().with_database(S::search_fault)?
+}
+
+/// Adds the assigned copies with a search fault to `failing`, unless they have a storage error too.
+pub(crate) fn add_failing<S: ShardStore>(copies: &NodeCopies<S>, failing: &mut Vec<FailingCopy>) {
+    let with_storage_error = failing.len();
+    for (shard, status) in copies.statuses() {
+        let detail = match (status.role, of(copies, shard)) {
+            (Some(Role::Primary | Role::Replica | Role::Learner), Some(SearchFault::Failed(why)))
+            | (Some(Role::Primary | Role::Replica), Some(SearchFault::Behind(why))) => why,
+            _ => continue,
+        };
+        if failing[..with_storage_error].binary_search_by_key(&shard, |copy| copy.shard).is_err() {
+            failing.push(Failing::new(CopyFault::Index, detail).of(shard));
+        }
+    }
+    failing.sort_by_key(|copy| copy.shard);
+}
+
+/// Lists the full copies whose index is not ready. Returns `None` if no copy needs an index.
+pub(crate) fn backlogs<S: ShardStore>(copies: &NodeCopies<S>) -> Option<Vec<IndexBacklog>> {
+    let mut backlogs = None;
+    for (shard, status) in copies.statuses() {
+        let Some(rows) = copies.store(shard).and_then(|store| store.search_backlog()) else { continue };
+        // The backlog of a copy that is being filled still grows, so it says nothing about progress.
+        let entry = (rows > 0 && !status.filling).then(|| IndexBacklog::new(shard, rows));
+        backlogs.get_or_insert_with(Vec::new).extend(entry);
+    }
+    backlogs
+}
