@@ -55,6 +55,9 @@ pub struct FullHeartbeat {
     /// Present if the node's searches need an index. Lists the full copies whose index is not ready, sorted by shard id.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub index_backlogs: Option<Vec<IndexBacklog>>,
+    /// Present if the node measures how long its disk takes.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub disk: Option<super::DiskReport>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -79,6 +82,7 @@ impl FullHeartbeat {
             collections: None,
             integrity: None,
             index_backlogs: None,
+            disk: None,
             trouble: Trouble::default(),
         }
     }
@@ -123,6 +127,10 @@ pub struct FullHeartbeatResponse {
     /// or the primary's index fails too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urgent_moves: Vec<ShardId>,
+    /// The lower median of `disk.slowest_ms` of the other live data nodes, or 0 if none of them measures its disk. Absent while the
+    /// leader has not heard from enough of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_disk_ms: Option<u64>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -135,6 +143,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             verify: Vec::new(),
             purged: Vec::new(),
             urgent_moves: Vec::new(),
+            peer_disk_ms: None,
         }
     }
 }
@@ -225,6 +234,8 @@ pub enum CopyFault {
     OpenFiles,
     /// The copy's rows are intact, but its index can't answer searches.
     Index = 3,
+    /// The node's disk hangs, or is far slower than those of the other data nodes.
+    Stalled = 4,
     /// Any other storage error, or a cause that this version does not know.
     // Serde needs this variant last. Its discriminant is released.
     #[serde(other)]
