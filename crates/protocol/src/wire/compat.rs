@@ -78,6 +78,7 @@ impl From<Heartbeat> for FullHeartbeat {
             splits: None,
             collections: None,
             index_backlogs: None,
+            disk: None,
             integrity: None,
             memory: None,
             enforces_min_in_sync: false,
