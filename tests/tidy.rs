@@ -132,8 +132,9 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// The same for crates/data-node/src.
 const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
     ("control_thread", &[]),
-    ("files", &[]),
-    ("key_map", &[]),
+    ("disk", &[]),
+    ("files", &["disk"]),
+    ("key_map", &["replica"]),
     ("system_memory", &[]),
     ("replica", &[]),
     ("agent", &["files"]),
@@ -142,7 +143,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
     ("handler", &["agent", "control_thread", "copies", "replica"]),
     ("testing", &[]),
     ("store", &["copies", "key_map", "replica"]),
-    ("storage", &["agent", "copies", "files", "replica", "store", "system_memory"]),
+    ("storage", &["agent", "copies", "disk", "files", "replica", "store", "system_memory"]),
     ("peers", &["copies", "replica", "store"]),
     ("integrity", &["copies", "peers", "replica", "storage", "store"]),
     ("gateway", &["agent", "copies", "peers", "replica", "storage", "store"]),
@@ -152,6 +153,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "agent",
             "control_thread",
             "copies",
+            "disk",
             "gateway",
             "integrity",
             "peers",
@@ -162,7 +164,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "system_memory",
         ],
     ),
-    ("unstable", &["agent", "copies", "key_map", "replica"]),
+    ("unstable", &["agent", "copies", "disk", "key_map", "replica"]),
 ];
 
 /// The modules of src that hold no I/O of any kind, and the exceptions within.

@@ -26,6 +26,7 @@
 
 pub(crate) mod collections;
 mod config;
+pub(crate) mod disk_health;
 mod heartbeat;
 mod install;
 mod lease;
@@ -34,6 +35,7 @@ mod registration;
 mod reports;
 mod seen;
 mod shutdown;
+pub(crate) mod stall;
 #[cfg(test)]
 mod tests;
 
@@ -316,7 +318,11 @@ impl Agent {
     /// read the file. `seen.json` gets the id of the control nodes' latest state.
     #[must_use]
     pub fn remembering_in(self, dir: &Path) -> Self {
-        Self { memory: Memory::open(dir, &self.control), seen: Seen::open(dir), ..self }
+        Self {
+            memory: Memory::open(dir, &self.control).on(self.lease.disk().clone()),
+            seen: Seen::open(dir),
+            ..self
+        }
     }
 
     /// Registers and runs sessions until `shutdown`, then waits up to 2 s for other nodes to take over. When this returns, the

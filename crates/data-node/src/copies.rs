@@ -31,6 +31,7 @@
 //! iterates in hash order.
 
 mod blocking;
+mod deletions;
 mod failing;
 mod handle;
 mod health;
@@ -65,6 +66,7 @@ use crate::replica::input::{ClientWrite, Input, Operation};
 use crate::replica::output::Reply;
 use crate::replica::wire::{Answer, Request, Write};
 pub use blocking::{Blocking, BlockingStore};
+pub(crate) use deletions::Deletion;
 pub use failing::Failing;
 use handle::{CopyHandle, PendingReply};
 use links::Links;
@@ -203,6 +205,11 @@ impl<N: NodeStore> Copies<N> {
         Some(self.get(shard)?.store.clone())
     }
 
+    /// Returns the epoch of the copy's latest assignment.
+    pub(crate) fn epoch_of(&self, shard: ShardId) -> Option<Epoch> {
+        Some(self.get(shard)?.published.status().epoch)
+    }
+
     /// Returns the store of each shard, ordered by shard.
     pub(crate) fn stores(&self) -> Vec<(ShardId, Arc<N::Copy>)> {
         unpoison(&self.all).iter().map(|(shard, handle)| (*shard, handle.store.clone())).collect()
@@ -220,6 +227,11 @@ impl<N: NodeStore> Copies<N> {
         if let Some(handle) = self.get(shard) {
             handle.send(TaskInput::Replica(Input::CheckCopy)).await;
         }
+    }
+
+    /// Makes each later deletion of a copy wait until the receiver has approved it.
+    pub(crate) fn guard_deletions(&self) -> tokio::sync::mpsc::UnboundedReceiver<Deletion> {
+        self.links.deletions.subscribe()
     }
 
     /// Returns the node's failure detector.
@@ -281,7 +293,7 @@ impl<N: NodeStore> Copies<N> {
                     return Outcome::Unavailable;
                 }
             };
-            let Some(body) = read(handle.store.clone()).await else {
+            let Some(body) = handle.unless_stepping_back(read(handle.store.clone())).await else {
                 handle.check_store();
                 return Outcome::Unavailable;
             };
@@ -305,7 +317,7 @@ impl<N: NodeStore> Copies<N> {
         let mut version = handle.stale_read_version().await;
         for _ in 0..MAX_READ_TRIES {
             let Some(before @ (epoch, _)) = version else { break };
-            let Some(body) = read(handle.store.clone()).await else {
+            let Some(body) = handle.unless_stepping_back(read(handle.store.clone())).await else {
                 handle.check_store();
                 break;
             };

@@ -1,16 +1,16 @@
-//! Reads and replaces a data node's small JSON files, atomically and durably. This module also fsyncs directories.
+//! Reads and replaces a data node's small JSON files, atomically and durably.
 //!
 //! The first field of each file is the CRC-32 of all bytes after that field. Older builds ignore it, so they
 //! can still read the directory's format version. Their own files have no checksum, and are read as they are.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::io::Errno;
 use ruvector_cluster_protocol::wire::NodeFiles;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::disk::{self, File, Mode, is_eio};
 
 /// The start of a file with a checksum. Eight hexadecimal digits follow.
 const CHECKSUM_FIELD: &str = "{\n  \"checksum\": \"";
@@ -35,18 +35,18 @@ pub(crate) fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(file: &Path) -> io::Result<T> {
-    decode_json(&fs::read(file)?)
+    decode_json(&disk::read(file)?)
 }
 
 /// Replaces `file` with the JSON of `value`, atomically and durably. Calls for the same file must not overlap, since they share
 /// a temporary file.
 pub(crate) fn write_json(file: &Path, value: &impl Serialize) -> io::Result<()> {
     let temporary = file.with_extension("new");
-    let mut out = File::create(&temporary)?;
-    out.write_all(encode_json(value)?.as_bytes())?;
+    let out = File::open(&temporary, Mode::Truncate)?;
+    out.write_at(encode_json(value)?.as_bytes(), 0)?;
     out.sync_all()?;
-    fs::rename(&temporary, file)?;
-    sync_parent(file)
+    disk::rename(&temporary, file)?;
+    disk::sync_parent(file)
 }
 
 fn spare_of(file: &Path) -> PathBuf {
@@ -73,6 +73,8 @@ pub(crate) fn read_with_spare<T: DeserializeOwned>(file: &Path) -> io::Result<Op
             tracing::warn!(file = %file.display(), %error, "the file is damaged or missing, so its spare copy is used");
             Ok(Some(value))
         }
+        // An unreadable spare may be intact, so the value is not lost.
+        Err(unread) if is_eio(&unread) => Err(unread),
         Err(_) if !is_missing(&error) => Err(error),
         Err(error) if is_missing(&error) => Ok(None),
         Err(error) => Err(error),
@@ -82,8 +84,8 @@ pub(crate) fn read_with_spare<T: DeserializeOwned>(file: &Path) -> io::Result<Op
 /// Writes `file` and its spare, unless both hold `value`, and counts damage in `findings`. A failure is only
 /// logged, so that a node can start on a full disk.
 pub(crate) fn restore_with_spare(file: &Path, value: &impl Serialize, findings: &mut NodeFiles) {
-    let (expected, spare) = (encode_json(value).ok(), spare_of(file));
-    if [file, &spare].iter().all(|path| fs::read_to_string(path).ok() == expected) {
+    let (expected, spare) = (encode_json(value).ok().map(String::into_bytes), spare_of(file));
+    if [file, &spare].iter().all(|path| disk::read(path).ok() == expected) {
         return;
     }
     let damage = [file, &spare].into_iter().find_map(|path| {
@@ -108,15 +110,6 @@ pub(crate) fn restore_with_spare(file: &Path, value: &impl Serialize, findings: 
 /// Whether reading a JSON file has failed because of its content, or of a bad sector.
 fn is_damaged(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData || is_eio(error)
-}
-
-pub(crate) fn is_eio(error: &io::Error) -> bool {
-    Errno::from_io_error(error) == Some(Errno::IO)
-}
-
-/// Makes the entries of `path`'s directory durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 #[cfg(test)]

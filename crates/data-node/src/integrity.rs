@@ -6,13 +6,15 @@
 //! value with that stamp, and only while the key still has it. A repair therefore changes neither the log nor
 //! the content that the log defines, however late it arrives.
 //!
-//! Giving up on a row deletes nothing either. It only lets searches skip the row, and the row is still
-//! repaired if a copy with its value joins the in-sync set. So an outdated shard map can't destroy data.
+//! Giving up on a row deletes nothing either. It only lets searches skip the row. The row still comes back from an in-sync
+//! copy or a kept file ([`repair`]), or from a copy that has left the shard ([`supply`]).
 
 mod calls;
 mod compare;
 mod repair;
 mod scrub;
+mod supply;
+mod verdict;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,9 +24,9 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::map::{MapCache, NodeView, shard_of};
 use ruvector_cluster_protocol::metrics::Scrape;
 use ruvector_cluster_protocol::wire::{CopyIntegrity, IntegrityReport, NodeAddr};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
-use crate::copies::Blocking;
+use crate::copies::{Blocking, Deletion};
 use crate::peers::Peers;
 use crate::storage::journaled::Kept;
 use crate::storage::node_store::NodeCopies;
@@ -40,6 +42,7 @@ pub(crate) struct Integrity<S: ShardStore> {
     map: MapCache,
     requests: Mutex<Vec<scrub::Requested>>,
     new_request: Notify,
+    deletions: tokio::sync::Mutex<mpsc::UnboundedReceiver<Deletion>>,
     scrubbed_copies: AtomicU64,
     scrubbed_bytes: AtomicU64,
 }
@@ -65,6 +68,7 @@ impl<S: ShardStore> Integrity<S> {
             map: map.clone(),
             requests: Mutex::default(),
             new_request: Notify::new(),
+            deletions: copies.guard_deletions().into(),
             scrubbed_copies: AtomicU64::new(0),
             scrubbed_bytes: AtomicU64::new(0),
         }
@@ -75,6 +79,8 @@ impl<S: ShardStore> Integrity<S> {
         tokio::join!(
             self.repair_continuously(),
             self.watch_files(),
+            self.guard_deletions(),
+            self.offer_unassigned(),
             self.scrub_periodically(),
             self.scrub_on_request()
         );

@@ -11,7 +11,7 @@
 //! `node` depends on `agent`, `replica` and `copies`. `agent` and `replica` depend on no other module in this list.
 //!
 //! `node` only assembles these private layers, and exports their public types. Each imports only from those before it:
-//! `store` (the trait for a database), `storage` (the data directory), `peers` (calls to other data nodes), and then
+//! `disk` (the file interface), `store` (the trait for a database), `storage` (the data directory), `peers` (calls to other data nodes), and then
 //! `integrity` (repairs and scrubs) and `gateway` (clients' requests).
 //!
 //! # The layers of a write
@@ -42,6 +42,7 @@
 pub mod agent;
 mod control_thread;
 pub mod copies;
+mod disk;
 mod files;
 mod gateway;
 pub mod handler;

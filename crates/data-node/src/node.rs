@@ -40,36 +40,34 @@ mod opening;
 mod readiness;
 mod serve;
 mod shutdown;
+mod task;
 
 use std::collections::BTreeMap;
-use std::future::IntoFuture;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use futures::future::join;
 use prometheus_client::metrics::histogram::Histogram;
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
-use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach, find_control_nodes};
+use ruvector_cluster_protocol::gossip::{GossipConfig, Me, Reach};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId, Thousandths};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_security::Credentials;
-use tokio_util::sync::CancellationToken;
 
-use crate::agent::{Agent, AgentError, HostError, LeaseWatch};
+use crate::agent::{AgentError, HostError, LeaseWatch};
 use crate::copies::CopySize;
 use crate::replica::input::ClientWrite;
 use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
 
+pub use crate::disk::sectors::read_around_bad_sectors;
 use crate::gateway::Gateway;
 use crate::gateway::fence::Scope;
 pub use crate::gateway::limits::ReceivedBody;
 pub use crate::gateway::request_error::{BatchError, GatewayError, Misdirected, RequestError};
-use crate::gateway::server_state::ServerState;
 pub use crate::gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead, SearchOptions, Searched};
 use crate::peers::Peers;
 pub use crate::peers::{MAX_PEER_BODY_BYTES, PEER_PATH};
@@ -78,7 +76,6 @@ pub use crate::storage::journaled::Kept;
 use crate::storage::node_store::NodeCopies;
 pub use crate::storage::node_store::{keep_cluster_id, keep_generation};
 pub use crate::storage::open_files::raise_open_files;
-pub use crate::storage::sectors::read_around_bad_sectors;
 pub use crate::store::damage::Damage;
 pub use crate::store::row::{Row, Space, Stamp, StoreFault};
 pub use crate::store::search_fault::SearchFault;
@@ -86,6 +83,7 @@ pub use crate::store::{NAMED_ONLY_LAYOUT, ShardStore, View};
 #[expect(deprecated, reason = "the released path")]
 pub use compat::CopyError;
 pub use opening::OpenError;
+pub use task::NodeTask;
 
 /// The configuration of a data node.
 #[derive(Clone, Debug)]
@@ -402,66 +400,5 @@ impl<S: ShardStore> DataNode<S> {
     /// Returns the router, which holds the node's cached shard map.
     pub fn router(&self) -> &Router {
         &self.inner.router
-    }
-}
-
-/// The background work of an opened node: its agent, gossip and graceful shutdown.
-pub struct NodeTask<S: ShardStore> {
-    node: DataNode<S>,
-    agent: Agent,
-    server_state: ServerState,
-    control: ControlClient,
-    gossip: Option<GossipConfig>,
-    stop: CancellationToken,
-}
-
-impl<S: ShardStore> NodeTask<S> {
-    /// Returns a token that is cancelled when your HTTP server must stop accepting connections. That is after the shutdown, once
-    /// other nodes have taken over. If the server stops earlier, other nodes briefly get refused connections.
-    pub fn closing(&self) -> CancellationToken {
-        self.server_state.closing.clone()
-    }
-
-    /// Registers the node and serves until `shutdown` or an error. `server` runs your HTTP server. It must stop accepting
-    /// connections when [`closing`](NodeTask::closing) is cancelled, and return once the requests in flight have completed.
-    ///
-    /// After `shutdown`, the node completes the writes in flight, ends its lease and reports that, so that other nodes take over
-    /// immediately. Then the server closes, which may take 10 s. Finally the copies are flushed. If no other node has a copy, the
-    /// server closes first.
-    ///
-    /// Correctness does not depend on a graceful shutdown: after a crash, the other nodes take over once they notice it.
-    ///
-    /// # Errors
-    /// [`NodeError`].
-    pub async fn run(
-        self,
-        shutdown: CancellationToken,
-        server: impl IntoFuture<Output = io::Result<()>>,
-    ) -> Result<(), NodeError> {
-        let Self { node, agent, server_state, control, gossip, stop } = self;
-        let host = node.inner.for_agent.clone();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move { host.integrity.run().await }));
-        if let Some(security) = node.inner.security.clone() {
-            tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
-        }
-        if let Some(config) = gossip {
-            let map = node.inner.router.cache().clone();
-            // This task ends when the node has stopped, and gossip ends with it.
-            tokio::spawn(find_control_nodes(
-                Gossip::start_sealed(config, node.credentials()),
-                control,
-                map,
-                stop.clone(),
-            ));
-        }
-        // Stops the tasks even if this future is dropped early.
-        let _stop_on_drop = stop.clone().drop_guard();
-        let ended = tokio::select! {
-            ended = shutdown::serve(agent, server_state, shutdown, server.into_future()) => ended,
-            (never, ()) = join(node.inner.check_links(), node.watch_catching_up()) => match never {},
-        };
-        stop.cancel();
-        node.inner.copies.close().await;
-        ended
     }
 }

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 
 use crate::copies::CopySize;
 use crate::replica::{Key, Value};
-use content::{Content, Held};
-use damage::{Damage, Guarded};
+use content::{Content, Entry, Held};
+use damage::{Damage, Guarded, system_fault};
 use row::{Row, Space, Stamp, StoreFault};
 use search_fault::SearchFault;
 
@@ -38,6 +38,17 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 ///   its rows.
 /// - A row stays until `write` removes it. A row that is missing or has changed counts as damaged.
 /// - Only one call at a time changes the database, but any number of reads may run concurrently with it.
+///
+/// Five methods are required. The others have defaults, and serve these purposes:
+///
+/// | Purpose | Members |
+/// |---|---|
+/// | named collections | `COLLECTIONS`, `options_for`, `layout` |
+/// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
+/// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
+/// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
+/// | an index that is built in the background | `backlog`, `search_backlog`, `search_fault`, `admit_forwarded`, `throttles_writes` |
+/// | splits and shutdown | `set_half`, `before_cut`, `before_shutdown` |
 pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The options of a collection's databases. The node is opened with those of `default`.
     type Options: Clone + Send + Sync + 'static;
@@ -131,6 +142,31 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// database. It needs no keys, since it keeps its own list of the rows.
     fn damage_at_open(&self) -> Option<Damage> {
         None
+    }
+
+    /// Passes the readable rows of a damaged database that is no longer in use to `visit`, in any order. Outdated rows may be among
+    /// them. The node looks there for the rows that it lacks, repeatedly if the disk has read errors.
+    ///
+    /// The default opens the database. Override it if that is expensive. A database that reports [`Damage::Unreadable`] must
+    /// override it with a method that changes no file, since that is then called for the open database too.
+    ///
+    /// # Errors
+    /// Those of `visit`. After the other rows were visited: [`Damage::Unreadable`] or an error of the system, if a later call may
+    /// find more.
+    fn scan_damaged(
+        path: &Path,
+        options: &Self::Options,
+        visit: &mut dyn FnMut(Row) -> Result<(), StoreFault>,
+    ) -> Result<(), StoreFault> {
+        let (store, mut result) = (Self::open(path, options)?, Ok(()));
+        for Stamp { key, position, .. } in store.stamps()? {
+            match store.try_get(&key) {
+                Ok(Some(value)) => visit(Row { key, position, value })?,
+                Err(error) if system_fault(&error).is_some() => result = Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        result
     }
 
     /// Verifies about 1 MiB of the database's files on disk, bypassing caches. `cursor` is 0, or the result
@@ -293,13 +329,33 @@ impl<'a, S: ShardStore> View<'a, S> {
     /// If a row can't be read.
     pub fn rows(&self) -> impl Iterator<Item = Result<Row, StoreFault>> {
         let keys = read(self.content).keys();
-        let row = |key: &Key| read(self.content).row(key, |key| self.store.try_get(key));
-        keys.into_iter().filter_map(move |key| row(&key).transpose())
+        keys.into_iter().filter_map(move |key| read_row(self.content, self.store, &key)?.1.transpose())
     }
 
     /// Returns the rows that are not yet flushed to the database, in key order.
     pub fn fresh(&self) -> &[Row] {
         &self.fresh
+    }
+}
+
+/// Reads and verifies the row of `key`, if that has an entry. The content is not locked while the database is read, since a read
+/// that hangs would then block the node's heartbeats.
+pub(crate) fn read_row<S: ShardStore>(
+    content: &RwLock<Content>,
+    store: &S,
+    key: &Key,
+) -> Option<(Entry, Result<Option<Row>, StoreFault>)> {
+    loop {
+        let (entry, fresh) = {
+            let content = read(content);
+            (content.entry(key)?.1.clone(), content.fresh_value(key))
+        };
+        let row = entry.row(key, fresh, |key| store.try_get(key));
+        // The entry changes before a flush can change the database's row.
+        let is_same = |(_, now): (&Key, &Entry)| (now.position, now.held) == (entry.position, entry.held);
+        if entry.held != Held::InDatabase || read(content).entry(key).is_some_and(is_same) {
+            return Some((entry, row));
+        }
     }
 }
 

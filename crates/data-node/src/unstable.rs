@@ -45,3 +45,14 @@ pub fn with_collections(agent: Agent, host: Arc<dyn CollectionHost>) -> Agent {
 pub async fn remove_copies<N: NodeStore>(copies: &Copies<N>, shards: &BTreeSet<ShardId>) -> bool {
     copies.remove(shards).await.is_some()
 }
+
+/// The file interface, for the databases of this workspace.
+pub mod disk {
+    pub use crate::disk::sectors::Sectors;
+    #[cfg(any(test, feature = "testing"))]
+    pub use crate::disk::sim;
+    pub use crate::disk::{CallKind, Entry, File, Metadata, Mode};
+    pub use crate::disk::{
+        create_dir, exists, if_present, link, list, metadata, read, remove, rename, space, sync_parent,
+    };
+}

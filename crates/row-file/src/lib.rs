@@ -21,15 +21,14 @@ mod rewrite;
 mod tests;
 mod window;
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use ruvector_cluster_data_node::node::{Damage, Row, Stamp, StoreFault, read_around_bad_sectors};
+use ruvector_cluster_data_node::node::{Damage, Row, Stamp, StoreFault};
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_data_node::unstable::disk::{self, File, Mode, Sectors};
 use ruvector_cluster_protocol::ids::Position;
 
 use index::{Index, Location};
@@ -41,11 +40,13 @@ use window::Window;
 /// The bytes of one system call of a large write, and of one step of a verification.
 const PART_BYTES: usize = 1 << 20;
 
+const UNREADABLE_NOW: &str = "input/output error while reading the rows";
+
 /// An open file of rows. Reads run concurrently with each other and with a write.
 pub struct RowFile {
     path: PathBuf,
     /// What was found damaged when the file was opened.
-    damage: Option<String>,
+    damage: Option<Damage>,
     /// Locked before `state`.
     writer: Mutex<Writer>,
     /// Never locked during I/O.
@@ -78,7 +79,7 @@ struct Committed {
 
 impl Committed {
     fn write_header(&self) -> io::Result<()> {
-        self.file.write_all_at(&Header { salt: self.salt, end: self.end }.encode(), 0)?;
+        self.file.write_at(&Header { salt: self.salt, end: self.end }.encode(), 0)?;
         self.file.sync_data()
     }
 
@@ -94,7 +95,7 @@ impl Committed {
             let offset = end + buffer.len() as u64;
             locations.push(Location::of(&record.encode(self.salt, offset, &mut buffer), offset));
             if buffer.len() >= PART_BYTES || locations.len() == records.len() {
-                self.file.write_all_at(&buffer, end)?;
+                self.file.write_at(&buffer, end)?;
                 end += buffer.len() as u64;
                 buffer.clear();
             }
@@ -114,9 +115,13 @@ impl Committed {
 
     fn read(&self, key: &str, at: Location) -> Result<Value, StoreFault> {
         let mut bytes = vec![0; at.record_bytes(key)];
-        match read_around_bad_sectors(&self.file, &mut bytes, at.offset) {
+        let sectors = match self.file.read_around_bad_sectors(&mut bytes, at.offset) {
             Err(error) if is_damage(&error) => return Err(Damage::row(key, error).into()),
             read => read?,
+        };
+        if sectors == Sectors::Unreadable {
+            let why = format!("the disk fails to read the row of {key:?} at byte {}", at.offset);
+            return Err(Damage::Unreadable { key: Some(key.into()), why }.into());
         }
         let bytes = Value::from(bytes);
         Ok(bytes.slice_ref(self.value(key, at, &bytes)?))
@@ -129,13 +134,13 @@ impl RowFile {
     /// # Errors
     /// If the file can't be read or written.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
+        let file = File::open(path, Mode::Create)?;
         // The last process may have ended before it synced a write, or the rename of a rewrite.
         file.sync_all()?;
-        if file.metadata()?.len() > 0 {
-            sync_parent(path)?;
+        if file.metadata()?.bytes > 0 {
+            disk::sync_parent(path)?;
         }
-        remove_if_present(&rewrite::target_path(path))?;
+        disk::remove(&rewrite::target_path(path))?;
         let (committed, index, damage) = replay::recover(file, Salt::of(path))?;
         let state = State { committed, index, replaced_bytes: 0, moved_bytes: 0 };
         Ok(Self { path: path.to_owned(), damage, writer: Mutex::default(), state: state.into() })
@@ -143,7 +148,18 @@ impl RowFile {
 
     /// Returns the first damage that [`RowFile::open`] has found.
     pub fn damage(&self) -> Option<Damage> {
-        self.damage.as_ref().map(Damage::file)
+        self.damage.clone()
+    }
+
+    /// Calls `visit` with each intact record of a value in a file, including outdated ones. Changes nothing, so the file may be open.
+    ///
+    /// # Errors
+    /// Those of `visit`, and of the system. At the end, [`Damage::Unreadable`] if the disk has failed to read a part.
+    pub fn scan_damaged(
+        path: &Path,
+        visit: &mut dyn FnMut(Row) -> Result<(), StoreFault>,
+    ) -> Result<(), StoreFault> {
+        replay::scan(&File::open(path, Mode::Read)?, Salt::of(path), visit)
     }
 
     /// Returns the number of rows.
@@ -207,8 +223,19 @@ impl RowFile {
         };
         let mut window = Window::new(&committed.file)?;
         for (key, at) in rows.into_iter().filter(|(_, at)| !at.is_lost) {
-            let value = committed.value(&key, at, window.read(at.offset, at.record_bytes(&key))?)?;
-            visit(key, value)?;
+            let damage = match committed.value(&key, at, window.read(at.offset, at.record_bytes(&key))?) {
+                Ok(value) => {
+                    visit(key, value)?;
+                    continue;
+                }
+                Err(damage) => damage,
+            };
+            // The row was readable when the file was opened. An error of the system makes the caller open it again.
+            return Err(if window.sectors == Sectors::Unreadable {
+                UNREADABLE_NOW.into()
+            } else {
+                damage.into()
+            });
         }
         Ok(())
     }
@@ -270,10 +297,9 @@ impl RowFile {
             return Err("an earlier write hit an I/O error, so the file has to be opened again".into());
         }
         let committed = self.state.read().committed.clone();
-        match self.path.metadata() {
-            Ok(named) if named.ino() == committed.file.metadata()?.ino() => Ok(committed),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-            Ok(_) | Err(_) => Err(Damage::file("the file was deleted or replaced while it was open").into()),
+        match disk::metadata(&self.path)? {
+            Some(named) if named.inode == committed.file.metadata()?.inode => Ok(committed),
+            Some(_) | None => Err(Damage::file("the file was deleted or replaced while it was open").into()),
         }
     }
 
@@ -297,8 +323,8 @@ impl RowFile {
         };
         match verified {
             Ok(next) => Ok((next < committed.end).then_some(replaced_bytes + next)),
-            Err(error) if is_damage(&error) => Err(Damage::file(error).into()),
-            Err(error) => Err(error.into()),
+            Err(error) if error.downcast_ref().is_some_and(is_damage) => Err(Damage::file(error).into()),
+            Err(error) => Err(error),
         }
     }
 }
@@ -306,23 +332,4 @@ impl RowFile {
 /// Whether a read has failed because of wrong bytes or a truncated file.
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
-}
-
-/// Makes the creation or renaming of `path` durable.
-///
-/// # Errors
-/// If its directory can't be synced.
-pub fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-}
-
-/// Removes a file that need not exist.
-///
-/// # Errors
-/// If it exists, and can't be removed.
-pub fn remove_if_present(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }

@@ -1,10 +1,11 @@
 //! Reads a row file from record to record, to build its index or to verify it.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::node::{Damage, Row, StoreFault};
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_data_node::unstable::disk::{File, Sectors};
 
 use super::index::{Index, Location};
 use super::record::{FIXED_BYTES, HEADER_BYTES, Head, Header, Kind, Salt};
@@ -56,11 +57,11 @@ fn describe(offset: u64, file_bytes: u64, end: u64) -> String {
 
 /// Indexes the intact records of a synced file, and removes a torn write. Also returns the first damage.
 /// `salt` applies if the file has no valid header.
-pub(super) fn recover(file: File, salt: Salt) -> io::Result<(Committed, Index, Option<String>)> {
+pub(super) fn recover(file: File, salt: Salt) -> io::Result<(Committed, Index, Option<Damage>)> {
     let (file, mut index) = (Arc::new(file), Index::default());
     let mut window = Window::new(&file)?;
     let file_bytes = window.file_bytes;
-    if file_bytes == 0 {
+    if file_bytes == 0 || is_torn_first_header(&mut window)? {
         return Ok((Committed { file: file.clone(), salt, end: 0 }, index, None));
     }
     let header = Header::decode(window.read(0, HEADER_BYTES as usize)?);
@@ -97,31 +98,75 @@ pub(super) fn recover(file: File, salt: Salt) -> io::Result<(Committed, Index, O
         file.set_len(offset)?;
         committed.write_header()?;
     }
-    Ok((committed, index, damage))
+    Ok((committed, index, damage.map(|why| blame(&window, why))))
+}
+
+/// Whether a power failure has left the length of the first header without its content. Records follow only a durable one.
+fn is_torn_first_header(window: &mut Window<'_>) -> io::Result<bool> {
+    let is_blank = window.file_bytes <= HEADER_BYTES
+        && window.read(0, HEADER_BYTES as usize)?.iter().all(|byte| *byte == 0);
+    Ok(is_blank && window.sectors == Sectors::Readable)
+}
+
+/// Returns the damage for wrong bytes, which prove nothing if the disk has failed to read some.
+fn blame(window: &Window<'_>, why: String) -> Damage {
+    match window.sectors {
+        Sectors::Readable => Damage::File(why),
+        Sectors::Unreadable => unreadable(),
+    }
+}
+
+fn unreadable() -> Damage {
+    Damage::Unreadable { key: None, why: "the disk fails to read a part of the file".to_owned() }
+}
+
+/// See [`RowFile::scan_damaged`](super::RowFile::scan_damaged).
+pub(super) fn scan(
+    file: &File,
+    salt: Salt,
+    visit: &mut dyn FnMut(Row) -> Result<(), StoreFault>,
+) -> Result<(), StoreFault> {
+    let mut window = Window::new(file)?;
+    let salt = Header::decode(window.read(0, HEADER_BYTES as usize)?).map_or(salt, |header| header.salt);
+    let (mut offset, end) = (HEADER_BYTES, window.file_bytes);
+    while offset < end {
+        let Some(found) = record_at(&mut window, salt, offset)? else {
+            offset = resynchronize(&mut window, salt, offset, end)?;
+            continue;
+        };
+        if found.is_intact && found.kind == Kind::Put {
+            let record = window.read(offset, found.at.record_bytes(&found.key))?;
+            let value = Value::copy_from_slice(&record[FIXED_BYTES + found.key.len()..]);
+            visit(Row { key: found.key, position: found.at.position, value })?;
+        }
+        offset = found.end;
+    }
+    if window.sectors == Sectors::Readable { Ok(()) } else { Err(unreadable().into()) }
 }
 
 /// Verifies the header on disk, and returns the offset of the first record.
-pub(super) fn verify_header(Committed { file, salt, end }: &Committed) -> io::Result<u64> {
+pub(super) fn verify_header(Committed { file, salt, end }: &Committed) -> Result<u64, StoreFault> {
     evict(file, 0);
-    let header = Header::decode(Window::new(file)?.read(0, HEADER_BYTES as usize)?);
+    let mut window = Window::new(file)?;
+    let header = Header::decode(window.read(0, HEADER_BYTES as usize)?);
     if header != Some(Header { salt: *salt, end: *end }) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, BAD_HEADER));
+        return Err(blame(&window, BAD_HEADER.to_owned()).into());
     }
     Ok(HEADER_BYTES)
 }
 
 /// Verifies some records on disk, and returns the offset of the next one.
-pub(super) fn verify_records(Committed { file, salt, end }: &Committed, start: u64) -> io::Result<u64> {
+pub(super) fn verify_records(
+    Committed { file, salt, end }: &Committed,
+    start: u64,
+) -> Result<u64, StoreFault> {
     evict(file, start);
     let (mut window, mut offset) = (Window::new(file)?, start);
     // A failed write may truncate what is not committed.
     window.file_bytes = window.file_bytes.min(*end);
     while offset < (start + PART_BYTES as u64).min(*end) {
         let Some(found) = record_at(&mut window, *salt, offset)?.filter(|found| found.is_intact) else {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                describe(offset, window.file_bytes, *end),
-            ));
+            return Err(blame(&window, describe(offset, window.file_bytes, *end)).into());
         };
         offset = found.end;
     }
@@ -129,12 +174,7 @@ pub(super) fn verify_records(Committed { file, salt, end }: &Committed, start: u
 }
 
 /// Asks the kernel to drop the next part of the file from its cache, so that reads reach the disk.
-#[cfg(target_os = "linux")]
 fn evict(file: &File, offset: u64) {
     // The kernel keeps a unit of its cache, of up to 2 MiB, unless the range covers all of it.
-    let bytes = std::num::NonZeroU64::new(4 * PART_BYTES as u64);
-    rustix::fs::fadvise(file, offset, bytes, rustix::fs::Advice::DontNeed).ok();
+    file.evict(offset, 4 * PART_BYTES as u64);
 }
-
-#[cfg(not(target_os = "linux"))]
-fn evict(_file: &File, _offset: u64) {}

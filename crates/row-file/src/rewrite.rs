@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use ruvector_cluster_data_node::node::{Row, Space, StoreFault};
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::disk;
 
 use super::index::Location;
 use super::record::{FIXED_BYTES, HEADER_BYTES, Kind, Record};
-use super::{RowFile, Writer, remove_if_present, sync_parent};
+use super::{RowFile, Writer};
 
 /// The bytes that are copied with one write, exceeded by at most one record.
 const BATCH_BYTES: usize = 4 << 20;
@@ -35,7 +36,7 @@ pub(super) fn target_path(path: &Path) -> PathBuf {
 impl Rewrite {
     fn start(source: &RowFile) -> Result<Self, StoreFault> {
         let path = target_path(&source.path);
-        remove_if_present(&path)?;
+        disk::remove(&path)?;
         let rows = source.state.read().index.by_offset();
         let queue = rows.into_iter().map(|(key, at)| (key, Some(at.offset))).collect();
         Ok(Self { target: RowFile::open(&path)?, queue, written_bytes: 0 })
@@ -92,7 +93,7 @@ impl RowFile {
         writer.rewrite = None;
         self.state.write().moved_bytes = 0;
         // If this fails, the next rewrite or open removes the file.
-        remove_if_present(&target_path(&self.path)).ok();
+        disk::remove(&target_path(&self.path)).ok();
     }
 
     fn step(&self, writer: &mut Writer) -> Result<bool, StoreFault> {
@@ -113,13 +114,13 @@ impl RowFile {
             writer.rewrite = Some(rewrite);
             return Ok(true);
         }
-        std::fs::rename(&rewrite.target.path, &self.path)?;
+        disk::rename(&rewrite.target.path, &self.path)?;
         let mut state = rewrite.target.state.into_inner();
         state.replaced_bytes = self.state.read().replaced_bytes + old.end;
         // The old index and file are released after the lock.
         std::mem::swap(&mut *self.state.write(), &mut state);
         // Unless the rename is durable, a crash would lose later writes.
-        sync_parent(&self.path).inspect_err(|_| writer.has_failed = true)?;
+        disk::sync_parent(&self.path).inspect_err(|_| writer.has_failed = true)?;
         Ok(false)
     }
 }

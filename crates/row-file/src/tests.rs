@@ -1,3 +1,6 @@
+mod power;
+mod read_errors;
+
 use std::fs;
 use std::ops::Range;
 
@@ -169,7 +172,7 @@ fn writes_during_a_rewrite_survive_its_end_its_cancellation_and_a_crash() {
 fn rewrite_does_not_give_a_damaged_row_a_new_checksum() {
     let (dir, file) = create(&[row("a", 1, 9)]);
     let (committed, _) = file.locate("a").unwrap();
-    committed.file.write_all_at(b"?", committed.end - 1).unwrap();
+    committed.file.write_at(b"?", committed.end - 1).unwrap();
     assert!(file.reclaim().unwrap_err().is::<Damage>() && file.get("a").is_err());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }

@@ -1,9 +1,8 @@
 //! Reads a file at ascending offsets with few system calls, and without moving the file's shared cursor.
 
-use std::fs::File;
 use std::io;
 
-use ruvector_cluster_data_node::node::read_around_bad_sectors;
+use ruvector_cluster_data_node::unstable::disk::{File, Sectors};
 
 /// Small enough for the bytes to stay in the CPU's cache until they are verified.
 const READ_AHEAD_BYTES: usize = 128 << 10;
@@ -11,13 +10,21 @@ const READ_AHEAD_BYTES: usize = 128 << 10;
 pub(super) struct Window<'a> {
     file: &'a File,
     pub(super) file_bytes: u64,
+    /// Whether any read so far has had zeros for a page that failed.
+    pub(super) sectors: Sectors,
     start: u64,
     buffer: Vec<u8>,
 }
 
 impl<'a> Window<'a> {
     pub(super) fn new(file: &'a File) -> io::Result<Self> {
-        Ok(Self { file, file_bytes: file.metadata()?.len(), start: 0, buffer: Vec::new() })
+        Ok(Self {
+            file,
+            file_bytes: file.metadata()?.bytes,
+            sectors: Sectors::Readable,
+            start: 0,
+            buffer: Vec::new(),
+        })
     }
 
     /// Returns `count` bytes at `offset`, or fewer at the end of the file.
@@ -27,7 +34,7 @@ impl<'a> Window<'a> {
         if offset < self.start || offset + count as u64 > self.start + self.buffer.len() as u64 {
             self.start = offset;
             self.buffer.resize(count.max(READ_AHEAD_BYTES).min(rest), 0);
-            read_around_bad_sectors(self.file, &mut self.buffer, offset)?;
+            self.sectors = self.sectors.max(self.file.read_around_bad_sectors(&mut self.buffer, offset)?);
         }
         Ok(&self.buffer[(offset - self.start) as usize..][..count])
     }

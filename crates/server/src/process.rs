@@ -13,6 +13,9 @@ use tokio_util::sync::CancellationToken;
 const DEFAULT_FILTER: &str = "info,chitchat=warn";
 /// The exit code for a bad option or environment value. The systemd unit does not restart after it.
 pub const EXIT_USAGE: u8 = 2;
+/// How long the process waits for threads that are still in a call, since a hung disk may never return. Ending them is like a crash,
+/// which loses nothing.
+const EXIT_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Disables transparent huge pages, with which each thread's heap would start with several 2 MiB pages.
 pub fn use_small_pages() {
@@ -63,8 +66,18 @@ where
     code
 }
 
-#[tokio::main]
-async fn until_stopped<F, E>(node: impl FnOnce(CancellationToken) -> F) -> anyhow::Result<()>
+fn until_stopped<F, E>(node: impl FnOnce(CancellationToken) -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = Result<(), E>>,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+    let ended = runtime.block_on(serve(node));
+    runtime.shutdown_timeout(EXIT_WAIT);
+    ended
+}
+
+async fn serve<F, E>(node: impl FnOnce(CancellationToken) -> F) -> anyhow::Result<()>
 where
     F: Future<Output = Result<(), E>>,
     E: std::error::Error + Send + Sync + 'static,

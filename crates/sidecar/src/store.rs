@@ -9,6 +9,7 @@ use ruvector_cluster_data_node::node::{
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::wire::CollectionConfig;
+use ruvector_cluster_row_file::RowFile;
 use ruvector_cluster_server::http::{Page, Share, Window};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -128,6 +129,14 @@ impl ShardStore for Rows {
 
     fn damage_at_open(&self) -> Option<Damage> {
         self.0.rows.damage()
+    }
+
+    fn scan_damaged(
+        path: &Path,
+        _: &Options,
+        visit: &mut dyn FnMut(Row) -> Result<(), StoreFault>,
+    ) -> Result<(), StoreFault> {
+        RowFile::scan_damaged(path, visit)
     }
 
     fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {

@@ -298,6 +298,14 @@ impl ShardStore for Points {
         self.rows.damage()
     }
 
+    fn scan_damaged(
+        path: &Path,
+        _: &StoreOptions,
+        visit: &mut dyn FnMut(Row) -> Result<(), StoreFault>,
+    ) -> Result<(), StoreFault> {
+        conversion::scan_damaged(path, visit)
+    }
+
     fn verify(&self, cursor: u64) -> Result<Option<u64>, StoreFault> {
         self.rows.verify(cursor)
     }

@@ -206,6 +206,7 @@ impl Session<'_> {
             verify,
             purged,
             urgent_moves,
+            peer_disk_ms,
             ..
         } = answered.body;
         let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
@@ -220,6 +221,9 @@ impl Session<'_> {
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         self.agent.host.on_verify(&verify);
         self.agent.lease.set_urgent_moves(urgent_moves);
+        if self.agent.lease.disk().on_response(peer_disk_ms) {
+            self.agent.lease.renew_soon();
+        }
         if *self.purged.borrow() != purged {
             self.purged.send_replace(purged);
         }
@@ -244,6 +248,7 @@ impl Session<'_> {
         request.collections = self.agent.collections.as_ref().map(|host| host.report());
         request.integrity = self.agent.host.integrity_report();
         request.index_backlogs = self.agent.host.index_backlogs();
+        request.disk = self.agent.lease.disk().report();
         request
     }
 

@@ -13,6 +13,8 @@ use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::sync::Notify;
 
+use super::disk_health::DiskHealth;
+
 /// The maximum number of grants that wait for assignments. Usually there are few: one per heartbeat until the node has caught up,
 /// and only the newest for each revision. Beyond this limit the oldest is dropped, which can only shorten the lease.
 const MAX_PENDING_GRANTS: usize = 64;
@@ -98,6 +100,7 @@ pub struct LeaseWatch {
     min_in_sync_by_shard: Arc<RwLock<BTreeMap<ShardId, u32>>>,
     /// The shards whose move to this node must not wait for its index, as of the last heartbeat.
     urgent_moves: Arc<RwLock<Vec<ShardId>>>,
+    disk: Arc<DiskHealth>,
 }
 
 impl LeaseWatch {
@@ -111,7 +114,13 @@ impl LeaseWatch {
             min_in_sync: Arc::new(AtomicU32::new(1)),
             min_in_sync_by_shard: Arc::default(),
             urgent_moves: Arc::default(),
+            disk: Arc::default(),
         }
+    }
+
+    /// Returns the state of the node's disk, which heartbeats report and their responses affect.
+    pub(crate) fn disk(&self) -> &Arc<DiskHealth> {
+        &self.disk
     }
 
     /// Whether the current session's lease is valid now. A primary checks this right before it responds.

@@ -13,19 +13,22 @@
 //! before this node can send a write to that peer.
 //!
 //! Caveat: if this data can't be written to disk, the node logs the error and continues. Otherwise a node with a full disk could
-//! not apply the assignments that remove its copies.
+//! not apply the assignments that remove its copies. For the same reason, it does not wait for a stalled disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
 use ruvector_cluster_protocol::wire::NodeHistory;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
 
 use super::AssignmentUpdate;
+use super::disk_health::DiskHealth;
 use crate::files::{read_json, write_json};
 
 const FILE: &str = "cluster.json";
@@ -49,6 +52,7 @@ struct Stored {
 #[derive(Default)]
 pub(super) struct Memory {
     file: Option<PathBuf>,
+    disk: Arc<DiskHealth>,
     state: Mutex<State>,
 }
 
@@ -58,6 +62,8 @@ struct State {
     /// The peers in the last assignments.
     assigned_with: BTreeSet<NodeId>,
     is_unsaved: bool,
+    /// The write in flight. It outlasts a session and a stall, and no other starts before its end.
+    writing: Option<JoinHandle<io::Result<()>>>,
     /// The last write failed, which was logged.
     is_failing: bool,
 }
@@ -75,7 +81,16 @@ impl Memory {
         if stored.seeds == control.seeds() && control.members().is_empty() {
             control.set_members(&stored.control_nodes);
         }
-        Self { file: Some(file), state: Mutex::new(State { stored, ..State::default() }) }
+        Self {
+            file: Some(file),
+            disk: Arc::default(),
+            state: Mutex::new(State { stored, ..State::default() }),
+        }
+    }
+
+    /// Makes writes stop waiting when `disk` stalls.
+    pub(super) fn on(self, disk: Arc<DiskHealth>) -> Self {
+        Self { disk, ..self }
     }
 
     /// Returns the history for a restored cluster, without the generation.
@@ -133,22 +148,27 @@ impl Memory {
     }
 
     async fn save(&self, state: &mut State) {
-        let Some(file) = self.file.as_ref().filter(|_| state.is_unsaved) else { return };
-        let (path, stored) = (file.clone(), state.stored.clone());
-        let written = tokio::task::spawn_blocking(move || write(&path, &stored)).await;
-        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        if let (Err(error), false) = (&written, state.is_failing) {
-            tracing::warn!(file = %file.display(), %error, "cannot write this node's list of known control nodes and data nodes, retrying");
+        let Some(file) = &self.file else { return };
+        loop {
+            if let Some(writing) = &mut state.writing {
+                let Some(written) = self.disk.unless_stalled(writing).await else { return };
+                let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
+                if let (Err(error), false) = (&written, state.is_failing) {
+                    tracing::warn!(file = %file.display(), %error, "cannot write this node's list of known control nodes and data nodes, retrying");
+                }
+                (state.writing, state.is_failing) = (None, written.is_err());
+                state.is_unsaved |= state.is_failing;
+                if state.is_failing {
+                    return;
+                }
+            }
+            if !std::mem::take(&mut state.is_unsaved) {
+                return;
+            }
+            let (path, stored) = (file.clone(), state.stored.clone());
+            state.writing = Some(tokio::task::spawn_blocking(move || write_json(&path, &stored)));
         }
-        (state.is_unsaved, state.is_failing) = (written.is_err(), written.is_err());
     }
-}
-
-fn write(file: &Path, stored: &Stored) -> io::Result<()> {
-    // The write of a session that has ended may still be in flight.
-    static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _writing = WRITING.lock();
-    write_json(file, stored)
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::CopyFault;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use super::failing::Failing;
 use super::health::Health;
 use super::links::Links;
 use super::published::Published;
@@ -46,8 +48,12 @@ impl<S: CopyStore> CopyHandle<S> {
         found_under: Incarnation,
     ) -> Self {
         let parts = links.parts.clone();
-        let found = store.found().await;
-        let failing = store.failing().filter(|_| found.is_err());
+        // The assignments of other shards wait for this call. On a stalled disk, the store's task completes it.
+        let (found, failing) = match parts.lease.disk().unless_stalled(store.found()).await {
+            Some(Ok(found)) => (Ok(found), None),
+            Some(Err(error)) => (Err(error), store.failing()),
+            None => (Ok(None), Some(Failing::new(CopyFault::Stalled, "the copy is not open yet"))),
+        };
         let is_unread = failing.is_some();
         let found = found.unwrap_or_else(|error| {
             if !is_unread {
@@ -70,8 +76,9 @@ impl<S: CopyStore> CopyHandle<S> {
             health.set_stuck(failing);
         }
         let monitored = MonitoredStore { store: store.clone(), health: health.clone() };
+        let guard = (links.deletions.clone(), shard);
         let storing =
-            worker::run(monitored.clone(), is_unread, to_store, completions.clone(), changes.clone());
+            worker::run(monitored.clone(), guard, is_unread, to_store, completions.clone(), changes.clone());
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
         let maintaining = worker::maintain(monitored, parts.clock.clone(), idle_permits, changed);
         parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(maintaining));
@@ -87,6 +94,17 @@ impl<S: CopyStore> CopyHandle<S> {
         if failing.is_some() {
             self.health.set_store_failing(failing);
             self.changes.send_replace(());
+        }
+    }
+
+    /// Waits for a read of the store, unless the copy steps back first. The read may hang, and another copy can serve it.
+    pub(super) async fn unless_stepping_back<T>(&self, read: impl Future<Output = Option<T>>) -> Option<T> {
+        let stepped_back =
+            async { drop(self.published.steps_back.subscribe().wait_for(|steps_back| *steps_back).await) };
+        tokio::select! {
+            biased;
+            body = read => body,
+            () = stepped_back => None,
         }
     }
 

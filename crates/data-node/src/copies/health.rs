@@ -11,7 +11,6 @@ use tokio::sync::mpsc;
 use super::failing::Failing;
 use super::task::TaskInput;
 use crate::agent::LeaseWatch;
-use crate::replica::input::Input;
 
 /// The initial and maximum backoff for retrying a failing store.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
@@ -104,8 +103,7 @@ impl Health {
             Some(_) | None => {}
         }
         let is_failing = now.is_some();
-        let input = if is_failing { Input::StoreFails } else { Input::StoreWorks };
-        if is_failing != before.is_some() && self.task.send(TaskInput::Replica(input)).is_err() {
+        if is_failing != before.is_some() && self.task.send(TaskInput::StoreFailing(is_failing)).is_err() {
             tracing::trace!(%shard, "the shard's task has exited");
         }
         if has_changed {

@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{BlockedCompaction, SplitReport};
+use ruvector_cluster_protocol::wire::{BlockedCompaction, CopyFault, SplitReport};
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use tokio::sync::oneshot;
 
+use super::failing::Failing;
 use super::handle::CopyHandle;
 use super::store::{CopySize, CopyStore, DiskAge, NodeStore};
 use super::task::TaskInput;
@@ -263,12 +264,15 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             handle.health.set_store_failing(handle.store.failing());
             handle.health.failing_copy()
         };
-        let mut trouble = Trouble::from_failing(
-            self.all()
-                .into_iter()
-                .filter_map(|(shard, handle)| failing(handle).or_else(|| self.overdue_cut(shard)))
-                .collect(),
-        );
+        let stall = self.parts.lease.disk().stall().map(|detail| Failing::new(CopyFault::Stalled, detail));
+        let fault = |(shard, handle): (ShardId, Arc<CopyHandle<N::Copy>>)| {
+            let stalled = stall.as_ref().filter(|_| handle.published.status().role.is_some());
+            stalled
+                .map(|stall| stall.of(shard))
+                .or_else(|| failing(handle))
+                .or_else(|| self.overdue_cut(shard))
+        };
+        let mut trouble = Trouble::from_failing(self.all().into_iter().filter_map(fault).collect());
         trouble.blocked_compaction = self.blocked_compaction();
         trouble.suspected = self.suspects().reports();
         trouble

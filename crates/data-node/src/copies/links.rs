@@ -14,6 +14,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::sync::{Notify, mpsc};
 
+use super::deletions::Deletions;
 use super::outside::{Addressee, ConfirmCall, ConfirmError};
 use super::suspects::Suspects;
 use super::task::TaskInput;
@@ -41,6 +42,7 @@ struct Batch {
 pub(super) struct Links {
     pub(super) parts: Arc<Parts>,
     pub(super) suspects: Suspects,
+    pub(super) deletions: Arc<Deletions>,
     /// The cluster's generation, as persisted.
     pub(super) generation: AtomicU64,
     /// A route has an entry while its task runs.
@@ -50,7 +52,7 @@ pub(super) struct Links {
 impl Links {
     pub(super) fn new(parts: Arc<Parts>, generation: u64) -> Arc<Self> {
         let (suspects, generation) = (Suspects::new(parts.clone()), AtomicU64::new(generation));
-        Arc::new(Self { parts, suspects, generation, batches: Mutex::default() })
+        Arc::new(Self { parts, suspects, deletions: Arc::default(), generation, batches: Mutex::default() })
     }
 
     /// Whether the sender of a call has seen the latest restore that this node knows of. A primary from before a restore must not

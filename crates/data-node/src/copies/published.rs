@@ -3,6 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use tokio::sync::watch;
+
 use super::unpoison;
 use crate::replica::cutting::Local;
 use crate::replica::{ReadPermit, Status};
@@ -17,6 +19,8 @@ pub(super) struct Published {
     pub(super) writes: AtomicU64,
     /// The copy is rolled back and still in the in-sync set, or could not be checked yet.
     pub(super) may_be_set_back: AtomicBool,
+    /// The disk has stalled, and other copies serve the shard (`task/stall.rs`).
+    pub(super) steps_back: watch::Sender<bool>,
 }
 
 impl Published {
@@ -28,6 +32,7 @@ impl Published {
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             may_be_set_back: AtomicBool::new(false),
+            steps_back: watch::Sender::new(false),
         }
     }
 

@@ -10,6 +10,7 @@
 
 mod cuts;
 mod reports;
+mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, WithoutQuorum};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::CopyStore;
@@ -45,6 +46,8 @@ const TICK: Duration = Duration::from_millis(50);
 pub(super) enum TaskInput {
     /// An input that the task only passes on to the replica.
     Replica(Input),
+    /// The store has begun to fail, or works again.
+    StoreFailing(bool),
     Assigned(Box<Assignment>, Cuts, oneshot::Sender<()>),
     /// The shard's checkpoint from a registration; `None` if the whole disk was rolled back.
     Checkpoint(Option<Position>, oneshot::Sender<()>),
@@ -117,6 +120,8 @@ pub(super) struct CopyTask {
     /// Acknowledgements of [`TaskInput::Finish`], to be sent once no write is in flight.
     finishing: Vec<oneshot::Sender<()>>,
     age_logged_under: Epoch,
+    is_store_failing: bool,
+    is_stalled: watch::Receiver<bool>,
 }
 
 impl CopyTask {
@@ -132,6 +137,8 @@ impl CopyTask {
         let published = Published::new(replica.status(), replica.local());
         Self {
             parts: links.parts.clone(),
+            is_store_failing: false,
+            is_stalled: links.parts.lease.disk().subscribe(),
             links,
             shard,
             replica,
@@ -200,6 +207,7 @@ impl CopyTask {
     fn take(&mut self, input: TaskInput) {
         match input {
             TaskInput::Replica(input) => self.step(input),
+            TaskInput::StoreFailing(is_failing) => self.set_store_failing(is_failing),
             TaskInput::Assigned(assignment, cuts, done) => self.assign(assignment, cuts, done),
             TaskInput::Cut(step) => self.take_cut_step(step),
             TaskInput::Checkpoint(checkpoint, done) => {
@@ -266,6 +274,9 @@ impl CopyTask {
     fn on_found(&mut self, found: Option<StoreState>) {
         self.feed(Input::CutsFound(self.store.cuts()));
         self.step(Input::StoreFound(found));
+        if *self.published.steps_back.borrow() {
+            self.step(Input::StoreFails);
+        }
         if let Some((assignment, cuts)) = self.assigned.clone() {
             self.step(Input::Assigned { assignment, cuts });
         }
@@ -277,6 +288,7 @@ impl CopyTask {
         }
         self.assigned = Some((assignment.clone(), cuts.clone()));
         self.step(Input::Assigned { assignment, cuts });
+        self.follow_stall();
         self.answer(done, ());
     }
 
@@ -293,6 +305,7 @@ impl CopyTask {
                 self.step(Input::ClientGone(ticket));
             }
         }
+        self.follow_stall();
         self.step(Input::Tick);
         // The tick may have timed out overdue writes.
         self.acknowledge_ended_writes();

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::ids::ShardId;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use super::deletions::Deletions;
 use super::health::{Health, Waits};
 use super::store::{Carried, CopyStore, Idle, PutOff};
 use super::task::TaskInput;
@@ -64,6 +66,7 @@ impl Waiting {
 /// Executes actions until the copy's task has exited. The replica bounds their number: its window, one fill, one hand-over.
 pub(super) async fn run<S: CopyStore>(
     MonitoredStore { store, health }: MonitoredStore<S>,
+    (deletions, shard): (Arc<Deletions>, ShardId),
     is_unread: bool,
     mut actions: mpsc::UnboundedReceiver<(OpId, StoreAction)>,
     done: mpsc::UnboundedSender<TaskInput>,
@@ -80,6 +83,10 @@ pub(super) async fn run<S: CopyStore>(
                 return;
             }
             taken.into_iter().for_each(|action| waiting.add(action));
+        }
+        let deletes = |action: &StoreAction| matches!(action, StoreAction::Delete | StoreAction::Create);
+        if waiting.actions.iter().any(deletes) && store.size().is_some_and(|size| size.vectors > 0) {
+            deletions.until_approved(shard).await;
         }
         let count = waiting.actions.len();
         let Carried { results, left } = store.carry_out(std::mem::take(&mut waiting.actions)).await;
@@ -217,7 +224,6 @@ mod tests {
 
     use async_trait::async_trait;
     use ruvector_cluster_protocol::clock::SystemClock;
-    use ruvector_cluster_protocol::ids::ShardId;
 
     use super::*;
     use crate::agent::LeaseWatch;

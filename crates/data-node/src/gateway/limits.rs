@@ -177,7 +177,7 @@ pub(crate) fn cores() -> usize {
 /// Whether a request originates at another node, as opposed to being forwarded for a client. The [`PEER_PATH`] prefix of `path`
 /// is optional.
 pub(crate) fn is_message(path: &str) -> bool {
-    ["/messages", "/confirm", "/hello", "/rows", "/versions"]
+    ["/messages", "/confirm", "/hello", "/rows", "/versions", "/missing", "/supply"]
         .iter()
         .any(|own| path.trim_end_matches('/').ends_with(own))
 }

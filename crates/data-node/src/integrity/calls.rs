@@ -37,6 +37,29 @@ pub(crate) struct Rows {
     #[serde(default)]
     pub(super) cuts: Option<usize>,
     pub(super) rows: Vec<Write>,
+    /// Its disk has failed to read some rows, which it may still supply later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_read_errors: bool,
+}
+
+/// `POST /peer/v1/shards/{id}/missing`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MissingCall {
+    after: Option<Key>,
+}
+
+/// The first damaged and lost rows after the key of a [`MissingCall`], in order. The list is empty at the end.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Missing {
+    /// The number of cuts that the copy has made.
+    pub(super) cuts: Option<usize>,
+    pub(super) rows: Vec<Version>,
+}
+
+/// `POST /peer/v1/shards/{id}/supply`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SupplyCall {
+    rows: Vec<Write>,
 }
 
 /// `POST /peer/v1/shards/{id}/versions`.
@@ -72,7 +95,51 @@ impl<S: ShardStore> Integrity<S> {
     pub(crate) async fn answer_rows(&self, shard: ShardId, call: RowsCall) -> Option<Rows> {
         let store = self.copies.store(shard)?;
         let (at, rows) = store.run(move |kept| kept.read_for_repair(&call.keys)).await??;
-        Some(Rows { at: Some(at), cuts: store.inner().inspect(|content| content.cuts.len()), rows })
+        let (cuts, has_read_errors) =
+            (store.inner().inspect(|content| content.cuts.len()), store.inner().may_have_unreadable_rows());
+        Some(Rows { at: Some(at), cuts, rows, has_read_errors })
+    }
+
+    /// Returns `None` if this node has no full copy.
+    pub(crate) fn answer_missing(&self, shard: ShardId, call: &MissingCall) -> Option<Missing> {
+        let (cuts, rows) = self.copies.store(shard)?.inner().missing_rows(call.after.as_ref())?;
+        Some(Missing { cuts: Some(cuts), rows })
+    }
+
+    /// Durably stores the rows that the copy lacks. Returns the number of cuts that it has made by then, or `None` if it fails.
+    pub(crate) async fn answer_supply(&self, shard: ShardId, call: SupplyCall) -> Option<usize> {
+        let store = self.copies.store(shard)?;
+        store.run(|kept| kept.restore(call.rows)).await?.ok()?;
+        self.copies.maintain_soon(shard);
+        store.inner().inspect(|content| content.cuts.len())
+    }
+
+    /// Returns `None` if the node does not respond, or has no full copy. A released build counts as missing nothing.
+    pub(super) async fn missing_at(
+        &self,
+        at: &NodeAddr,
+        shard: ShardId,
+        after: Option<Key>,
+    ) -> Option<Missing> {
+        let path = format!("shards/{shard}/missing");
+        match self.peers.post(&at.node, &at.addr, &path, &MissingCall { after }, TIMEOUTS).await {
+            Err(PeerError::Status(StatusCode::NOT_FOUND)) => Some(Missing::default()),
+            missing => missing.ok()?,
+        }
+    }
+
+    /// Returns whether the rows are durable at `to`. After more than `cut_count` cuts, some may belong to another shard instead.
+    pub(super) async fn send_rows(
+        &self,
+        to: &NodeAddr,
+        shard: ShardId,
+        rows: Vec<Write>,
+        cut_count: usize,
+    ) -> bool {
+        let path = format!("shards/{shard}/supply");
+        let stored =
+            self.peers.post::<Option<usize>>(&to.node, &to.addr, &path, &SupplyCall { rows }, TIMEOUTS).await;
+        matches!(stored, Ok(Some(cuts)) if cuts <= cut_count)
     }
 
     /// Returns `None` if this node has no full copy.
@@ -112,6 +179,7 @@ impl<S: ShardStore> Integrity<S> {
                 Some(Rows {
                     at: None,
                     cuts: None,
+                    has_read_errors: false,
                     rows: join_all(reads).await.into_iter().map_while(|row| row).collect(),
                 })
             }

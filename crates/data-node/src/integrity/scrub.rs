@@ -137,6 +137,7 @@ impl<S: ShardStore> Integrity<S> {
             self.scrub_rows(shard, &store, throttle).await
         };
         let scrubbed = scrubbed.await;
+        store.run(Kept::search_files).await;
         self.copies.maintain_soon(shard);
         if let Some(members) = self.members(shard) {
             self.repair(shard, &store, &members, Stage::Lost).await;

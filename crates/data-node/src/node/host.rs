@@ -111,7 +111,7 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
     }
 
     fn disk_total_bytes(&self) -> Option<u64> {
-        Some(self.dir.space()?.total_bytes)
+        Some(self.dir.known_space()?.total_bytes)
     }
 
     fn memory(&self, held: &[HeldShard]) -> Option<MemoryReport> {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use ruvector_cluster_protocol::metrics::{Scrape, response};
 use ruvector_cluster_protocol::wire::operator::DebugReport;
@@ -21,7 +22,7 @@ impl<S: ShardStore> DataNode<S> {
     pub fn metrics_with(&self, request: &HeaderMap, add: impl FnOnce(&mut Scrape)) -> Response<Bytes> {
         let (inner, held) = (&self.inner, self.held());
         let trouble = inner.for_agent.trouble();
-        let mut scrape = Scrape::new("data", inner.for_agent.dir.space());
+        let mut scrape = Scrape::new("data", inner.for_agent.dir.known_space());
         scrape.gauge(
             "node_has_lease",
             "1 while this data node holds a valid lease",
@@ -52,6 +53,11 @@ impl<S: ShardStore> DataNode<S> {
         );
         let unreachable = trouble.unreachable.len() as u64;
         scrape.gauge("node_unreachable_peers", "Data nodes that this one can't reach", unreachable);
+        let disk = inner.lease.disk().report().unwrap_or_default();
+        let help = "1 while this data node's disk hangs, or is far slower than those of the others";
+        scrape.gauge("node_disk_stalled", help, disk.stalled.into());
+        let help = "The longest wait for a read, write or sync in the last 10 s";
+        scrape.add("node_disk_wait_seconds", help, ConstGauge::new(disk.slowest_ms as f64 / 1_000.0));
         let help = "Time from a client's write to its acknowledgement";
         scrape.add("node_write_duration_seconds", help, inner.write_seconds.clone());
         let help = "Duration of one fsync of a copy's journal";

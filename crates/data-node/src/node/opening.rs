@@ -58,7 +58,7 @@ impl<S: ShardStore> DataNode<S> {
         config: NodeConfig,
         options: S::Options,
     ) -> Result<(Self, NodeTask<S>), NodeError> {
-        let dir = DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))?;
+        let dir = open_dir(&config, S::layout(&options)).await?;
         NodeSecurity::check_open(&config.data_dir)
             .map_err(|error| NodeError::Copies(HostError(error.to_string())))?;
         Self::assemble(Arc::new(dir), control, None, config, options).await
@@ -76,8 +76,7 @@ impl<S: ShardStore> DataNode<S> {
         security: SecurityConfig,
         options: S::Options,
     ) -> Result<(Self, NodeTask<S>), OpenError> {
-        let dir = DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))
-            .map_err(NodeError::from)?;
+        let dir = open_dir(&config, S::layout(&options)).await?;
         let security = NodeSecurity::open(security, &config.node_id, &config.data_dir, &config.coordinators)?;
         let control = match &security {
             Some(security) => {
@@ -160,6 +159,13 @@ impl<S: ShardStore> DataNode<S> {
             Self { options: inner.store_options.clone(), inner: Arc::new(inner), scope: Scope::default() };
         Ok((node.clone(), NodeTask { node, agent, server_state, control, gossip, stop }))
     }
+}
+
+/// Opens the directory on another thread, so that the caller can give up a start on a hung disk.
+async fn open_dir(config: &NodeConfig, layout: String) -> Result<DataDir, NodeError> {
+    let (path, node) = (config.data_dir.clone(), config.node_id.clone());
+    let opened = tokio::task::spawn_blocking(move || DataDir::open(&path, &node, &layout)).await;
+    Ok(opened.map_err(|error| NodeError::Copies(HostError(error.to_string())))??)
 }
 
 fn parts_of(

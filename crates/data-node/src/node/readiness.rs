@@ -49,7 +49,7 @@ impl Readiness {
 }
 
 impl<S: ShardStore> DataNode<S> {
-    /// Whether the node may serve, has caught up, has no failing copy, and is not cut off from the other data nodes
+    /// Whether the node may serve, has caught up, has no failing copy and no stalled disk, and is not cut off from the other data nodes
     /// (docs/operating/data-nodes.md, "Readiness").
     pub fn is_ready(&self) -> bool {
         let inner = &self.inner;
@@ -79,7 +79,8 @@ impl<S: ShardStore> DataNode<S> {
         }
         // Only the control cluster can take a replica back into the in-sync set, so a node without it doesn't wait.
         let has_caught_up = !has_lease || self.readiness().observe(replicas, Instant::now());
-        has_caught_up && !self.is_cut_off(&map) && inner.for_agent.trouble().failing.is_empty()
+        let has_storage = !inner.lease.disk().is_unusable() && inner.for_agent.trouble().failing.is_empty();
+        has_caught_up && has_storage && !self.is_cut_off(&map)
     }
 
     fn readiness(&self) -> MutexGuard<'_, Readiness> {

@@ -85,6 +85,8 @@ impl<S: ShardStore> Inner<S> {
                         to_json(&integrity.screen(shard, answer, placeholders.then_some(Stage::Waiting)))
                     }
                     "rows" => to_json(&integrity.answer_rows(shard, read(body)?).await),
+                    "missing" => to_json(&integrity.answer_missing(shard, &read(body)?)),
+                    "supply" => to_json(&integrity.answer_supply(shard, read(body)?).await),
                     "versions" => to_json(&integrity.answer_versions(shard, read(body)?).await),
                     "writes" => {
                         let call: WriteCall = read(body)?;

@@ -4,17 +4,17 @@
 //! The random `store_id` is generated when the directory is created. So a node that restarts with a new disk has a new
 //! `store_id`.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::metrics::DiskSpace;
 use ruvector_cluster_protocol::wire::NodeFiles;
 
+use super::dir_lock::{self, Lock};
 use crate::copies::DiskAge;
+use crate::disk::{self, Volume};
 use crate::files::{read_with_spare, restore_with_spare, write_with_spare};
 use crate::storage::collections::files::CollectionFiles;
 use crate::store::NAMED_ONLY_LAYOUT;
@@ -64,17 +64,10 @@ pub struct DataDir {
     /// Held while a file is written.
     writing: Mutex<()>,
     findings: Mutex<NodeFiles>,
+    /// The latest result of [`DataDir::space`].
+    known_space: Mutex<Option<DiskSpace>>,
+    pub(super) volume: Arc<Volume>,
     _lock: Lock,
-}
-
-/// A locked file. It is unlocked explicitly, since a child process that is being spawned keeps a closed file locked.
-#[derive(Debug)]
-struct Lock(File);
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        self.0.unlock().ok();
-    }
 }
 
 /// Why a directory can't be used.
@@ -134,18 +127,13 @@ impl DataDir {
     /// [`DataDirError`], whose message suggests a fix.
     pub fn open(path: &Path, node: &NodeId, layout: &str) -> Result<Self, DataDirError> {
         let io = |error| DataDirError::Io { path: path.to_owned(), error };
-        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io)?;
-        match fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700)) {
-            // The volume belongs to another user, as it does when Kubernetes mounts it with `fsGroup`.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                tracing::warn!(path = %path.display(), %error, "cannot restrict the data directory's permissions because this process does not own it; other users may be able to read it");
-            }
-            set => set.map_err(io)?,
-        }
-        let lock = lock(path)?;
+        let lock =
+            dir_lock::acquire(path).map_err(io)?.ok_or_else(|| DataDirError::Locked(path.to_owned()))?;
+        let volume = Volume::watch(path);
         let stored = open_identity(path, node, layout)?;
-        fs::create_dir_all(path.join("shards")).map_err(io)?;
-        File::open(path).and_then(|dir| dir.sync_all()).map_err(io)?;
+        let shards = path.join("shards");
+        disk::create_dir(&shards).map_err(io)?;
+        disk::sync_parent(&shards).map_err(io)?;
         let age = open_age(&path.join(AGE_FILE))?;
         let dir = Self {
             path: path.to_owned(),
@@ -153,6 +141,8 @@ impl DataDir {
             age: Mutex::new(age),
             writing: Mutex::default(),
             findings: Mutex::default(),
+            known_space: Mutex::new(disk::space(path)),
+            volume,
             _lock: lock,
         };
         dir.verify_files();
@@ -254,12 +244,10 @@ impl DataDir {
     /// If the directory can't be read.
     pub fn shards(&self) -> io::Result<Vec<u32>> {
         let mut shards = Vec::new();
-        for entry in fs::read_dir(self.path.join("shards"))? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "gone") {
-                fs::remove_dir_all(&path)?;
-            } else if let Some(shard) = path.file_name().and_then(|n| n.to_str()).and_then(|n| n.parse().ok())
-            {
+        for entry in disk::list(&self.path.join("shards"))? {
+            if entry.path.extension().is_some_and(|extension| extension == "gone") {
+                disk::remove(&entry.path)?;
+            } else if let Ok(shard) = entry.name().parse() {
                 shards.push(shard);
             }
         }
@@ -274,18 +262,14 @@ impl DataDir {
 
     /// Returns the size and free space of the file system.
     pub fn space(&self) -> Option<DiskSpace> {
-        DiskSpace::of(&self.path)
+        let space = disk::space(&self.path);
+        *self.known_space.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        space
     }
-}
 
-fn lock(path: &Path) -> Result<Lock, DataDirError> {
-    let io = |error| DataDirError::Io { path: path.to_owned(), error };
-    let file =
-        OpenOptions::new().create(true).truncate(false).write(true).open(path.join("lock")).map_err(io)?;
-    match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Lock(file)),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::Locked(path.to_owned())),
-        Err(error) => Err(io(error.into())),
+    /// Returns the latest measurement of the space, without a call that a stalled file system could block.
+    pub(crate) fn known_space(&self) -> Option<DiskSpace> {
+        *self.known_space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -364,6 +348,8 @@ fn random_id() -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn node(id: &str) -> NodeId {
@@ -383,16 +369,6 @@ mod tests {
         assert_eq!(identity.generation, 3);
         let mode = std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&path).unwrap().permissions());
         assert_eq!(mode & 0o777, 0o700);
-    }
-
-    #[test]
-    fn forked_child_does_not_keep_the_lock() {
-        let dir = tempfile::tempdir().unwrap();
-        let held = lock(dir.path()).unwrap();
-        let _inherited = held.0.try_clone().unwrap();
-        assert!(matches!(lock(dir.path()), Err(DataDirError::Locked(_))));
-        drop(held);
-        lock(dir.path()).unwrap();
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod evidence;
 mod halves;
 mod integrity;
 mod journal;
+mod kept_rows;
 mod recovery;
 mod space;
 #[cfg(test)]
@@ -47,9 +48,10 @@ use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_protocol::wire::CopyFault;
 
 use crate::copies::{BlockingStore, CopySize, Failing, Idle, group_of};
-use crate::files::sync_parent;
+use crate::disk;
 use crate::replica::cutting::has_key;
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::{Alignment, Chunk, Write};
@@ -57,9 +59,10 @@ use crate::replica::{Key, Value};
 use crate::store::ShardStore;
 use crate::store::content::Record;
 
-use copy::{Copy, OpenError, remove_dir, unpoison};
+use copy::{BadSectors, Copy, OpenError, unpoison};
 pub(crate) use integrity::{SharedRepairs, Versions};
 pub(crate) use journal::JOURNAL_SYNCS;
+pub(crate) use kept_rows::{FileSearch, READ_ERRORS_PASS_MS};
 use recovery::Faults;
 
 /// The journaled store of one shard, which holds at most one copy.
@@ -76,6 +79,10 @@ pub struct Kept<S: ShardStore> {
     /// The database reclaims no space before this time on the boot clock.
     reclaim_after_ms: AtomicU64,
     faults: Mutex<Faults>,
+    /// The latest measurement of the disk's free space. Heartbeats must not call a file system that may hang.
+    known_free_bytes: AtomicU64,
+    /// Likewise, whether damaged files are kept.
+    has_kept_files: AtomicBool,
     repairs: integrity::Repairs,
     cuts_of_new_copy: Mutex<Cuts>,
     /// The collection's directory is being deleted, so no file may be created in it.
@@ -88,8 +95,16 @@ enum Slot<S> {
     Absent,
     Damaged(String),
     /// A temporary fault prevents opening the copy, so it is unknown whether one exists.
-    Unopened(Failing),
+    Unopened(Failing, Cause),
     Open(Arc<Copy<S>>),
+}
+
+/// Why a copy is not open yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// A part of its files can't be read. The rest could be salvaged.
+    BadSectors,
+    Other,
 }
 
 impl<S: ShardStore> Slot<S> {
@@ -98,7 +113,10 @@ impl<S: ShardStore> Slot<S> {
             Ok(Some(copy)) => Self::Open(Arc::new(copy)),
             Ok(None) => Self::Absent,
             Err(error) => match error.temporary_fault() {
-                Some(failing) => Self::Unopened(failing),
+                Some(failing) if matches!(error, OpenError::Unreadable(_)) => {
+                    Self::Unopened(failing, Cause::BadSectors)
+                }
+                Some(failing) => Self::Unopened(failing, Cause::Other),
                 None => Self::Damaged(error.to_string()),
             },
         }
@@ -108,7 +126,14 @@ impl<S: ShardStore> Slot<S> {
 impl<S: ShardStore> Kept<S> {
     /// Opens the copy in `dir`, which need not exist. If it can't be read, [`ReplicaStore::state`] retries, and returns the error.
     pub fn open(dir: PathBuf, options: S::Options) -> Self {
-        let slot = Slot::new(Copy::open(&dir, &options));
+        let kept = Self::unopened(dir, options);
+        kept.retry_open(BadSectors::Retry);
+        kept
+    }
+
+    /// Like [`Kept::open`], but leaves all I/O to the first call of [`ReplicaStore::state`].
+    pub(crate) fn unopened(dir: PathBuf, options: S::Options) -> Self {
+        let slot = Slot::Unopened(Failing::new(CopyFault::Store, "the copy is not open yet"), Cause::Other);
         Self {
             dir,
             options,
@@ -118,6 +143,8 @@ impl<S: ShardStore> Kept<S> {
             has_trash: AtomicBool::new(false),
             reclaim_after_ms: AtomicU64::new(0),
             faults: Mutex::default(),
+            known_free_bytes: AtomicU64::new(u64::MAX),
+            has_kept_files: AtomicBool::new(false),
             repairs: integrity::Repairs::default(),
             cuts_of_new_copy: Mutex::default(),
             is_discarded: Mutex::default(),
@@ -165,7 +192,7 @@ impl<S: ShardStore> Kept<S> {
         match &*unpoison(self.slot.read()) {
             Slot::Absent => Err(StoreError::Missing),
             Slot::Damaged(why) => Err(StoreError::Damaged(why.clone())),
-            Slot::Unopened(why) => Err(io::Error::other(why.detail()).into()),
+            Slot::Unopened(why, _) => Err(io::Error::other(why.detail()).into()),
             Slot::Open(copy) if copy.is_lost() => {
                 Err(StoreError::Damaged("the copy's database has failed permanently".to_owned()))
             }
@@ -201,12 +228,13 @@ impl<S: ShardStore> Kept<S> {
         // Closing a database may take long. Heartbeats read the slot, so it must be unlocked by then.
         drop(deleted);
         self.remove_trash()?;
-        match std::fs::rename(&self.dir, self.trash_dir()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            renamed => renamed?,
+        // A read or a split may still hang in a call on these files. The next copy gets the same directory.
+        disk::wait_for_calls(&self.dir);
+        if disk::if_present(disk::rename(&self.dir, &self.trash_dir()))?.is_none() {
+            return Ok(());
         }
         self.has_trash.store(true, Ordering::SeqCst);
-        Ok(sync_parent(&self.dir)?)
+        Ok(disk::sync_parent(&self.dir)?)
     }
 
     /// Runs the maintenance that is due: journal rotation, compaction or a flush. Returns whether there is more to do.
@@ -290,7 +318,7 @@ impl<S: ShardStore> Kept<S> {
     }
 
     fn remove_trash(&self) -> io::Result<()> {
-        remove_dir(&self.trash_dir())?;
+        disk::remove(&self.trash_dir())?;
         self.has_trash.store(false, Ordering::SeqCst);
         Ok(())
     }
@@ -298,7 +326,7 @@ impl<S: ShardStore> Kept<S> {
 
 impl<S: ShardStore> ReplicaStore for Kept<S> {
     fn state(&self) -> Result<Option<StoreState>, StoreError> {
-        self.retry_open();
+        self.retry_open(BadSectors::Retry);
         match self.copy() {
             Ok(copy) => Ok(Some(copy.state())),
             Err(StoreError::Missing) => Ok(None),
@@ -419,6 +447,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
                 },
             }
         }
+        self.observe_disk();
         results
     }
 
@@ -456,6 +485,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
                     if copy.is_rewrite_due() && !copy.needs_reopen() { attempt() } else { Err(error) }
                 });
                 self.note_database(maintained.as_ref().err());
+                self.observe_disk();
                 maintained?
             }
             Err(_) => false,

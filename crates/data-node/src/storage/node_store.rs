@@ -59,9 +59,8 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         let located = self.collections.locate(shard);
         let (path, options) =
             located.map_err(|why| HostError(format!("cannot open shard {shard}: {why}")))?;
-        let repairs = self.repairs.clone();
-        let opened = spawn_blocking(move || Kept::open(path, options).sharing(repairs)).await;
-        Ok(Blocking::new(opened.map_err(|error| HostError(format!("cannot open shard {shard}: {error}")))?))
+        // `CopyStore::found` opens it. The caller does not wait for that if the disk has stalled.
+        Ok(Blocking::new(Kept::unopened(path, options).sharing(self.repairs.clone())))
     }
 
     fn generation(&self) -> u64 {
@@ -103,7 +102,7 @@ impl<S: ShardStore> NodeStore for Directory<S> {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        self.dir.free_bytes()
+        Some(self.dir.known_space()?.free_bytes)
     }
 }
 

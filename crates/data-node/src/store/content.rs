@@ -290,15 +290,6 @@ impl Content {
             .collect()
     }
 
-    /// Returns the row of `key`, if it has a value. `get` reads a value from the database.
-    pub(crate) fn row(
-        &self,
-        key: &Key,
-        get: impl FnOnce(&str) -> Result<Option<Value>, StoreFault>,
-    ) -> Result<Option<Row>, StoreFault> {
-        self.entries.get(key).map_or(Ok(None), |entry| entry.row(key, self.fresh_value(key), get))
-    }
-
     /// Returns the value of `key`, if it is unflushed.
     pub(crate) fn fresh_value(&self, key: &str) -> Option<Value> {
         self.fresh.get(key).cloned()

@@ -25,6 +25,15 @@ pub enum Damage {
     /// A file is damaged. The node moves the readable rows to a new database, and fetches the others.
     #[error("{0}")]
     File(String),
+    /// The disk fails to read a part of a file, which may be intact. The node repairs the rows as if they were damaged, but
+    /// does not take them for lost, and [reads the file again](super::ShardStore::scan_damaged) later.
+    #[error("{why}")]
+    Unreadable {
+        /// The row that was being read, if any.
+        key: Option<Key>,
+        /// What can't be read.
+        why: String,
+    },
 }
 
 impl Damage {
@@ -36,6 +45,10 @@ impl Damage {
     /// Reports damage that belongs to no known row. The node adds the database's path.
     pub fn file(why: impl ToString) -> Self {
         Self::File(why.to_string())
+    }
+
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Unreadable { .. })
     }
 }
 

@@ -15,17 +15,16 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster_data_node::node::{Damage, StoreFault};
+use ruvector_cluster_data_node::node::{Damage, Row, StoreFault};
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::disk::{self, File, Mode};
 use ruvector_cluster_protocol::ids::Position;
-use ruvector_cluster_protocol::metrics::DiskSpace;
 
 use pages::Pages;
-use ruvector_cluster_row_file::{Kind, Record, RowFile, remove_if_present, sync_parent};
+use ruvector_cluster_row_file::{Kind, Record, RowFile};
 use tables::{Commit, Condition, OldRow, OldRows};
 
 /// The old file is consumed while less space than this is free, so that the node's other copies keep working.
@@ -36,18 +35,36 @@ const MAX_BATCH_BYTES: u64 = 4 << 20;
 
 /// Opens or creates the row file at `path`. A redb file there is converted first.
 pub(super) fn open(path: &Path) -> Result<RowFile, StoreFault> {
-    let free_bytes = || Ok(DiskSpace::of(path).map_or(u64::MAX, |space| space.free_bytes));
+    let free_bytes = || Ok(disk::space(path).map_or(u64::MAX, |space| space.free_bytes));
     if !pages::has_magic(path)? {
         let rows = RowFile::open(path)?;
         // A damaged file without any row may be a redb file that has lost its header.
         if rows.damage().is_none() || rows.count() > 0 || !convert(path, free_bytes)? {
-            remove_if_present(&marker_path(path))?;
+            disk::remove(&marker_path(path))?;
             return Ok(rows);
         }
     } else if !convert(path, free_bytes)? {
         return Err(Damage::file("the redb file has no readable list of tables").into());
     }
     Ok(RowFile::open(path)?)
+}
+
+/// Passes the readable rows of a damaged row file or redb file to `visit`.
+pub(super) fn scan_damaged(
+    path: &Path,
+    visit: &mut dyn FnMut(Row) -> Result<(), StoreFault>,
+) -> Result<(), StoreFault> {
+    if !pages::has_magic(path)? && path.extension().is_none_or(|extension| extension != "redb") {
+        return RowFile::scan_damaged(path, visit);
+    }
+    let pages = Pages::open(path)?;
+    if let Some(commit) = Commit::best(&pages)? {
+        let mut rows = OldRows::new(&pages, &commit);
+        while let Some(OldRow { key, position, value }) = rows.next_row()? {
+            value.map_or(Ok(()), |value| visit(Row { key, position, value }))?;
+        }
+    }
+    pages.check_readable()
 }
 
 fn marker_path(path: &Path) -> PathBuf {
@@ -58,20 +75,20 @@ fn marker_path(path: &Path) -> PathBuf {
 fn convert(path: &Path, free_bytes: impl FnMut() -> io::Result<u64>) -> Result<bool, StoreFault> {
     let (pages, marker, target) =
         (Pages::open(path)?, marker_path(path), path.with_added_extension("converted"));
-    let is_resumed = marker.try_exists()?;
+    let is_resumed = disk::exists(&marker)?;
     // A consumed file was verified before it got its holes.
     let commit = if is_resumed { Commit::last(&pages)? } else { Commit::best(&pages)? };
     let Some(commit) = commit else { return Ok(false) };
     if !is_resumed {
-        remove_if_present(&target)?;
+        disk::remove(&target)?;
     }
     let rows = RowFile::open(&target)?;
     let lost = match copy_rows(&pages, &commit, &rows, &marker, free_bytes) {
         Ok(lost) => lost,
         Err(error) if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::StorageFull) => {
             // The partial file would keep the disk full for the other copies.
-            if !marker.try_exists()? {
-                remove_if_present(&target)?;
+            if !disk::exists(&marker)? {
+                disk::remove(&target)?;
             }
             let mib = (converted_bytes(&pages, &commit)? + MAX_BATCH_BYTES).div_ceil(1 << 20);
             return Err(format!("converting it to the current format needs up to {mib} MiB: {error}").into());
@@ -95,9 +112,9 @@ fn convert(path: &Path, free_bytes: impl FnMut() -> io::Result<u64>) -> Result<b
         let kept = keep(path)?;
         tracing::warn!(file = %path.display(), kept = %kept.display(), "the database is damaged or has a torn commit, so only its intact rows are converted");
     }
-    std::fs::rename(&target, path)?;
-    sync_parent(path)?;
-    remove_if_present(&marker)?;
+    disk::rename(&target, path)?;
+    disk::sync_parent(path)?;
+    disk::remove(&marker)?;
     tracing::info!(file = %path.display(), rows = rows.count(), "converted the database to the current format");
     Ok(true)
 }
@@ -120,9 +137,9 @@ fn copy_rows(
     loop {
         let free = free_bytes()?;
         if free < RESERVE_BYTES && may_consume && lost == 0 && target.count() > 0 {
-            File::create(marker)?.sync_all()?;
+            File::open(marker, Mode::Create)?;
             // This also makes the name of the new file durable.
-            sync_parent(marker)?;
+            disk::sync_parent(marker)?;
             source.take_finished_pages().try_for_each(|page| pages.punch(&page))?;
         }
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -156,14 +173,10 @@ fn record_of(OldRow { key, position, value }: &OldRow) -> Record<'_> {
 fn keep(path: &Path) -> io::Result<PathBuf> {
     let dir = path.parent().unwrap_or(path).with_added_extension("damaged");
     let kept = dir.join(path.file_name().unwrap_or_default()).with_added_extension("redb");
-    std::fs::create_dir_all(&dir)?;
-    remove_if_present(&kept)?;
-    if std::fs::hard_link(path, &kept).is_err() {
-        // Some file systems have no hard links.
-        std::fs::copy(path, &kept)?;
-        File::open(&kept)?.sync_all()?;
-    }
-    sync_parent(&kept)?;
-    sync_parent(&dir)?;
+    disk::create_dir(&dir)?;
+    disk::remove(&kept)?;
+    disk::link(path, &kept)?;
+    disk::sync_parent(&kept)?;
+    disk::sync_parent(&dir)?;
     Ok(kept)
 }

@@ -6,14 +6,14 @@
 //! collections/ID.gone/             a deleted collection, until its files are removed
 //! ```
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{CollectionRecord, NodeFiles};
 
-use crate::files::{read_with_spare, restore_with_spare, sync_parent, write_with_spare};
+use crate::disk::{self, Entry};
+use crate::files::{read_with_spare, restore_with_spare, write_with_spare};
 
 const RECORD_FILE: &str = "collection.json";
 
@@ -64,7 +64,7 @@ impl CollectionFiles {
             remove_trash_in(&self.dir(id))?;
             if self.is_unused(id)? {
                 // The node may join another cluster, whose collections have the same ids.
-                fs::remove_dir_all(self.dir(id))?;
+                disk::remove(&self.dir(id))?;
                 continue;
             }
             let shards = numbers_in(&self.dir(id))?.into_iter().map(ShardId).collect();
@@ -90,12 +90,12 @@ impl CollectionFiles {
     }
 
     /// Persists a record. Calls for one collection must not overlap.
-    pub(super) fn write(&self, record: &CollectionRecord) -> io::Result<()> {
+    pub(crate) fn write(&self, record: &CollectionRecord) -> io::Result<()> {
         let dir = self.dir(record.id);
-        fs::create_dir_all(&dir)?;
+        disk::create_dir(&dir)?;
         write_with_spare(&dir.join(RECORD_FILE), record)?;
-        sync_parent(&dir)?;
-        sync_parent(&self.root)
+        disk::sync_parent(&dir)?;
+        disk::sync_parent(&self.root)
     }
 
     /// Whether the collection has no copy, and no damaged files that are kept for the operator.
@@ -103,32 +103,30 @@ impl CollectionFiles {
         if id.is_default() {
             return Ok(numbers_in(&self.default_shards)?.is_empty());
         }
-        let is_disposable =
-            |path: &PathBuf| is_trash(path) || path.file_stem().is_some_and(|stem| stem == "collection");
+        let is_disposable = |Entry { path, .. }: &Entry| {
+            is_trash(path) || path.file_stem().is_some_and(|stem| stem == "collection")
+        };
         Ok(entries(&self.dir(id))?.iter().all(is_disposable))
     }
 
     /// Durably deletes a collection, and then frees its space. After a crash, it exists completely or not at all.
-    pub(super) fn delete(&self, id: CollectionId) -> io::Result<()> {
+    pub(crate) fn delete(&self, id: CollectionId) -> io::Result<()> {
         let (dir, trash) = (self.dir(id), self.dir(id).with_extension("gone"));
-        unless_missing(fs::remove_dir_all(&trash))?;
-        unless_missing(fs::rename(&dir, &trash).and_then(|()| sync_parent(&dir)))?;
-        unless_missing(fs::remove_dir_all(&trash))
+        disk::remove(&trash)?;
+        if disk::if_present(disk::rename(&dir, &trash))?.is_some() {
+            disk::sync_parent(&dir)?;
+        }
+        disk::remove(&trash)
     }
 }
 
-fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    result
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
-}
-
-fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    unless_missing(fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()))
+fn entries(dir: &Path) -> io::Result<Vec<Entry>> {
+    Ok(disk::if_present(disk::list(dir))?.unwrap_or_default())
 }
 
 /// Returns the directories in `dir` whose names are numbers, in ascending order.
 fn numbers_in(dir: &Path) -> io::Result<Vec<u32>> {
-    let number = |path: &PathBuf| path.file_name()?.to_str()?.parse().ok().filter(|_| !path.is_file());
+    let number = |entry: &Entry| entry.name().parse().ok().filter(|_| !entry.is_file);
     let mut numbers: Vec<u32> = entries(dir)?.iter().filter_map(number).collect();
     numbers.sort_unstable();
     Ok(numbers)
@@ -139,5 +137,5 @@ fn is_trash(path: &Path) -> bool {
 }
 
 fn remove_trash_in(dir: &Path) -> io::Result<()> {
-    entries(dir)?.iter().filter(|path| is_trash(path)).try_for_each(fs::remove_dir_all)
+    entries(dir)?.iter().filter(|entry| is_trash(&entry.path)).try_for_each(|entry| disk::remove(&entry.path))
 }

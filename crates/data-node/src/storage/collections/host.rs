@@ -58,8 +58,19 @@ impl<S: ShardStore> Host<S> {
         if self.collections.unsaved(id).is_none() {
             return Ok(());
         }
-        let collections = self.collections.clone();
-        let saved = spawn_blocking(move || collections.save(id)).await.map_err(io::Error::other).flatten();
+        let (collections, disk) = (self.collections.clone(), self.lease.disk());
+        // The assignments that wait for this call may take the node's roles away. The agent retries, and each attempt on a hung disk
+        // would block another thread.
+        let is_blocked = disk.stall().is_some() && collections.writing.try_lock().is_err();
+        let saved = if is_blocked {
+            None
+        } else {
+            disk.unless_stalled(spawn_blocking(move || collections.save(id))).await
+        };
+        let saved = saved.map_or_else(
+            || Err(io::Error::other("the disk has stalled")),
+            |saved| saved.map_err(io::Error::other).flatten(),
+        );
         saved
             .map_err(|error| format!("cannot write to {}: {error}", self.collections.files.dir(id).display()))
     }
@@ -77,7 +88,12 @@ impl<S: ShardStore> Host<S> {
 
     async fn is_unused(&self, id: CollectionId) -> bool {
         let files = self.collections.files.clone();
-        matches!(spawn_blocking(move || files.is_unused(id)).await, Ok(Ok(true)))
+        let disk = self.lease.disk();
+        disk.stall().is_none()
+            && matches!(
+                disk.unless_stalled(spawn_blocking(move || files.is_unused(id))).await,
+                Some(Ok(Ok(true)))
+            )
     }
 
     /// Ends the tasks of a collection's shards, and deletes its files in the background. Does nothing while one is being split.

@@ -1,8 +1,29 @@
 //! Holds the state of a copy while its files are open. The state consists of a write-ahead journal, an index in memory, and a
 //! database. Journaled changes are flushed to the database.
+//!
+//! # Lock order
+//!
+//! A thread takes locks only in this order. In a split, it takes a lock of the copy before the same lock of the split-off shard.
+//!
+//! | Lock | Protects | Held during I/O |
+//! |---|---|---|
+//! | `Kept::maintenance` | changes of the database; creation and deletion | yes |
+//! | `Kept::actions` | changes of the content | yes |
+//! | `Kept::is_discarded`, `retired`, `old_manifests` | files that are about to be removed | yes |
+//! | `database_changes` | the rows in the database | yes |
+//! | `journal` | the journal's file | yes |
+//! | `Kept::faults`, `Repairs::totals` | what heartbeats report | never |
+//! | `Kept::slot` | which copy is open | never |
+//! | `database` | which database is open | never |
+//! | `content` | the index in memory | never |
+//! | `condition`, `findings`, the other locks of `Repairs` | themselves | never |
+//!
+//! Heartbeats take only the locks that are never held during I/O. So a node with a hung disk can still report that.
+//! The locks that allow one compaction or rewrite at a time are only tried, so they have no place in the order.
 
 mod checks;
 mod compaction;
+mod condition;
 mod direct;
 mod flush;
 mod half;
@@ -24,7 +45,7 @@ use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 
 use crate::copies::{CopySize, Failing, Idle};
-use crate::files::sync_parent;
+use crate::disk;
 use crate::replica::store::{StoreError, StoreState};
 use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
@@ -34,13 +55,14 @@ use crate::storage::open_files::check_spare_descriptors;
 use crate::store::content::{Base, Content, Held, Record};
 use crate::store::damage::{Damage, Guarded, guard_file, is_damage, system_fault};
 use crate::store::row::{Row, StoreFault};
-use crate::store::{ShardStore, View};
+use crate::store::{ShardStore, View, read_row};
 pub(super) use checks::{STEP_BYTES, findings_of_file};
 use compaction::Retired;
-pub(super) use open::OpenError;
+use condition::{Condition, DatabaseState, Event, FileState, JournalState, Life};
+pub(super) use open::{BadSectors, OpenError};
 
 /// The prefix of database names.
-const DATABASE: &str = "database-";
+pub(super) const DATABASE: &str = "database-";
 
 /// The maximum bytes read for one message to another node, exceeded by at most one value.
 const MAX_READ_BYTES: usize = 32 << 20;
@@ -62,7 +84,6 @@ const READERS_WAIT: Duration = Duration::from_millis(5);
 /// An open copy.
 pub(super) struct Copy<S> {
     dir: PathBuf,
-    /// Locked before `content` if both are needed.
     database: RwLock<Opened<S>>,
     /// The database from before the last compaction, while it still has readers.
     retired: Mutex<Option<Retired<S>>>,
@@ -78,19 +99,12 @@ pub(super) struct Copy<S> {
     pub(super) content: RwLock<Content>,
     /// Write-locked while the database changes. Read-locked to read several rows consistently.
     database_changes: RwLock<()>,
-    /// It is unknown how much of the journal's last frame is on disk. Nothing is appended until the journal is replaced.
-    needs_new_journal: AtomicBool,
-    /// The database hit a system error. Databases don't recover from that by themselves, so it has to be reopened.
-    needs_reopen: AtomicBool,
-    /// The copy is lost, because the database rejects writes or was found damaged.
-    is_lost: AtomicBool,
-    /// This copy was deleted or replaced by a cut, so the journal in its directory is no longer its own.
-    is_replaced: AtomicBool,
-    /// The database is damaged, so its intact rows have to move to a new one.
-    needs_rewrite: AtomicBool,
+    condition: Mutex<Condition>,
     /// False for a database that keeps nothing at its path.
     has_database_file: bool,
     has_unlisted_rows: AtomicBool,
+    /// The findings count the journal or the manifest as damaged, and not yet as repaired.
+    has_damaged_log: AtomicBool,
     /// Damaged databases may have been kept for the operator, by this process or an earlier one.
     may_keep_databases: AtomicBool,
     /// The names of the manifests to remove once no journal refers to them.
@@ -123,11 +137,13 @@ pub(super) fn unpoison<T>(result: Result<T, PoisonError<T>>) -> T {
 impl<S: ShardStore> Copy<S> {
     /// Creates an empty, full copy in `dir`, which does not exist yet.
     pub(super) fn make(dir: &Path, options: &S::Options, cuts: Cuts) -> Result<Self, StoreError> {
-        std::fs::create_dir_all(dir)?;
-        sync_parent(dir)?;
+        disk::create_dir(dir)?;
+        disk::sync_parent(dir)?;
         let database = random_name()?;
         let store = S::open(&dir.join(&database), options).map_err(unopened)?;
         check_spare_descriptors()?;
+        // The database must be durable before a journal refers to it.
+        disk::sync_parent(&dir.join(&database))?;
         let content = Content::empty(cuts).created();
         let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(content.base(&database))]])?;
         let copy = Self::new(dir, (database, store), journal, content);
@@ -138,7 +154,7 @@ impl<S: ShardStore> Copy<S> {
     fn new(dir: &Path, (name, store): (String, S), journal: Journal, content: Content) -> Self {
         Self {
             dir: dir.to_owned(),
-            has_database_file: dir.join(&name).exists(),
+            has_database_file: disk::exists(&dir.join(&name)).unwrap_or(true),
             database: RwLock::new(Opened { name, store: Some(Arc::new(store)) }),
             retired: Mutex::default(),
             rows_deleted: AtomicU64::new(0),
@@ -148,12 +164,9 @@ impl<S: ShardStore> Copy<S> {
             journal: Mutex::new(journal),
             content: RwLock::new(content),
             database_changes: RwLock::default(),
-            needs_new_journal: AtomicBool::new(false),
-            needs_reopen: AtomicBool::new(false),
-            is_lost: AtomicBool::new(false),
-            is_replaced: AtomicBool::new(false),
-            needs_rewrite: AtomicBool::new(false),
+            condition: Mutex::default(),
             has_unlisted_rows: AtomicBool::new(false),
+            has_damaged_log: AtomicBool::new(false),
             may_keep_databases: AtomicBool::new(true),
             old_manifests: Mutex::default(),
             futile_reopens: AtomicUsize::new(0),
@@ -161,23 +174,43 @@ impl<S: ShardStore> Copy<S> {
         }
     }
 
+    fn condition(&self) -> Condition {
+        *unpoison(self.condition.lock())
+    }
+
+    /// Applies an event, and returns the condition before it.
+    fn note(&self, event: Event) -> Condition {
+        let mut condition = unpoison(self.condition.lock());
+        let after = condition.after(event);
+        std::mem::replace(&mut condition, after)
+    }
+
+    fn is_replaced(&self) -> bool {
+        self.condition().life == Life::Replaced
+    }
+
+    /// Whether the readable rows have to move to a new database.
+    fn needs_rewrite(&self) -> bool {
+        self.condition().files != FileState::Intact
+    }
+
     /// Keeps a call that still holds this copy from writing a journal into the directory of its successor.
     pub(super) fn mark_deleted(&self) {
-        self.is_replaced.store(true, Ordering::SeqCst);
+        self.note(Event::Replaced);
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.is_lost.load(Ordering::SeqCst)
+        self.condition().life == Life::Lost
     }
 
     /// Whether the journal must be replaced before the next append.
     pub(super) fn needs_new_journal(&self) -> bool {
-        self.needs_new_journal.load(Ordering::SeqCst)
+        self.condition().journal == JournalState::InDoubt
     }
 
     /// Whether the database has to be reopened.
     pub(super) fn needs_reopen(&self) -> bool {
-        self.needs_reopen.load(Ordering::SeqCst)
+        self.condition().database == DatabaseState::Failed
     }
 
     /// Returns the database, if it is open.
@@ -188,13 +221,13 @@ impl<S: ShardStore> Copy<S> {
     /// Records and classifies a database error. Only system errors are temporary. The caller must not have
     /// locked the content.
     pub(super) fn database_failed(&self, error: StoreFault) -> StoreError {
-        if error.is::<Damage>() {
-            self.note_damaged_database(&error);
+        if let Some(damage) = error.downcast_ref() {
+            self.note_damage(damage);
         }
         if system_fault(&error).is_none() {
             return damaged(error);
         }
-        self.needs_reopen.store(true, Ordering::SeqCst);
+        self.note(Event::DatabaseFailed);
         io::Error::other(error).into()
     }
 
@@ -223,10 +256,10 @@ impl<S: ShardStore> Copy<S> {
             Err(error) if error.temporary_fault().is_some() => return Err(io::Error::other(error).into()),
             Err(error) => return Err(self.note_futile_reopen(io::Error::other(error).into())),
         };
-        opened.damage_at_open().iter().for_each(|damage| self.note_damaged_database(damage));
+        opened.damage_at_open().iter().for_each(|damage| self.note_damage(damage));
         self.reconcile(stamps);
         unpoison(self.database.write()).store = Some(Arc::new(opened));
-        self.needs_reopen.store(false, Ordering::SeqCst);
+        self.note(Event::DatabaseReopened);
         self.probe_database().map_err(|error| self.note_futile_reopen(error))?;
         self.futile_reopens.store(0, Ordering::SeqCst);
         Ok(())
@@ -339,7 +372,7 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.journal.lock()).append(&frame).map_err(|failure| match failure {
             AppendError::Nothing(error) => error,
             AppendError::InDoubt(error) => {
-                self.needs_new_journal.store(true, Ordering::SeqCst);
+                self.note(Event::JournalFailed);
                 error
             }
         })?;
@@ -368,14 +401,10 @@ impl<S: ShardStore> Copy<S> {
     }
 
     fn write_of(&self, store: &S, key: &Key) -> Result<Write, StoreError> {
-        let content = unpoison(self.content.read());
-        let Some((_, entry)) = content.entry(key) else {
-            return Ok(Write { position: Position::default(), key: key.clone(), value: None });
-        };
-        let (row, entry) =
-            (entry.row(key, content.fresh_value(key), |key| store.try_get(key)), entry.clone());
-        drop(content);
-        self.checked(key.clone(), &entry, row)
+        match read_row(&self.content, store, key) {
+            Some((entry, row)) => self.checked(key.clone(), &entry, row),
+            None => Ok(Write { position: Position::default(), key: key.clone(), value: None }),
+        }
     }
 
     /// Flushes changes to the database, if enough are pending or the copy is idle. Calls must not overlap. Returns whether there
@@ -426,7 +455,7 @@ impl<S: ShardStore> Copy<S> {
 
     /// Starts a new journal with the unflushed changes. No flush or action may be in progress.
     pub(super) fn rebase(&self) -> Result<(), StoreError> {
-        if self.is_replaced.load(Ordering::SeqCst) {
+        if self.is_replaced() {
             return Ok(());
         }
         self.save_manifest()?;
@@ -439,9 +468,9 @@ impl<S: ShardStore> Copy<S> {
         // A failure up to here leaves the old journal in place, which has the same content.
         let prepared = Journal::prepare(&self.dir.join("journal"), &records)?;
         // A failure from here on may leave the open journal unlinked, so that later appends would be lost.
-        let invalidate = |_: &io::Error| self.needs_new_journal.store(true, Ordering::SeqCst);
+        let invalidate = |_: &io::Error| _ = self.note(Event::JournalFailed);
         *journal = prepared.install().inspect_err(invalidate)?;
-        self.needs_new_journal.store(false, Ordering::SeqCst);
+        self.note(Event::JournalReplaced);
         drop(journal);
         self.on_new_journal();
         Ok(())
@@ -463,11 +492,4 @@ fn random_name() -> io::Result<String> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
     Ok(format!("{DATABASE}{:016x}", u64::from_le_bytes(bytes)))
-}
-
-pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }

@@ -5,6 +5,7 @@ use mutants::{Mutant, is_on};
 
 use super::copy::unpoison;
 use super::{Kept, Slot};
+use crate::disk;
 use crate::replica::store::StoreError;
 use crate::store::ShardStore;
 
@@ -17,6 +18,7 @@ impl<S: ShardStore> Kept<S> {
         if let Slot::Open(copy) = &closed {
             copy.mark_deleted();
         }
+        disk::wait_for_calls(&self.dir);
     }
 
     /// Runs `work`, unless the copy is discarded. [`Kept::discard`] waits for it.

@@ -1,96 +1,155 @@
-//! Keeps damaged files for the operator, in a directory next to the copy's. They are hard links, so keeping
-//! them needs no space at that time.
+//! Keeps damaged files, in a directory next to the copy's. Repairs search them for rows, and so can the operator. They are hard
+//! links, so keeping them needs no space at that time.
 //!
 //! - `copy/` has the files of the last copy that was lost as a whole.
 //! - `rows/` has the databases that were replaced while some of their rows were not repaired.
 //! - `lost-ids` lists the rows that were declared lost, as one JSON string per line.
 
-use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use super::copy::remove_dir;
-use crate::files::sync_parent;
+use super::copy::DATABASE;
+use crate::disk::{self, Entry, File, Mode};
 use crate::replica::Key;
+
+const LOST_IDS: &str = "lost-ids";
 
 /// Returns the directory for the copy in `dir`.
 pub(super) fn dir_of(dir: &Path) -> PathBuf {
     dir.with_extension("damaged")
 }
 
+/// Returns the files that belong to a database: all whose names start with its name.
+pub(super) fn files_of(database: &Path) -> io::Result<Vec<Entry>> {
+    let mut entries = disk::list(&disk::parent_of(database))?;
+    let name = database.file_name().unwrap_or_default().to_string_lossy();
+    entries.retain(|entry| entry.name().starts_with(&*name));
+    Ok(entries)
+}
+
+/// Returns the databases that are kept for the copy in `dir`.
+pub(super) fn databases(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let (kept, mut found) = (dir_of(dir), Vec::new());
+    // A database may itself keep a file in the top directory, as `vector-node` does when it converts one.
+    for place in [kept.join("rows"), kept.join("copy"), kept] {
+        found.extend(databases_in(&place)?);
+    }
+    Ok(found)
+}
+
+fn databases_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut entries = disk::if_present(disk::list(dir))?.unwrap_or_default();
+    entries.retain(|entry| entry.name().starts_with(DATABASE) && !entry.name().ends_with(".partial"));
+    // A database's other files follow it.
+    entries.dedup_by(|later, first| later.name().starts_with(first.name()));
+    Ok(entries.into_iter().map(|entry| entry.path).collect())
+}
+
+/// Returns the journal that is kept for the copy in `dir`. It need not exist.
+pub(super) fn journal(dir: &Path) -> PathBuf {
+    dir_of(dir).join("copy/journal")
+}
+
 /// Keeps all files of the copy in `dir`.
 pub(super) fn keep_copy(dir: &Path) -> io::Result<()> {
     let kept = dir_of(dir).join("copy");
-    remove_dir(&kept)?;
-    link_all(dir, "", &kept)
+    // The copy may still lack rows of its predecessor's database.
+    for earlier in databases_in(&kept)? {
+        if !disk::exists(&dir.join(earlier.file_name().unwrap_or_default()))? {
+            keep_database(&earlier, dir)?;
+        }
+    }
+    disk::remove(&kept)?;
+    keep(&disk::list(dir)?, &kept)
 }
 
-/// Keeps the files of a database in `from`, for the copy in `dir`.
-pub(super) fn keep_database(from: &Path, name: &str, dir: &Path) -> io::Result<()> {
-    link_all(from, name, &dir_of(dir).join("rows"))
+/// Keeps the files of a database for the copy in `dir`.
+pub(super) fn keep_database(database: &Path, dir: &Path) -> io::Result<()> {
+    keep(&files_of(database)?, &dir_of(dir).join("rows"))
 }
 
-/// Removes the kept databases after all rows were repaired, unless rows were lost earlier.
+/// Removes the kept databases after all rows were repaired, unless rows are listed as lost.
 pub(super) fn release_databases(dir: &Path) {
     let kept = dir_of(dir);
-    if matches!(kept.join("lost-ids").try_exists(), Ok(false)) {
-        // The second removal fails if anything else is kept.
-        remove_dir(&kept.join("rows")).and_then(|()| fs::remove_dir(&kept)).ok();
+    if matches!(disk::exists(&kept.join(LOST_IDS)), Ok(false))
+        && disk::remove(&kept.join("rows")).is_ok()
+        && disk::list(&kept).is_ok_and(|rest| rest.is_empty())
+    {
+        disk::remove(&kept).ok();
     }
 }
 
 /// Removes the files of a lost copy if they are larger than half of `free_bytes`. Returns whether it did.
 pub(super) fn release_copy(dir: &Path, free_bytes: u64) -> bool {
     let kept = dir_of(dir).join("copy");
-    bytes_below(&kept) > free_bytes / 2 && fs::remove_dir_all(kept).is_ok()
+    bytes_below(&kept) > free_bytes / 2 && disk::remove(&kept).is_ok()
 }
 
 /// Adds `keys` to the list of lost rows.
 pub(super) fn list_lost(dir: &Path, keys: &[Key]) -> io::Result<()> {
-    list(dir, "lost-ids", keys)
+    list(dir, LOST_IDS, keys, Mode::Create)
+}
+
+/// Replaces the list of lost rows, since some have come back.
+pub(super) fn relist_lost(dir: &Path, keys: &[Key]) -> io::Result<()> {
+    if keys.is_empty() {
+        disk::remove(&dir_of(dir).join(LOST_IDS))
+    } else {
+        list(dir, LOST_IDS, keys, Mode::Truncate)
+    }
 }
 
 /// Lists the keys that the kept copy should have had.
 pub(super) fn list_expected(dir: &Path, keys: &[Key]) -> io::Result<()> {
-    list(dir, "copy/ids", keys)
+    list(dir, "copy/ids", keys, Mode::Create)
 }
 
-fn list(dir: &Path, name: &str, keys: &[Key]) -> io::Result<()> {
+fn list(dir: &Path, name: &str, keys: &[Key], mode: Mode) -> io::Result<()> {
     let mut lines = Vec::new();
     for key in keys {
         serde_json::to_writer(&mut lines, key)?;
         lines.push(b'\n');
     }
-    fs::create_dir_all(dir_of(dir))?;
-    let mut file = fs::OpenOptions::new().create(true).append(true).open(dir_of(dir).join(name))?;
-    file.write_all(&lines)?;
-    file.sync_all()
+    let path = dir_of(dir).join(name);
+    create_kept_dir(&dir_of(dir))?;
+    let file = File::open(&path, mode)?;
+    file.write_at(&lines, file.metadata()?.bytes)?;
+    file.sync_all()?;
+    disk::sync_parent(&path)
 }
 
-fn link_all(from: &Path, prefix: &str, into: &Path) -> io::Result<()> {
-    fs::create_dir_all(into)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let (source, target) = (entry.path(), into.join(entry.file_name()));
-        if !entry.file_name().to_string_lossy().starts_with(prefix) {
-            continue;
-        }
-        if entry.file_type()?.is_dir() {
-            link_all(&source, "", &target)?;
-        } else if !target.try_exists()? {
-            // Some file systems have no hard links.
-            fs::hard_link(&source, &target).or_else(|_| fs::copy(&source, &target).map(drop))?;
+fn create_kept_dir(dir: &Path) -> io::Result<()> {
+    disk::create_dir(dir)?;
+    disk::sync_parent(dir)
+}
+
+/// Durably links `files` into `place`, a directory in that of the kept files.
+fn keep(files: &[Entry], place: &Path) -> io::Result<()> {
+    create_kept_dir(&disk::parent_of(place))?;
+    link_all(files, place)
+}
+
+fn link_all(files: &[Entry], into: &Path) -> io::Result<()> {
+    create_kept_dir(into)?;
+    for entry in files {
+        let target = into.join(entry.path.file_name().unwrap_or_default());
+        if entry.is_dir {
+            link_all(&disk::list(&entry.path)?, &target)?;
+        } else if !disk::exists(&target)? {
+            disk::link(&entry.path, &target)?;
         }
     }
-    fs::File::open(into)?.sync_all()?;
-    sync_parent(into)
+    File::open(into, Mode::Read)?.sync_all()
 }
 
 /// Returns the size of the files in `dir` and its subdirectories. Skips those that are removed meanwhile.
 fn bytes_below(dir: &Path) -> u64 {
-    let bytes = |entry: std::fs::DirEntry| {
-        let metadata = entry.metadata().ok()?;
-        Some(if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.len() })
+    let bytes = |entry: Entry| {
+        if entry.is_dir {
+            Some(bytes_below(&entry.path))
+        } else {
+            Some(disk::metadata(&entry.path).ok()??.bytes)
+        }
     };
-    std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(bytes).sum()
+    disk::list(dir).into_iter().flatten().filter_map(bytes).sum()
 }

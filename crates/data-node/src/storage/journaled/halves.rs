@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use super::copy::{Copy, unpoison};
 use super::{Kept, Slot};
 use crate::copies::{Halves, Idle};
+use crate::disk;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
@@ -78,7 +79,7 @@ impl<S: ShardStore> Kept<S> {
         then: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
         let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
-        if let Slot::Unopened(why) = &*unpoison(self.slot.read()) {
+        if let Slot::Unopened(why, _) = &*unpoison(self.slot.read()) {
             return Err(io::Error::other(why.detail()).into());
         }
         if !self.is_absent() {
@@ -103,7 +104,7 @@ impl<S: ShardStore> Division<S> {
         }
         let lower = Copy::make_half(&from.dir, &from.options)?;
         let upper = into.reset_if_absent(|| {
-            std::fs::create_dir(&into.dir)?;
+            disk::create_dir(&into.dir)?;
             Copy::make_half(&into.dir, &into.options)
         });
         whole.take_changed();
@@ -254,11 +255,6 @@ impl<S: ShardStore> Division<S> {
 
     pub(super) fn release(self) {
         if self.is_cut {
-            for half in [&self.from, &self.into].into_iter().filter_map(|store| store.copy().ok()) {
-                if let Err(error) = self.whole.keep_for(&half) {
-                    tracing::warn!(dir = %self.from.dir.display(), %error, "cannot keep the damaged database");
-                }
-            }
             return self.whole.remove_unused();
         }
         self.whole.stop_tracking();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ruvector_cluster_protocol::causes::with_causes;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::copy::{Copy, STEP_BYTES, findings_of_file, unpoison};
-use super::{Kept, Slot, evidence};
+use super::{Kept, Slot, evidence, kept_rows};
 use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError};
 use crate::replica::wire::Write;
@@ -42,6 +43,9 @@ pub(super) struct Repairs {
     totals: Mutex<CopyIntegrity>,
     /// Damaged keys that clients have asked for.
     wanted: Mutex<BTreeSet<Key>>,
+    /// Lost rows have come back since the list of lost rows was written.
+    is_list_outdated: AtomicBool,
+    pub(super) search: Mutex<kept_rows::LastSearch>,
     pub(super) shared: Arc<SharedRepairs>,
 }
 
@@ -99,10 +103,12 @@ impl<S: ShardStore> Kept<S> {
             }
             let error = match error.downcast_ref() {
                 // Reading the row marks it, unless it has been repaired or overwritten since.
-                Some(Damage::Row { key, .. }) => {
+                Some(Damage::Row { key, .. } | Damage::Unreadable { key: Some(key), .. }) => {
                     copy.read(key).err().unwrap_or(StoreError::Damaged(error.to_string()))
                 }
-                Some(Damage::File(_)) | None => copy.database_failed(error),
+                Some(Damage::File(_) | Damage::Unreadable { key: None, .. }) | None => {
+                    copy.database_failed(error)
+                }
             };
             self.prioritize(copy, keys.unwrap_or_default());
             error
@@ -133,23 +139,47 @@ impl<S: ShardStore> Kept<S> {
 
     /// Durably restores those of `rows` that are damaged here, and have the expected stamp and checksum.
     pub(crate) fn restore(&self, mut rows: Vec<Write>) -> Result<(), StoreError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
         self.prepare_journal(&StoreAction::Append(Vec::new()))?;
         let _changing = unpoison(self.actions.lock());
         let copy = self.copy()?;
         let content = unpoison(copy.content.read());
-        rows.retain(|row| {
-            content.stage(&row.key).is_some()
-                && content.entry(&row.key).is_some_and(|(key, entry)| entry.version(key).matches(row))
-        });
+        rows.retain(|row| content.is_repaired_by(row));
+        let were_lost = rows.iter().any(|row| content.stage(&row.key) == Some(Stage::Lost));
         drop(content);
         let (count, Some(first)) = (rows.len() as u64, rows.first().map(|row| row.key.clone())) else {
             return Ok(());
         };
         copy.log(vec![Record::Repair(rows)])?;
         copy.findings().repaired_rows += count;
-        tracing::info!(dir = %self.dir.display(), rows = count, ?first, "repaired damaged rows from another copy");
+        tracing::info!(dir = %self.dir.display(), rows = count, ?first, "repaired damaged rows");
+        self.repairs.is_list_outdated.fetch_or(were_lost, Ordering::SeqCst);
         copy.release_kept();
+        self.observe_disk();
         Ok(())
+    }
+
+    /// Removes the rows that have come back from the list of lost rows, so that no operator deletes them.
+    pub(super) fn update_lost_list(&self) {
+        let Ok(copy) = self.copy() else { return };
+        if !self.repairs.is_list_outdated.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        let relist = || {
+            let content = unpoison(copy.content.read());
+            let lost = content.damaged_after(None).filter(|(_, stage)| **stage == Stage::Lost);
+            let keys: Vec<Key> = lost.map(|(key, _)| key.clone()).collect();
+            drop(content);
+            evidence::relist_lost(&self.dir, &keys)
+        };
+        if let Ok(Err(error)) = self.unless_discarded(relist) {
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot update the list of lost rows, retrying");
+            self.repairs.is_list_outdated.store(true, Ordering::SeqCst);
+        }
+        copy.release_kept_again();
+        self.observe_disk();
     }
 
     /// Advances damaged rows that no in-sync copy has to `stage`.
@@ -176,8 +206,9 @@ impl<S: ShardStore> Kept<S> {
             if let Ok(Err(error)) = self.unless_discarded(|| evidence::list_lost(&self.dir, &keys)) {
                 tracing::error!(%dir, %error, ?keys, "cannot write the list of lost rows");
             }
+            self.observe_disk();
         } else if rows > 0 {
-            tracing::warn!(%dir, rows, ?ids, "no in-sync copy has these damaged rows; waiting for the other replicas");
+            tracing::warn!(%dir, rows, ?ids, "no in-sync copy has these damaged rows; waiting for the other replicas, or for read errors to pass");
         }
     }
 
@@ -208,6 +239,11 @@ impl<S: ShardStore> Kept<S> {
 
     /// Replaces files that were deleted or truncated. An open file would keep working until the next start.
     pub(crate) fn check_files(&self) -> Result<(), StoreError> {
+        self.update_lost_list();
+        if self.inspect(|content| !content.has_damage()) == Some(true) {
+            // Later read errors get their own time to pass.
+            *unpoison(self.repairs.search.lock()) = kept_rows::LastSearch::default();
+        }
         let changing = unpoison(self.actions.lock());
         let Ok(copy) = self.copy() else { return Ok(()) };
         let cut = copy.find_cut_file();
@@ -286,9 +322,12 @@ impl<S: ShardStore> Kept<S> {
         totals.repaired_files = totals.found_files;
         *unpoison(self.repairs.totals.lock()) = totals;
         self.set_differing(0, &[]);
-        if self.is_lost()
-            && let Err(error) = evidence::keep_copy(&self.dir)
-        {
+        let kept = match self.copy() {
+            Ok(copy) => copy.keep_for(&copy),
+            Err(_) if self.is_lost() => evidence::keep_copy(&self.dir),
+            Err(_) => Ok(()),
+        };
+        if let Err(error) = kept {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot keep the files of the damaged copy");
         }
     }
@@ -307,7 +346,7 @@ impl<S: ShardStore> Kept<S> {
         let new = match &*unpoison(self.slot.read()) {
             Slot::Open(copy) => std::mem::take(&mut *copy.findings()),
             Slot::Damaged(why) if totals.found_files == 0 => findings_of_file(why.clone()),
-            Slot::Damaged(_) | Slot::Absent | Slot::Unopened(_) => CopyIntegrity::default(),
+            Slot::Damaged(_) | Slot::Absent | Slot::Unopened(..) => CopyIntegrity::default(),
         };
         totals.found_rows += new.found_rows;
         totals.repaired_rows += new.repaired_rows;
@@ -332,7 +371,8 @@ impl<S: ShardStore> Kept<S> {
             current.unwrap_or_default();
         if report != CopyIntegrity::default() {
             let kept = evidence::dir_of(&self.dir);
-            report.kept = kept.exists().then(|| truncated(&kept.to_string_lossy()));
+            report.kept =
+                self.has_kept_files.load(Ordering::Relaxed).then(|| truncated(&kept.to_string_lossy()));
         }
         report
     }

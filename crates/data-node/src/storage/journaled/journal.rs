@@ -10,19 +10,17 @@
 //!
 //! Caveat: damage to the very last frame can't be distinguished from a torn write.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use prometheus_client::metrics::histogram::Histogram;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::files::sync_parent;
+use crate::disk::sectors::Sectors;
+use crate::disk::{self, File, Mode};
 use crate::replica::encoding::to_json;
-use crate::storage::sectors::read_around_bad_sectors;
 
 /// The fsync durations of all journals in this process, in seconds.
 pub(crate) static JOURNAL_SYNCS: LazyLock<Histogram> =
@@ -38,10 +36,10 @@ const MAX_FRAME_BYTES: usize = 128 << 20;
 /// How many bytes of zeros are preallocated at a time.
 const AHEAD_BYTES: usize = 128 << 10;
 
-/// The open file.
-#[derive(Debug)]
+/// The open file. A clone can read the frames so far, while the original appends.
+#[derive(Clone, Debug)]
 pub(super) struct Journal {
-    file: File,
+    file: Arc<File>,
     /// Bytes of the first frame.
     base: u64,
     /// Bytes of all frames.
@@ -54,7 +52,7 @@ pub(super) struct Journal {
 #[derive(Debug)]
 pub(super) struct Prepared {
     journal: Journal,
-    dir: Option<File>,
+    dir: File,
     temporary: PathBuf,
     path: PathBuf,
 }
@@ -63,8 +61,8 @@ impl Prepared {
     /// Replaces the old journal, durably. If that fails, it is unknown which journal would be found after a crash, so nothing may
     /// be appended to either.
     pub(super) fn install(self) -> io::Result<Journal> {
-        std::fs::rename(&self.temporary, &self.path)?;
-        self.dir.map_or(Ok(()), |dir| dir.sync_all())?;
+        disk::rename(&self.temporary, &self.path)?;
+        self.dir.sync_all()?;
         Ok(self.journal)
     }
 }
@@ -83,6 +81,8 @@ pub(super) enum AppendError {
 pub(super) enum JournalError {
     #[error("{path}, offset {offset}: {why}")]
     Damaged { path: PathBuf, offset: usize, why: String },
+    #[error("a part of {0} can't be read")]
+    Unreadable(PathBuf),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -109,7 +109,7 @@ pub(super) fn frame(record: &impl Serialize) -> io::Result<Vec<u8>> {
 impl Journal {
     /// Returns a placeholder for the journal of a copy in `dir` that has none yet. Appending to it fails.
     pub(super) fn unwritten(dir: &Path) -> io::Result<Self> {
-        Ok(Self { file: File::open(dir)?, base: 0, len: 0, reserved: 0 })
+        Ok(Self { file: File::open(dir, Mode::Read)?.into(), base: 0, len: 0, reserved: 0 })
     }
 
     /// Writes a new journal that begins with `records`, and replaces the one at `path`.
@@ -120,21 +120,19 @@ impl Journal {
     /// Writes a new journal with one frame for each of `records`, next to the journal at `path`, which is left unchanged.
     pub(super) fn prepare(path: &Path, records: &[impl Serialize]) -> io::Result<Prepared> {
         let temporary = path.with_extension("new");
-        let mut file =
-            OpenOptions::new().create(true).truncate(true).read(true).write(true).open(&temporary)?;
+        let file = Arc::new(File::open(&temporary, Mode::Truncate)?);
         let mut len = 0;
         let written = records.iter().try_for_each(|record| {
             let bytes = frame(record)?;
-            len += bytes.len() as u64;
-            file.write_all(&bytes)
+            file.write_at(&bytes, len).map(|()| len += bytes.len() as u64)
         });
         if let Err(error) = written.and_then(|()| file.sync_all()) {
             // The disk may be full.
-            std::fs::remove_file(&temporary).ok();
+            disk::remove(&temporary).ok();
             return Err(error);
         }
         // Open the directory now, since the process may be out of file descriptors. After this only fatal errors remain.
-        let dir = path.parent().map(File::open).transpose()?;
+        let dir = File::open(&disk::parent_of(path), Mode::Read)?;
         Ok(Prepared {
             journal: Self { file, base: len, len, reserved: len },
             dir,
@@ -145,13 +143,12 @@ impl Journal {
 
     /// Opens the journal at `path` and reads its records. Truncates a torn last frame.
     pub(super) fn open<T: DeserializeOwned>(path: &Path) -> Result<(Self, Vec<T>), JournalError> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
+        let file = Arc::new(File::open(path, Mode::Write)?);
         let damaged = |offset, why: String| JournalError::Damaged { path: path.to_owned(), offset, why };
-        let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
-        if let Err(error) = file.read_exact_at(&mut bytes, 0).or_else(|_| file.read_exact_at(&mut bytes, 0)) {
-            // If the rest can be read, a sector is bad. As zeros, its records could pass for a torn end.
-            read_all(&file)?;
-            return Err(damaged(0, format!("a part of the file is unreadable: {error}")));
+        let (bytes, sectors) = read_all(&file)?;
+        if sectors == Sectors::Unreadable {
+            // As zeros, the unreadable records could pass for a torn end.
+            return Err(JournalError::Unreadable(path.to_owned()));
         }
         let (mut records, mut at, mut base) = (Vec::new(), 0, 0);
         while let Some(payload) = frame_at(&bytes, at) {
@@ -177,7 +174,7 @@ impl Journal {
         }
         // A process that was killed before its fsync may have left records that can be read, but are not on disk.
         file.sync_all()?;
-        sync_parent(path)?;
+        disk::sync_parent(path)?;
         Ok((Self { file, base, len: at as u64, reserved }, records))
     }
 
@@ -210,7 +207,7 @@ impl Journal {
             // Another frame of this size would not fit into the zeros, so they would save no update of the file's size.
             self.reserved = self.reserved.max(end);
         } else if end > self.reserved {
-            self.reserved = match self.file.write_all_at(&[0; AHEAD_BYTES], end) {
+            self.reserved = match self.file.write_at(&[0; AHEAD_BYTES], end) {
                 Ok(()) => end + AHEAD_BYTES as u64,
                 Err(_) => {
                     // There may still be space for the frame alone.
@@ -219,27 +216,19 @@ impl Journal {
                 }
             };
         }
-        self.file.write_all_at(frame, self.len)
+        self.file.write_at(frame, self.len)
     }
 
     /// Whether the file at `path` is missing, too short, or not this one.
     pub(super) fn is_cut(&self, path: &Path) -> bool {
-        match std::fs::metadata(path) {
-            Ok(found) => {
-                found.len() < self.len || self.file.metadata().is_ok_and(|own| own.ino() != found.ino())
-            }
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
-    }
-
-    /// Returns a handle for reading the frames so far, while this one appends.
-    pub(super) fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { file: self.file.try_clone()?, ..*self })
+        let is_other = |inode| self.file.metadata().is_ok_and(|own| own.inode != inode);
+        disk::metadata(path)
+            .is_ok_and(|found| found.is_none_or(|found| found.bytes < self.len || is_other(found.inode)))
     }
 
     /// Whether all frames can be read from disk.
     pub(super) fn is_intact(&self) -> bool {
-        let Some(bytes) = read_from_disk(&self.file, self.len) else { return false };
+        let Ok(Some(bytes)) = read_from_disk(&self.file, self.len) else { return false };
         let mut at = 0;
         while let Some(payload) = frame_at(&bytes, at) {
             at += HEAD + payload.len();
@@ -259,19 +248,26 @@ impl Journal {
     }
 }
 
-/// Reads a journal's file, with zeros for its bad sectors.
-pub(super) fn read_all(file: &File) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
-    read_around_bad_sectors(file, &mut bytes, 0).map(|()| bytes)
+/// Returns the intact and readable records of a damaged journal, which may be missing.
+pub(super) fn salvage<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
+    let Some(file) = disk::if_present(File::open(path, Mode::Read))? else { return Ok(Vec::new()) };
+    Ok(intact_records::<Vec<T>>(&read_all(&file)?.0).into_iter().flatten().collect())
 }
 
-/// Reads the first `len` bytes of a file, bypassing the page cache. Returns `None` if the file is shorter or
-/// unreadable.
-pub(super) fn read_from_disk(file: &File, len: u64) -> Option<Vec<u8>> {
-    #[cfg(target_os = "linux")]
-    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).ok();
-    let mut bytes = vec![0; usize::try_from(len).ok()?];
-    file.read_exact_at(&mut bytes, 0).ok().map(|()| bytes)
+/// Reads a journal's file, with zeros for its bad sectors.
+fn read_all(file: &File) -> io::Result<(Vec<u8>, Sectors)> {
+    let mut bytes = file.buffer()?;
+    file.read_around_bad_sectors(&mut bytes, 0).map(|sectors| (bytes, sectors))
+}
+
+/// Reads the first `len` bytes of a file, bypassing the page cache. Returns `None` if the file is shorter.
+pub(super) fn read_from_disk(file: &File, len: u64) -> io::Result<Option<Vec<u8>>> {
+    file.evict(0, 0);
+    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    match file.read_at(&mut bytes, 0) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+        read => read.map(|()| Some(bytes)),
+    }
 }
 
 /// Returns the records of all intact frames, and skips the bytes between them.
@@ -288,7 +284,7 @@ pub(super) fn intact_records<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
 }
 
 /// Returns the payload of the frame at `at`, if the frame is complete and intact.
-fn frame_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
+pub(super) fn frame_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
     let head = bytes.get(at..at.checked_add(HEAD)?)?;
     let length = usize::try_from(u32::from_le_bytes([head[0], head[1], head[2], head[3]])).ok()?;
     // A payload has a format byte and at least one character. Zeros, as in a file that was extended, are not a frame.

@@ -2,15 +2,15 @@
 //! tracks the fault, so that the data node can report it.
 
 use std::io;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::wire::CopyFault;
 
-use super::copy::{Copy, unpoison};
-use super::{Kept, Slot};
+use super::copy::{BadSectors, Copy, unpoison};
+use super::{Cause, Kept, Slot, evidence};
 use crate::copies::Failing;
+use crate::disk;
 use crate::replica::store::{StoreAction, StoreError};
 use crate::store::ShardStore;
 
@@ -54,15 +54,35 @@ impl<S: ShardStore> Kept<S> {
         self.has_trash.load(Ordering::SeqCst) && self.remove_trash().is_ok()
     }
 
-    /// Retries opening a copy that could not be opened before.
-    pub(super) fn retry_open(&self) {
-        if !matches!(&*unpoison(self.slot.read()), Slot::Unopened(_)) {
+    /// Tries to open a copy that is not open yet.
+    pub(super) fn retry_open(&self, bad_sectors: BadSectors) {
+        let is_unopened = || matches!(&*unpoison(self.slot.read()), Slot::Unopened(..));
+        if !is_unopened() {
             return;
         }
         let (_maintenance, _changing) = (unpoison(self.maintenance.lock()), unpoison(self.actions.lock()));
-        if matches!(&*unpoison(self.slot.read()), Slot::Unopened(_)) {
-            let slot = Slot::new(Copy::open(&self.dir, &self.options));
+        if is_unopened() {
+            let slot = Slot::new(Copy::open(&self.dir, &self.options, bad_sectors));
+            self.observe_disk();
             *unpoison(self.slot.write()) = slot;
+        }
+    }
+
+    /// Whether read errors in a part of its files keep the copy from opening.
+    pub(crate) fn has_bad_sectors(&self) -> bool {
+        matches!(&*unpoison(self.slot.read()), Slot::Unopened(_, Cause::BadSectors))
+    }
+
+    /// Opens such a copy without the unreadable parts. It then counts as lost, and its files are kept.
+    pub(crate) fn skip_bad_sectors(&self) {
+        self.retry_open(BadSectors::Skip);
+    }
+
+    /// Measures what heartbeats report about the copy's disk.
+    pub(crate) fn observe_disk(&self) {
+        self.known_free_bytes.store(self.available_bytes().unwrap_or(u64::MAX), Ordering::Relaxed);
+        if let Ok(exists) = disk::exists(&evidence::dir_of(&self.dir)) {
+            self.has_kept_files.store(exists, Ordering::Relaxed);
         }
     }
 
@@ -112,7 +132,12 @@ impl<S: ShardStore> Kept<S> {
     }
 
     pub(super) fn available_bytes(&self) -> io::Result<u64> {
-        self.dir.parent().map_or(Ok(u64::MAX), free_bytes)
+        let parent = disk::parent_of(&self.dir);
+        match disk::space(&parent) {
+            Some(space) => Ok(space.free_bytes),
+            // Some file systems report no size.
+            None => disk::metadata(&parent)?.map(|_| u64::MAX).ok_or_else(|| io::ErrorKind::NotFound.into()),
+        }
     }
 
     /// Records the result of an action.
@@ -150,13 +175,13 @@ impl<S: ShardStore> Kept<S> {
 
     /// Returns the copy's current fault, if any.
     pub(super) fn current_fault(&self) -> Option<Failing> {
-        if let Slot::Unopened(failing) = &*unpoison(self.slot.read()) {
+        if let Slot::Unopened(failing, _) = &*unpoison(self.slot.read()) {
             return Some(self.named(failing));
         }
         let mut faults = unpoison(self.faults.lock());
         let is_there = matches!(&*unpoison(self.slot.read()), Slot::Open(_));
         let enough = if faults.is_low { MIN_SPACE_BYTES } else { LOW_SPACE_BYTES };
-        faults.is_low = is_there && self.available_bytes().is_ok_and(|free| free < enough);
+        faults.is_low = is_there && self.known_free_bytes.load(Ordering::Relaxed) < enough;
         let low = || {
             faults.is_low.then(|| self.named(&Failing::new(CopyFault::DiskFull, "the disk is almost full")))
         };
@@ -190,11 +215,6 @@ fn is_logged(action: &StoreAction) -> bool {
         | StoreAction::ReadKeys(_)
         | StoreAction::ReadChunk { .. } => false,
     }
-}
-
-fn free_bytes(dir: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(dir)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 // Defined here because the replica, which declares the error, must not know about I/O.

@@ -72,7 +72,7 @@ impl<S: ShardStore> Kept<S> {
     /// Lets the database take a step in reclaiming its space, if that is due. Returns whether more steps follow.
     pub(super) fn reclaim(&self, copy: &Copy<S>, idle: Idle) -> Result<bool, StoreError> {
         let Some(space) = space_of(copy).filter(is_due) else { return Ok(false) };
-        let Some(disk) = DiskSpace::of(&self.dir) else { return Ok(false) };
+        let Some(disk) = crate::disk::space(&self.dir) else { return Ok(false) };
         let (store, now_ms) = (copy.database()?, SystemClock.boot_ms());
         if disk.free_bytes < needed_bytes(&space) {
             // Other copies may be reclaiming too. They can finish with the space that this one gives up.

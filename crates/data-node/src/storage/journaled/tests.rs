@@ -3,9 +3,15 @@ mod damage;
 mod direct;
 mod full_disk;
 mod halves;
+mod hangs;
+mod log;
 mod lost_rows;
+mod node_files;
 mod plain;
+mod power;
+mod read_errors;
 mod repair;
+mod stalls;
 
 use std::path::Path;
 
@@ -232,16 +238,13 @@ fn old_base_record_has_no_unflushed_changes() {
 
 #[test]
 fn failed_file_removal_is_an_error_and_retried() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path());
+    let disk = disk::sim::SimDisk::new();
+    let store = open(&disk.path(""));
     store.create().unwrap();
     store.delete().unwrap();
-    // Removing a directory fails if the path is a file.
-    let gone = dir.path().join("7.gone");
-    std::fs::remove_dir_all(&gone).unwrap();
-    std::fs::write(&gone, "in the way").unwrap();
+    disk.inject(disk::sim::Fault::failing("7.gone", &[disk::CallKind::Remove]));
     assert!(store.tend(Idle::Yes).is_err(), "else it would be tried again at once, for ever");
-    std::fs::remove_file(&gone).unwrap();
+    disk.heal();
     assert!(!store.tend(Idle::Yes).unwrap());
 }
 

@@ -19,9 +19,9 @@ pub(crate) const UNCHECKED: u32 = 0;
 pub(crate) enum Stage {
     /// Another in-sync copy may have it.
     Found,
-    /// No in-sync copy has it, but a replica that is out of sync may.
+    /// No in-sync copy can read it now. But a replica that is out of sync may have it, or a file with read errors.
     Waiting,
-    /// No copy has it.
+    /// No copy has it, as far as is known. It still comes back if one turns up.
     Lost,
 }
 
@@ -168,6 +168,12 @@ impl Content {
                 Listed { position, bytes: key.len() as u64, checksum: None, stage: Some(Stage::Found) };
             self.put_listed(key, listed);
         }
+    }
+
+    /// Whether `write` has the value of a damaged row.
+    pub(crate) fn is_repaired_by(&self, write: &Write) -> bool {
+        self.stage(&write.key).is_some()
+            && self.entry(&write.key).is_some_and(|(key, entry)| entry.version(key).matches(write))
     }
 
     /// Restores the values of the rows that still have the same stamp.

@@ -11,13 +11,13 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use ruvector_cluster_data_node::node::read_around_bad_sectors;
+use ruvector_cluster_data_node::node::{Damage, StoreFault};
+use ruvector_cluster_data_node::unstable::disk::{File, Mode, Sectors};
 use twox_hash::XxHash3_128;
 
 const MAGIC: &[u8; 9] = b"redb\x1A\x0A\xA9\x0D\x0A";
@@ -98,11 +98,11 @@ fn children(page: &[u8]) -> Option<Vec<Link>> {
 /// Whether there is a file at `path` that starts like a redb file.
 pub(super) fn has_magic(path: &Path) -> io::Result<bool> {
     let mut start = [0; MAGIC.len()];
-    match File::open(path).and_then(|file| read_around_bad_sectors(&file, &mut start, 0)) {
+    match File::open(path, Mode::Read).and_then(|file| file.read_around_bad_sectors(&mut start, 0)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
             Ok(false)
         }
-        read => read.map(|()| start == *MAGIC),
+        read => read.map(|_| start == *MAGIC),
     }
 }
 
@@ -119,20 +119,36 @@ pub(super) struct Pages {
     file: File,
     file_bytes: u64,
     correction_bytes: Cell<u64>,
+    sectors: Cell<Sectors>,
 }
 
 impl Pages {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let file = File::options().read(true).write(true).open(path)?;
+        let file = File::open(path, Mode::Write)?;
+        // No mutant: only a process of an older build leaves an unsynced commit, and the simulated disk can't run redb.
         // A resumed conversion must find the same commit after a power failure.
         file.sync_all()?;
-        Ok(Self { file_bytes: file.metadata()?.len(), file, correction_bytes: CORRECTION_BYTES.into() })
+        Ok(Self {
+            file_bytes: file.metadata()?.bytes,
+            file,
+            correction_bytes: CORRECTION_BYTES.into(),
+            sectors: Sectors::Readable.into(),
+        })
+    }
+
+    /// Fails if the disk has failed to read a page so far.
+    pub(super) fn check_readable(&self) -> Result<(), StoreFault> {
+        let why = "the disk fails to read a part of the redb file".to_owned();
+        match self.sectors.get() {
+            Sectors::Readable => Ok(()),
+            Sectors::Unreadable => Err(Damage::Unreadable { key: None, why }.into()),
+        }
     }
 
     /// Reads the part of `range` that the file has.
     fn read(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; range.end.min(self.file_bytes).saturating_sub(range.start) as usize];
-        read_around_bad_sectors(&self.file, &mut bytes, range.start)?;
+        self.sectors.set(self.sectors.get().max(self.file.read_around_bad_sectors(&mut bytes, range.start)?));
         Ok(bytes)
     }
 
@@ -190,16 +206,8 @@ impl Pages {
     }
 
     /// Frees a page's disk space.
-    #[cfg(target_os = "linux")]
     pub(super) fn punch(&self, page: &Range<u64>) -> io::Result<()> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        Ok(fallocate(&self.file, flags, page.start, page.end - page.start)?)
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    pub(super) fn punch(&self, _page: &Range<u64>) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        self.file.punch_hole(page.start, page.end - page.start)
     }
 }
 

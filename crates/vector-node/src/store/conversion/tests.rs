@@ -4,6 +4,7 @@ use std::fs;
 use std::ops::Range;
 
 use redb::{Database, TableDefinition};
+use ruvector_cluster_data_node::unstable::disk::sim::{Fault, Loss, SimDisk, assert_syncs_are_needed};
 use ruvector_cluster_protocol::ids::Epoch;
 
 use super::*;
@@ -180,4 +181,66 @@ fn truncated_file_is_whole_or_reported() {
             Err(error) => assert!(error.is::<Damage>(), "{length}: {error}"),
         }
     }
+}
+
+/// Converts `bytes` on a simulated disk with `free` bytes of space. After a power failure at any time, the next start must yield the
+/// same rows, and a damaged file must be kept once it is replaced.
+fn convert_with_power_failures(old: &Old, bytes: &[u8], free: u64) {
+    let disk = SimDisk::new();
+    let path = disk.path("7/database-1");
+    disk::create_dir(&disk.path("7")).unwrap();
+    File::open(&path, Mode::Create).unwrap().write_at(bytes, 0).unwrap();
+    let disk = SimDisk::with_image(disk.image().after_power_failure(Loss::Nothing));
+    disk.record();
+    convert(&disk.path("7/database-1"), || Ok(free)).unwrap();
+    let mut history = disk.take_history();
+    let expected = old.readable(&open(&disk.path("7/database-1")).unwrap());
+    // Most changes punch one more hole.
+    let end = history.split_off(history.len().saturating_sub(8));
+    for image in history.iter().step_by(9).chain(&end) {
+        for loss in [Loss::AllButLatest, Loss::Content, Loss::Names] {
+            let left = SimDisk::with_image(image.after_power_failure(loss));
+            assert_eq!(old.readable(&open(&left.path("7/database-1")).unwrap()), expected, "{loss:?}");
+            assert_eq!(
+                disk::exists(&left.path("7.damaged/database-1.redb")).unwrap(),
+                expected < ROWS,
+                "{loss:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn conversion_survives_power_failures_and_needs_each_sync() {
+    let consumed = || {
+        let old = Old::new(30);
+        convert_with_power_failures(&old, &old.closed, 0);
+    };
+    let kept = || {
+        let old = Old::new(3);
+        convert_with_power_failures(&old, &damaged(&old.closed, "text150", |page, _| page.fill(0)), u64::MAX);
+    };
+    assert_syncs_are_needed("crates/vector-node/src/store", &[consumed, kept]);
+}
+
+#[test]
+fn rows_that_were_unreadable_during_the_conversion_are_found_in_the_kept_file() {
+    let (old, disk) = (Old::new(3), SimDisk::new());
+    let (path, kept) = (disk.path("7/database-1"), disk.path("7.damaged/database-1.redb"));
+    disk::create_dir(&disk.path("7")).unwrap();
+    File::open(&path, Mode::Create).unwrap().write_at(&old.closed, 0).unwrap();
+    let at = old.closed.windows(7).rposition(|window| window == b"text150").unwrap() as u64;
+    disk.inject(Fault::unreadable("database-1", at..at + 1));
+    assert!(old.readable(&open(&path).unwrap()) < ROWS);
+    let count = || {
+        let mut rows = 0;
+        let mut visit = |_| {
+            rows += 1;
+            Ok(())
+        };
+        scan_damaged(&kept, &mut visit).map(|()| rows)
+    };
+    assert!(matches!(count().unwrap_err().downcast_ref(), Some(Damage::Unreadable { .. })));
+    disk.heal();
+    assert_eq!(count().unwrap(), ROWS);
 }

@@ -111,6 +111,7 @@ impl Unsealed {
         file.write_all(&trailer)?;
         file.write_all(&(trailer.len() as u64).to_le_bytes())?;
         file.write_all(&checksum(&file, file.metadata()?.len())?.to_le_bytes())?;
+        // No mutant: a torn file fails its checksum, and the index is then built again from the rows.
         file.sync_data()?;
         Ok(std::fs::rename(&self.temporary, &self.path)?)
     }

@@ -33,15 +33,35 @@ impl<S: ShardStore> Copy<S> {
         findings.detail = format!("{}: {why}", path.display());
     }
 
-    pub(super) fn database_path(&self) -> PathBuf {
+    /// Counts a damaged journal or manifest, once until a new journal replaces it.
+    pub(super) fn note_damaged_log(&self, path: &Path, why: impl Display) {
+        if !self.has_damaged_log.swap(true, Ordering::SeqCst) {
+            self.note_file(path, why);
+        }
+    }
+
+    pub(in crate::storage::journaled) fn database_path(&self) -> PathBuf {
         self.dir.join(&unpoison(self.database.read()).name)
     }
 
     /// Schedules the replacement of the database. The caller must not have locked the content.
     pub(super) fn note_damaged_database(&self, why: impl Display) {
-        if !self.needs_rewrite.swap(true, Ordering::SeqCst) {
+        if self.note(Event::DamageFound).files == FileState::Intact {
             self.note_file(&self.database_path(), why);
         }
+    }
+
+    /// Like [`Copy::note_damaged_database`], for what the database has reported.
+    pub(super) fn note_damage(&self, damage: &Damage) {
+        self.note_damaged_database(damage);
+        if damage.is_unreadable() {
+            self.note(Event::ReadErrorFound);
+        }
+    }
+
+    /// Returns the database's path, if the disk has failed to read a part of it.
+    pub(in crate::storage::journaled) fn unreadable_database(&self) -> Option<PathBuf> {
+        (self.condition().files == FileState::Unreadable).then(|| self.database_path())
     }
 
     /// Marks a row as damaged, unless it has changed. The caller must not have locked the content.
@@ -70,6 +90,9 @@ impl<S: ShardStore> Copy<S> {
         let value = match row {
             Ok(row) => row.map(|row| row.value),
             Err(error) if error.is::<Damage>() => {
+                // This comes first, so that no repair sees the damaged row without knowing of the read error.
+                let read_error = error.downcast_ref().filter(|damage: &&Damage| damage.is_unreadable());
+                read_error.into_iter().for_each(|damage| self.note_damage(damage));
                 self.note_damaged_row(&entry.version(&key), error);
                 None
             }
@@ -109,7 +132,7 @@ impl<S: ShardStore> Copy<S> {
     /// Verifies the database of a copy that was just opened.
     pub(super) fn check_opened(&self, stamps: Stamps) -> Result<(), StoreError> {
         let damage = self.database()?.damage_at_open();
-        damage.iter().for_each(|damage| self.note_damaged_database(damage));
+        damage.iter().for_each(|damage| self.note_damage(damage));
         self.reconcile(stamps);
         if damage.is_some() || !S::VERIFIES_ROWS {
             let mut after = None;
@@ -122,18 +145,20 @@ impl<S: ShardStore> Copy<S> {
 
     /// Whether the database is damaged, and may be replaced now.
     pub(in crate::storage::journaled) fn is_rewrite_due(&self) -> bool {
-        self.needs_rewrite.load(Ordering::SeqCst)
-            && SystemClock.boot_ms() >= self.backoff_until_ms.load(Ordering::SeqCst)
+        self.needs_rewrite() && SystemClock.boot_ms() >= self.backoff_until_ms.load(Ordering::SeqCst)
     }
 
-    /// Keeps the files of a damaged database for its `successor`, if that has rows which are not repaired yet.
+    /// Keeps the files that may have the damaged rows of `successor`: this database if it is damaged, and those that were kept
+    /// earlier. Call this before a journal refers to the successor's database.
     pub(in crate::storage::journaled) fn keep_for(&self, successor: &Self) -> io::Result<()> {
-        if self.needs_rewrite.load(Ordering::SeqCst) && unpoison(successor.content.read()).has_damage() {
-            let name = unpoison(self.database.read()).name.clone();
-            evidence::keep_database(&self.dir, &name, &successor.dir)?;
-            successor.may_keep_databases.store(true, Ordering::SeqCst);
+        if !unpoison(successor.content.read()).has_damage() {
+            return Ok(());
         }
-        Ok(())
+        successor.may_keep_databases.store(true, Ordering::SeqCst);
+        let mut databases =
+            if successor.dir == self.dir { Vec::new() } else { evidence::databases(&self.dir)? };
+        databases.extend(self.needs_rewrite().then(|| self.database_path()));
+        databases.iter().try_for_each(|database| evidence::keep_database(database, &successor.dir))
     }
 
     /// Removes the kept databases once no row is damaged, whether the rows were repaired, written or deleted.
@@ -146,6 +171,12 @@ impl<S: ShardStore> Copy<S> {
         }
     }
 
+    /// Like [`Copy::release_kept`], after the list of lost rows has changed, which may have prevented that.
+    pub(in crate::storage::journaled) fn release_kept_again(&self) {
+        self.may_keep_databases.store(true, Ordering::SeqCst);
+        self.release_kept();
+    }
+
     pub(in crate::storage::journaled) fn is_journal_cut(&self) -> bool {
         !self.needs_new_journal() && unpoison(self.journal.lock()).is_cut(&self.dir.join("journal"))
     }
@@ -153,7 +184,7 @@ impl<S: ShardStore> Copy<S> {
     /// Looks for deleted and truncated files without reading them. Returns the journal or the manifest, if it
     /// has to be replaced. No action may be in progress.
     pub(in crate::storage::journaled) fn find_cut_file(&self) -> Option<PathBuf> {
-        if self.has_database_file && matches!(self.database_path().try_exists(), Ok(false)) {
+        if self.has_database_file && matches!(disk::exists(&self.database_path()), Ok(false)) {
             self.note_damaged_database("the database was deleted");
         }
         if self.is_journal_cut() {
@@ -164,31 +195,33 @@ impl<S: ShardStore> Copy<S> {
 
     /// Reads the journal and the manifest from disk, and returns one that is damaged.
     pub(in crate::storage::journaled) fn find_damaged_file(&self) -> io::Result<Option<PathBuf>> {
-        let written = unpoison(self.journal.lock()).try_clone()?;
+        let written = unpoison(self.journal.lock()).clone();
         if !written.is_intact() {
             return Ok(Some(self.dir.join("journal")));
         }
         let Some(file) = self.manifest_file() else { return Ok(None) };
+        let is_bad = match manifest::read(&self.dir, &file) {
+            // The content is in memory too, so replacing a file that may be intact loses nothing.
+            Err(error) if disk::is_eio(&error) => true,
+            read => read?.is_none(),
+        };
         // The file may have been replaced and removed in the meantime.
-        let is_damaged = manifest::read(&self.dir, &file)?.is_none()
-            && self.manifest_file().is_some_and(|now| now.name == file.name);
+        let is_damaged = is_bad && self.manifest_file().is_some_and(|now| now.name == file.name);
         Ok(is_damaged.then(|| self.dir.join(file.name)))
     }
 
     /// Writes the journal and the manifest again, from memory, since `damaged` is one of them. No flush or
     /// action may be in progress.
     pub(in crate::storage::journaled) fn replace_file(&self, damaged: &Path) -> Result<(), StoreError> {
-        self.note_file(damaged, "the file was changed, truncated or deleted");
+        self.note_damaged_log(damaged, "the file was changed, truncated or deleted");
         // If this fails, no write is acknowledged until a later attempt succeeds.
-        self.needs_new_journal.store(true, Ordering::SeqCst);
-        if !self.dir.try_exists()? {
-            std::fs::create_dir(&self.dir)?;
-            sync_parent(&self.dir)?;
+        self.note(Event::JournalFailed);
+        if !disk::exists(&self.dir)? {
+            disk::create_dir(&self.dir)?;
+            disk::sync_parent(&self.dir)?;
         }
         self.restart_manifest();
-        self.rebase()?;
-        self.findings().repaired_files += 1;
-        Ok(())
+        self.rebase()
     }
 
     /// Continues [`ShardStore::verify`] at a cursor, which is valid only for the database that it names.
@@ -205,7 +238,10 @@ impl<S: ShardStore> Copy<S> {
             Ok(next) => Ok(next.map(|next| (name, next))),
             Err(error) if system_fault(&error).is_some() => Err(self.database_failed(error)),
             Err(error) => {
-                self.note_damaged_database(error);
+                match error.downcast_ref() {
+                    Some(damage) => self.note_damage(damage),
+                    None => self.note_damaged_database(error),
+                }
                 Ok(None)
             }
         }

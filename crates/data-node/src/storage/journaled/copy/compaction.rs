@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, TryLockError};
 
 use super::*;
+use crate::storage::journaled::evidence::files_of;
 
 /// A process compacts one copy at a time, since compaction needs extra disk space and memory.
 static COMPACTION: Mutex<()> = Mutex::new(());
@@ -70,7 +71,7 @@ impl<S: ShardStore> Copy<S> {
 
     /// Whether the database is to be replaced, because of deletes or damage.
     pub(in crate::storage::journaled) fn awaits_replacement(&self) -> bool {
-        self.needs_rewrite.load(Ordering::SeqCst) || self.is_mostly_deleted()
+        self.needs_rewrite() || self.is_mostly_deleted()
     }
 
     /// Whether the copy should be compacted now.
@@ -109,7 +110,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     fn is_awaited(&self) -> bool {
-        self.awaited_by.load(Ordering::SeqCst) > 0 || self.is_replaced.load(Ordering::SeqCst)
+        self.awaited_by.load(Ordering::SeqCst) > 0 || self.is_replaced()
     }
 
     /// Copies the live rows into a new database. Writes to the copy continue meanwhile, but flushes don't. Returns `None` if it
@@ -152,7 +153,7 @@ impl<S: ShardStore> Copy<S> {
                 (rows, bytes) = (Vec::new(), 0);
             }
             // A damaged database may take no more writes, so its replacement has to finish.
-            if (self.is_journal_long() || self.is_awaited()) && !self.needs_rewrite.load(Ordering::SeqCst) {
+            if (self.is_journal_long() || self.is_awaited()) && !self.needs_rewrite() {
                 return Ok(None);
             }
         }
@@ -160,7 +161,7 @@ impl<S: ShardStore> Copy<S> {
             return Ok(None);
         }
         // The database must be durable before a journal refers to it.
-        sync_parent(path)?;
+        disk::sync_parent(path)?;
         Ok(Some((new, gone)))
     }
 
@@ -169,7 +170,7 @@ impl<S: ShardStore> Copy<S> {
         let (mut lowest, mut lowest_at_ms) = (u64::MAX, 0);
         while let Some(rows @ 1..) = new.search_backlog()
             && old.search_fault().is_none()
-            && !self.needs_rewrite.load(Ordering::SeqCst)
+            && !self.needs_rewrite()
         {
             let now_ms = SystemClock.boot_ms();
             if rows < lowest {
@@ -189,7 +190,7 @@ impl<S: ShardStore> Copy<S> {
     /// Starts a new journal that refers to the new database. No flush or action may be in progress.
     pub(in crate::storage::journaled) fn move_into(&self, compacted: Compacted<S>) -> Result<(), StoreError> {
         let Compacted { name, store, gone } = compacted;
-        if self.is_replaced.load(Ordering::SeqCst) {
+        if self.is_replaced() {
             drop(store);
             remove_database(&self.dir.join(&name));
             return Ok(());
@@ -220,9 +221,9 @@ impl<S: ShardStore> Copy<S> {
         {
             let mut journal = unpoison(self.journal.lock());
             // If this fails, it is unknown which database would be in use after a crash, so both are kept.
-            let invalidate = |_: &io::Error| self.needs_new_journal.store(true, Ordering::SeqCst);
+            let invalidate = |_: &io::Error| _ = self.note(Event::JournalFailed);
             *journal = prepared.install().inspect_err(invalidate)?;
-            self.needs_new_journal.store(false, Ordering::SeqCst);
+            self.note(Event::JournalReplaced);
         }
         // New readers get the new database together with its pending deletes.
         let mut open = unpoison(self.database.write());
@@ -230,7 +231,7 @@ impl<S: ShardStore> Copy<S> {
         let retired = std::mem::replace(&mut *open, Opened { name, store: Some(Arc::new(store)) });
         drop(open);
         self.on_new_journal();
-        if self.needs_rewrite.swap(false, Ordering::SeqCst) {
+        if self.note(Event::DatabaseReplaced).files != FileState::Intact {
             tracing::info!(dir = %self.dir.display(), "replaced the damaged database");
             self.findings().repaired_files += 1;
         }
@@ -269,34 +270,19 @@ fn check_memory(bytes: u64) -> io::Result<()> {
 /// Removes the databases in `dir` that the journal doesn't refer to, which a crash during compaction left behind. Keeps files
 /// whose names start with the current database's name, such as SQLite's `-wal`.
 pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let is_other =
-            name.to_str().is_some_and(|name| name.starts_with(DATABASE) && !name.starts_with(named));
-        if is_other {
-            remove_path(&entry.path());
-        }
-    }
+    let is_other = |name: &str| name.starts_with(DATABASE) && !name.starts_with(named);
+    disk::list(dir)?.iter().filter(|entry| is_other(entry.name())).for_each(|other| remove_path(&other.path));
     Ok(())
 }
 
 /// Removes a database, and the files whose names start with its name. If that fails, the next open removes them.
 pub(super) fn remove_database(path: &Path) {
     remove_path(path);
-    let Some(Ok(entries)) = path.parent().map(std::fs::read_dir) else { return };
-    let prefix = path.as_os_str().as_encoded_bytes();
-    let paths = entries.flatten().map(|entry| entry.path());
-    paths
-        .filter(|other| other.as_os_str().as_encoded_bytes().starts_with(prefix))
-        .for_each(|own| remove_path(&own));
+    files_of(path).into_iter().flatten().for_each(|own| remove_path(&own.path));
 }
 
 fn remove_path(path: &Path) {
-    let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-    if let Err(error) = removed
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = disk::remove(path) {
         tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete database, so it still uses disk space");
     }
 }

@@ -25,14 +25,15 @@ impl<S: ShardStore> Copy<S> {
             match store.try_write(&fresh, &pending_deletes).map_err(|error| self.database_failed(error)) {
                 Ok(()) => (fresh, Vec::new()),
                 // The rows stay in the journal until the database is replaced.
-                Err(StoreError::Damaged(why)) if self.needs_rewrite.load(Ordering::SeqCst) => {
+                Err(StoreError::Damaged(why)) if self.needs_rewrite() => {
                     return Err(io::Error::other(why).into());
                 }
                 Err(StoreError::Damaged(why)) => {
                     let apart = self.write_individually(&store, fresh, &pending_deletes, &why);
                     // A retry would be rejected again.
-                    let is_lost = matches!(apart, Err(StoreError::Damaged(_)));
-                    self.is_lost.fetch_or(is_lost, Ordering::SeqCst);
+                    if matches!(apart, Err(StoreError::Damaged(_))) {
+                        self.note(Event::Lost);
+                    }
                     apart?
                 }
                 Err(error) => return Err(error),
@@ -42,7 +43,7 @@ impl<S: ShardStore> Copy<S> {
         content.end_flush(&taken, &pending_deletes);
         self.rows_deleted.fetch_add(pending_deletes.len() as u64, Ordering::SeqCst);
         if content.refuse(&refused) > MAX_REFUSED {
-            self.is_lost.store(true, Ordering::SeqCst);
+            self.note(Event::Lost);
             return Err(StoreError::Damaged(format!("the database rejected more than {MAX_REFUSED} values")));
         }
         Ok(true)
@@ -83,12 +84,10 @@ impl<S: ShardStore> Copy<S> {
         if taken.is_empty() {
             // A working database accepts a row that it has already.
             let content = unpoison(self.content.read());
-            let stored = content
-                .keys_in_database()
-                .find(|key| content.stage(key).is_none())
-                .map(|key| content.row(key, |key| store.try_get(key)))
-                .transpose();
+            let intact = content.keys_in_database().find(|key| content.stage(key).is_none()).cloned();
             drop(content);
+            let stored =
+                intact.and_then(|key| read_row(&self.content, store, &key)).map(|(_, row)| row).transpose();
             if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {
                 write(&[row], &[])?;
             }

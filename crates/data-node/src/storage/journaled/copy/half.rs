@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
@@ -11,9 +10,9 @@ use ruvector_cluster_protocol::ids::Position;
 
 use super::compaction::remove_database;
 use super::{
-    Copy, FLUSH_AT, READERS_STEPS, READERS_WAIT, damaged, is_damage, random_name, unopened, unpoison,
+    Copy, Event, FLUSH_AT, READERS_STEPS, READERS_WAIT, damaged, is_damage, random_name, unopened, unpoison,
 };
-use crate::files::sync_parent;
+use crate::disk;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
@@ -40,7 +39,9 @@ impl<S: ShardStore> Copy<S> {
         let path = dir.join(&name);
         let open = || -> Result<S, StoreError> {
             let store = S::open(&path, options).map_err(unopened)?;
-            Ok(sync_parent(&path).and_then(|()| sync_parent(dir)).map(|()| store)?)
+            disk::sync_parent(&path)?;
+            disk::sync_parent(dir)?;
+            Ok(store)
         };
         let store = open().inspect_err(|_| remove_database(&path))?;
         store.set_half(true);
@@ -111,11 +112,13 @@ impl<S: ShardStore> Copy<S> {
             let mut content = unpoison(self.content.write());
             (content.state, content.cuts) = (whole.state(), whole.cuts().with(cut));
         }
+        whole.keep_for(self)?;
         self.database()?.set_half(false);
         let written = self.rebase();
-        if self.dir == whole.dir {
-            whole.is_replaced.store(written.is_ok(), Ordering::SeqCst);
-            whole.needs_new_journal.fetch_or(self.needs_new_journal(), Ordering::SeqCst);
+        if self.dir == whole.dir && written.is_ok() {
+            whole.note(Event::Replaced);
+        } else if self.dir == whole.dir && self.needs_new_journal() {
+            whole.note(Event::JournalFailed);
         }
         written
     }

@@ -3,12 +3,10 @@
 //! The manifest's file only grows, or is replaced by one with a new name. So the part that the journal on
 //! disk refers to stays valid until a new journal is in place.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
-
 use serde::{Deserialize, Serialize};
 
 use super::*;
+use crate::disk::{File, Mode};
 use crate::store::content::ManifestFile;
 
 /// The prefix of the file's name.
@@ -25,18 +23,23 @@ pub(super) struct Label {
 }
 
 impl Label {
-    pub(super) fn read(dir: &Path) -> Option<Self> {
-        journal::intact_records(&fs::read(dir.join("label")).ok()?).pop()
+    /// Returns `None` if the label is missing or damaged. An unreadable label is neither.
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let bytes = disk::if_present(disk::read(&dir.join("label")))?;
+        Ok(journal::intact_records(&bytes.unwrap_or_default()).pop())
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        File::open(&dir.join("label"), Mode::Truncate)?.write_at(&journal::frame(self)?, 0)
     }
 }
 
 /// Returns the valid part of a manifest's file, or `None` if it is damaged or missing.
 pub(super) fn read(dir: &Path, file: &ManifestFile) -> io::Result<Option<Vec<u8>>> {
-    let opened = match File::open(dir.join(&file.name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened?,
+    let Some(opened) = disk::if_present(File::open(&dir.join(&file.name), Mode::Read))? else {
+        return Ok(None);
     };
-    Ok(journal::read_from_disk(&opened, file.bytes).filter(|bytes| crc32fast::hash(bytes) == file.checksum))
+    Ok(journal::read_from_disk(&opened, file.bytes)?.filter(|bytes| crc32fast::hash(bytes) == file.checksum))
 }
 
 /// Durably appends `changes` to a file, or to a new one.
@@ -46,10 +49,10 @@ fn append(dir: &Path, file: Option<ManifestFile>, changes: &[u8]) -> io::Result<
         None => ManifestFile { name: random_name()?.replace(DATABASE, MANIFEST), ..ManifestFile::default() },
     };
     let (path, is_new) = (dir.join(&name), bytes == 0);
-    let opened = OpenOptions::new().write(true).create_new(is_new).open(&path)?;
-    let written = opened.write_all_at(changes, bytes).and_then(|()| opened.sync_data());
+    let opened = File::open(&path, if is_new { Mode::Truncate } else { Mode::Write })?;
+    let written = opened.write_at(changes, bytes).and_then(|()| opened.sync_data());
     if is_new {
-        written.and_then(|()| sync_parent(&path)).inspect_err(|_| _ = fs::remove_file(&path))?;
+        written.and_then(|()| disk::sync_parent(&path)).inspect_err(|_| _ = disk::remove(&path))?;
     } else {
         written?;
     }
@@ -65,9 +68,9 @@ impl<S: ShardStore> Copy<S> {
 
     /// Whether the manifest's file is missing or too short.
     pub(super) fn is_manifest_cut(&self) -> bool {
-        self.manifest_file().is_some_and(|file| match fs::metadata(self.dir.join(file.name)) {
-            Ok(found) => found.len() < file.bytes,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        self.manifest_file().is_some_and(|file| {
+            let found = disk::metadata(&self.dir.join(file.name));
+            found.is_ok_and(|found| found.is_none_or(|found| found.bytes < file.bytes))
         })
     }
 
@@ -110,6 +113,7 @@ impl<S: ShardStore> Copy<S> {
     /// Cleans up once a new journal is durable.
     pub(super) fn on_new_journal(&self) {
         self.has_unlisted_rows.store(false, Ordering::SeqCst);
+        self.findings().repaired_files += u64::from(self.has_damaged_log.swap(false, Ordering::SeqCst));
         self.remove_old_manifests();
         self.write_label();
     }
@@ -117,15 +121,14 @@ impl<S: ShardStore> Copy<S> {
     /// Removes the files of replaced manifests. If that fails, the next open removes them.
     pub(super) fn remove_old_manifests(&self) {
         for name in unpoison(self.old_manifests.lock()).drain(..) {
-            fs::remove_file(self.dir.join(name)).ok();
+            disk::remove(&self.dir.join(name)).ok();
         }
     }
 
     /// Removes the manifests that a crash has left behind.
     pub(super) fn remove_other_manifests(&self) -> io::Result<()> {
         let own = self.manifest_file().map(|file| file.name);
-        let names =
-            fs::read_dir(&self.dir)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let names = disk::list(&self.dir)?.into_iter().map(|entry| entry.name().to_owned());
         let others = names.filter(|name| name.starts_with(MANIFEST) && Some(name) != own.as_ref());
         unpoison(self.old_manifests.lock()).extend(others);
         self.remove_old_manifests();
@@ -136,9 +139,8 @@ impl<S: ShardStore> Copy<S> {
     pub(super) fn write_label(&self) {
         let database = unpoison(self.database.read()).name.clone();
         let label = Label { database, cuts: self.cuts() };
-        if Label::read(&self.dir).as_ref() != Some(&label)
-            && let Err(error) =
-                journal::frame(&label).and_then(|frame| fs::write(self.dir.join("label"), frame))
+        if Label::read(&self.dir).ok().flatten().as_ref() != Some(&label)
+            && let Err(error) = label.write(&self.dir)
         {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot write the copy's label");
         }

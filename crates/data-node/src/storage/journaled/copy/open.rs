@@ -2,7 +2,7 @@
 //!
 //! The manifest and the journal say which rows the copy has. A row that the database lacks is damaged, and is
 //! repaired later. Without a manifest, the rows come from the database, if the journal vouches for them.
-//! Otherwise the copy is salvaged.
+//! Otherwise the copy is salvaged, unless read errors may be the cause. A salvage can't be undone, but those may pass.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,22 @@ use ruvector_cluster_protocol::ids::Epoch;
 use super::manifest::Label;
 use super::*;
 use crate::storage::journaled::journal::JournalError;
-use crate::store::content::{Listed, Listing, Manifest, Stage, checksum};
+use crate::store::content::{Listed, Listing, ManifestFile, Stage, checksum};
 use crate::store::row::Stamp;
 
 pub(super) type Stamps = BTreeMap<Key, Stamp>;
 
 /// Below the stamp of any write.
 const UNKNOWN_STAMP: Position = Position { epoch: Epoch(0), n: 1 };
+
+/// What to do with a copy that can't be opened, since the disk fails to read a part of its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::storage::journaled) enum BadSectors {
+    /// Leave the files as they are, and fail with [`OpenError::Unreadable`].
+    Retry,
+    /// Salvage what is readable.
+    Skip,
+}
 
 /// Why a copy can't be opened.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +37,8 @@ pub(in crate::storage::journaled) enum OpenError {
     Database(PathBuf, #[source] StoreFault),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error("a part of {0} can't be read: input/output error")]
+    Unreadable(PathBuf),
     #[error("{0} {1}")]
     File(PathBuf, &'static str),
     #[error("the database {database} has lost rows: it has {found}, and should have at least {expected}")]
@@ -40,7 +51,10 @@ impl OpenError {
         match self {
             Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
             Self::Database(_, error) => system_fault(error),
-            Self::Journal(JournalError::Damaged { .. }) | Self::File(..) | Self::RowsMissing { .. } => None,
+            Self::Unreadable(_) => Failing::told_by(&self.to_string()),
+            Self::Journal(JournalError::Damaged { .. } | JournalError::Unreadable(_))
+            | Self::File(..)
+            | Self::RowsMissing { .. } => None,
         }
     }
 }
@@ -50,19 +64,24 @@ impl<S: ShardStore> Copy<S> {
     pub(in crate::storage::journaled) fn open(
         dir: &Path,
         options: &S::Options,
+        bad_sectors: BadSectors,
     ) -> Result<Option<Self>, OpenError> {
+        let mut unreadable = None;
         // If the file can't be accessed, that is an error, and doesn't mean that there is no copy.
-        let opened = if dir.join("journal").try_exists()? {
-            Self::replay(dir, options)
-        } else if Label::read(dir).is_some() {
+        let opened = if disk::exists(&dir.join("journal"))? {
+            Self::replay(dir, options, &mut unreadable)
+        } else if Label::read(dir)?.is_some() {
             Err(OpenError::File(dir.join("journal"), "is missing"))
         } else {
             // A crash interrupted the copy's creation. Nothing in it was acknowledged.
-            remove_dir(dir)?;
+            disk::remove(dir)?;
             return Ok(None);
         };
         let copy = match opened {
-            Err(error) if error.temporary_fault().is_none() => Self::salvage(dir, options, error)?,
+            Err(error) if error.temporary_fault().is_none() => match (unreadable, bad_sectors) {
+                (Some(path), BadSectors::Retry) => return Err(OpenError::Unreadable(path)),
+                _ => Self::salvage(dir, options, error, bad_sectors)?,
+            },
             opened => opened?,
         };
         compaction::remove_others(dir, &unpoison(copy.database.read()).name)?;
@@ -71,22 +90,28 @@ impl<S: ShardStore> Copy<S> {
         Ok(Some(copy))
     }
 
-    fn replay(dir: &Path, options: &S::Options) -> Result<Self, OpenError> {
-        sync_parent(dir)?;
+    /// Sets `unreadable` to a file with read errors, if there is one.
+    fn replay(dir: &Path, options: &S::Options, unreadable: &mut Option<PathBuf>) -> Result<Self, OpenError> {
+        disk::sync_parent(dir)?;
         let path = dir.join("journal");
-        let (journal, frames) = Journal::open::<Vec<Record>>(&path)?;
+        let (journal, frames) = Journal::open::<Vec<Record>>(&path).inspect_err(|error| {
+            *unreadable = matches!(error, JournalError::Unreadable(_)).then(|| path.clone());
+        })?;
         let mut records = frames.into_iter().flatten();
         let Some(Record::Base(base)) = records.next() else {
             return Err(OpenError::File(path, "does not start with a base record"));
         };
         let (records, name) = (Vec::from_iter(records), base.database.clone());
         let database = dir.join(&name);
-        if !database.try_exists()? {
+        if !disk::exists(&database)? {
             return Err(OpenError::File(database, "is missing"));
         }
-        let (store, stamps) = open_database::<S>(&database, options)?;
-        let listed =
-            base.manifest.as_ref().map(|manifest| load(dir, manifest, &stamps)).transpose()?.flatten();
+        let (store, stamps) = open_database::<S>(&database, options).inspect_err(|error| {
+            let is_unreadable = matches!(error, OpenError::Database(_, fault) if fault.downcast_ref().is_some_and(Damage::is_unreadable));
+            *unreadable = is_unreadable.then(|| database.clone());
+        })?;
+        *unreadable = store.damage_at_open().filter(Damage::is_unreadable).map(|_| database.clone());
+        let listed = load(dir, &base, &stamps, unreadable)?;
         let (has_manifest, is_full) = (listed.is_some(), base.is_full_after(&records));
         let bad_manifest =
             base.manifest.as_ref().filter(|_| !has_manifest).and_then(|manifest| manifest.file.clone());
@@ -126,23 +151,28 @@ impl<S: ShardStore> Copy<S> {
         if is_full && content.is_behind(&stamps, newest) {
             return Err(OpenError::File(path, "has lost records: the database has later writes"));
         }
-        let unreadable = if has_manifest { 0 } else { content.awaited_rows() };
+        let damaged_rows = if has_manifest { 0 } else { content.awaited_rows() };
         let copy = Self::new(dir, (name, store), journal, content);
         copy.has_unlisted_rows.store(has_unlisted_rows, Ordering::SeqCst);
-        if unreadable > 0 {
-            copy.findings().found_rows += unreadable;
+        if damaged_rows > 0 {
+            copy.findings().found_rows += damaged_rows;
             copy.note_damaged_database("it has unreadable rows");
         }
-        copy.check_opened(stamps).map_err(|error| io::Error::other(with_causes(&error)))?;
+        copy.finish_open(stamps, bad_manifest)
+    }
+
+    /// Verifies the rows of a replayed copy, and writes its manifest again if that is due.
+    fn finish_open(self, stamps: Stamps, bad_manifest: Option<ManifestFile>) -> Result<Self, OpenError> {
+        self.check_opened(stamps).map_err(|error| io::Error::other(with_causes(&error)))?;
         if let Some(file) = bad_manifest {
-            copy.note_file(&dir.join(file.name), "the manifest is damaged or missing");
+            self.note_damaged_log(&self.dir.join(file.name), "the manifest is damaged or missing");
             // Maintenance retries after a failure.
-            copy.findings().repaired_files += u64::from(copy.rebase().is_ok());
-        } else if !is_full {
+            self.rebase().ok();
+        } else if !self.state().full {
             // This saves the end of the fill a wait for maintenance. After a failure, it is done then.
-            copy.rebase().ok();
+            self.rebase().ok();
         }
-        Ok(copy)
+        Ok(self)
     }
 }
 
@@ -159,10 +189,23 @@ pub(super) fn open_database<S: ShardStore>(
     guard_file(open).map_err(|error| OpenError::Database(path.to_owned(), error))
 }
 
-/// Returns the rows that `manifest` lists, or `None` if it is damaged. Their keys share the memory of those
-/// in `stamps`.
-pub(super) fn load(dir: &Path, manifest: &Manifest, stamps: &Stamps) -> io::Result<Option<Content>> {
-    let stored = manifest.file.as_ref().map_or(Ok(Some(Vec::new())), |file| manifest::read(dir, file))?;
+/// Returns the rows that the manifest of `base` lists, or `None` if there is no usable one. Their keys share the memory of those
+/// in `stamps`. Sets `unreadable` if the disk fails to read the manifest.
+pub(super) fn load(
+    dir: &Path,
+    base: &Base,
+    stamps: &Stamps,
+    unreadable: &mut Option<PathBuf>,
+) -> io::Result<Option<Content>> {
+    let Some(manifest) = &base.manifest else { return Ok(None) };
+    let stored = match manifest.file.as_ref().map(|file| (file, manifest::read(dir, file))) {
+        None => Some(Vec::new()),
+        Some((file, Err(error))) if disk::is_eio(&error) => {
+            *unreadable = Some(dir.join(&file.name));
+            None
+        }
+        Some((_, read)) => read?,
+    };
     let Some(mut bytes) = stored else { return Ok(None) };
     let latest = manifest.latest.as_deref().unwrap_or_default().to_vec();
     bytes.extend_from_slice(&latest);

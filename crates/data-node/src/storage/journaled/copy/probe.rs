@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use super::{Copy, StoreError, unpoison};
+use super::{Copy, Event, StoreError, unpoison};
 use crate::store::ShardStore;
 use crate::store::damage::{Damage, Guarded, system_fault};
 use ruvector_cluster_protocol::causes::with_causes;
@@ -29,7 +29,7 @@ impl<S: ShardStore> Copy<S> {
             return error;
         }
         self.note_damaged_database(&why);
-        self.is_lost.store(true, Ordering::SeqCst);
+        self.note(Event::Lost);
         StoreError::Damaged(why)
     }
 
@@ -39,7 +39,10 @@ impl<S: ShardStore> Copy<S> {
         let content = unpoison(self.content.read());
         let mut errors = Vec::new();
         let step = usize::try_from(content.vectors()).unwrap_or(usize::MAX) / PROBED_ROWS;
-        for key in content.keys_in_database().step_by(step.max(1)).take(PROBED_ROWS) {
+        let keys: Vec<_> =
+            content.keys_in_database().step_by(step.max(1)).take(PROBED_ROWS).cloned().collect();
+        drop(content);
+        for key in &keys {
             // A database that recognizes damage works, and reopening it would not help.
             let Some(error) = store.try_get(key).err().filter(|error| !error.is::<Damage>()) else {
                 return Ok(());
@@ -47,7 +50,7 @@ impl<S: ShardStore> Copy<S> {
             errors.push(error);
         }
         let [first, _, ..] = &errors[..] else { return Ok(()) };
-        self.needs_reopen.store(true, Ordering::SeqCst);
+        self.note(Event::DatabaseFailed);
         Err(io::Error::other(format!("none of the sampled rows could be read from the database: {first}"))
             .into())
     }

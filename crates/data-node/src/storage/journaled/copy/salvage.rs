@@ -12,14 +12,21 @@ use crate::storage::journaled::evidence;
 
 impl<S: ShardStore> Copy<S> {
     /// Builds a copy from what is readable in `dir`. Returns `cause` if that is nothing.
-    pub(super) fn salvage(dir: &Path, options: &S::Options, cause: OpenError) -> Result<Self, OpenError> {
-        evidence::keep_copy(dir)?;
-        let bytes = match std::fs::File::open(dir.join("journal")).and_then(|file| journal::read_all(&file)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read?,
+    pub(super) fn salvage(
+        dir: &Path,
+        options: &S::Options,
+        cause: OpenError,
+        bad_sectors: BadSectors,
+    ) -> Result<Self, OpenError> {
+        let check_readable = |unreadable: Option<PathBuf>| {
+            unreadable
+                .filter(|_| bad_sectors == BadSectors::Retry)
+                .map_or(Ok(()), |path| Err(OpenError::Unreadable(path)))
         };
-        let records: Vec<Record> = journal::intact_records::<Vec<_>>(&bytes).into_iter().flatten().collect();
-        let expected = expected_rows(dir, &records)?;
+        let (records, mut unreadable) = (journal::salvage::<Record>(&dir.join("journal"))?, None);
+        let expected = expected_rows(dir, &records, &mut unreadable)?;
+        check_readable(unreadable)?;
+        evidence::keep_copy(dir)?;
         expected.iter().try_for_each(|expected| evidence::list_expected(dir, &expected.keys()))?;
         let of_journal = match records.first() {
             // The later bases of released builds name no database.
@@ -28,20 +35,25 @@ impl<S: ShardStore> Copy<S> {
             }
             Some(_) | None => None,
         };
-        let labels = of_journal.into_iter().chain(Label::read(dir));
+        let own = match Label::read(dir) {
+            Err(error) if of_journal.is_some() && disk::is_eio(&error) => None,
+            read => read?,
+        };
+        let labels = of_journal.into_iter().chain(own);
         let Some(Label { mut database, cuts }) =
-            labels.min_by_key(|label| !dir.join(&label.database).exists())
+            labels.min_by_key(|label| matches!(disk::exists(&dir.join(&label.database)), Ok(false)))
         else {
             return Err(cause);
         };
         let (mut content, path) = (Content::default(), dir.join(&database));
-        let opened = match path.try_exists()?.then(|| open_database::<S>(&path, options)) {
+        let opened = match disk::exists(&path)?.then(|| open_database::<S>(&path, options)) {
             Some(Err(error)) if error.temporary_fault().is_some() => return Err(error),
             // The database may be intact, and open again with other options. So nothing replaces it.
             Some(Err(OpenError::Database(_, error))) if !is_damage(&error) => return Err(cause),
             opened => opened.and_then(Result::ok),
         };
         if let Some((store, stamps)) = &opened {
+            check_readable(store.damage_at_open().filter(Damage::is_unreadable).map(|_| path.clone()))?;
             add_unlisted(&mut content, store, stamps).map_err(|error| OpenError::Database(path, error))?;
         }
         records.iter().for_each(|record| apply_newer(&mut content, record));
@@ -62,6 +74,7 @@ impl<S: ShardStore> Copy<S> {
             Some(opened) => opened,
             None => {
                 database = random_name()?;
+                // This needs no sync. Without it, the copy is salvaged once more, from a journal that has all its rows.
                 open_database(&dir.join(&database), options)?
             }
         };
@@ -72,15 +85,19 @@ impl<S: ShardStore> Copy<S> {
         tracing::error!(dir = %dir.display(), %cause, rows = copy.size().vectors, "the copy is damaged; it keeps its intact rows, and is reported as lost");
         *copy.findings() = findings_of_file(cause.to_string());
         // The kept files are hard links, so the copy has to move out of its database.
-        copy.needs_rewrite.store(true, Ordering::SeqCst);
+        copy.note(Event::DamageFound);
         Ok(copy)
     }
 }
 
 /// Returns the rows that the copy should have, if its manifest is readable.
-fn expected_rows(dir: &Path, records: &[Record]) -> io::Result<Option<Content>> {
-    let Some(Record::Base(Base { manifest: Some(manifest), .. })) = records.first() else { return Ok(None) };
-    let Some(mut listed) = load(dir, manifest, &Stamps::new())? else { return Ok(None) };
+fn expected_rows(
+    dir: &Path,
+    records: &[Record],
+    unreadable: &mut Option<PathBuf>,
+) -> io::Result<Option<Content>> {
+    let Some(Record::Base(base)) = records.first() else { return Ok(None) };
+    let Some(mut listed) = load(dir, base, &Stamps::new(), unreadable)? else { return Ok(None) };
     for record in records {
         match record {
             // A range also removes the keys that it omits.

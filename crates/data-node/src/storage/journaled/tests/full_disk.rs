@@ -134,9 +134,12 @@ fn full_disk_is_reported_before_a_write() {
     let store = open(disk.0.path());
     store.create().unwrap();
     assert_eq!(store.failing(), None);
+    // The node measures the space once a second.
     disk.fill();
+    store.observe_disk();
     assert_eq!(cause(&store), Some(CopyFault::DiskFull));
     disk.empty();
+    store.observe_disk();
     assert_eq!(store.failing(), None);
 }
 

@@ -1,8 +1,6 @@
 //! A minimal database: one file, rewritten and synced on each change.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use ruvector_cluster_protocol::ids::Position;
 use serde::{Deserialize, Serialize};
 
+use crate::disk::{self, File, Mode};
 use crate::replica::{Key, Value};
 use crate::store::row::{Row, Stamp, StoreFault};
 use crate::store::{ShardStore, View};
@@ -70,11 +69,11 @@ impl Plain {
         let mut rows = self.rows.lock().unwrap();
         change(&mut rows);
         let temporary = self.path.with_extension("tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(&*rows)?)?;
+        let file = File::open(&temporary, Mode::Truncate)?;
+        file.write_at(&serde_json::to_vec(&*rows)?, 0)?;
         file.sync_all()?;
-        fs::rename(&temporary, &self.path)?;
-        File::open(self.path.parent().unwrap())?.sync_all()?;
+        disk::rename(&temporary, &self.path)?;
+        disk::sync_parent(&self.path)?;
         Ok(())
     }
 }
@@ -88,7 +87,7 @@ impl ShardStore for Plain {
 
     fn open(path: &Path, gate: &Gate) -> Result<Self, StoreFault> {
         let rows =
-            if path.try_exists()? { serde_json::from_slice(&fs::read(path)?)? } else { BTreeMap::new() };
+            if disk::exists(path)? { serde_json::from_slice(&disk::read(path)?)? } else { BTreeMap::new() };
         let store = Self { path: path.to_owned(), gate: gate.clone(), rows: Mutex::new(rows) };
         store.change(|_| {})?;
         Ok(store)

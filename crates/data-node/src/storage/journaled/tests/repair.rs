@@ -15,20 +15,24 @@ use tokio_util::sync::CancellationToken;
 use super::damage::corrupt;
 use super::*;
 use crate::agent::ShardHost;
+use crate::disk::sim::SimDisk;
 use crate::node::{DataNode, NodeConfig};
 use crate::replica::tail::TAIL_ENTRIES;
 use crate::replica::wire::Answer;
 use crate::store::content::{Stage, Version, checksum};
 use crate::testing::{Coordinator, CoordinatorOptions};
 
-const SHARD: ShardId = ShardId(0);
+pub(super) const SHARD: ShardId = ShardId(0);
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-struct Node {
-    node: DataNode<Plain>,
+pub(super) struct Node {
+    pub(super) id: NodeId,
+    pub(super) node: DataNode<Plain>,
     /// The node responds to other nodes with 502.
     is_cut_off: Arc<AtomicBool>,
-    _tasks: JoinSet<()>,
+    pub(super) shutdown: CancellationToken,
+    pub(super) tasks: JoinSet<()>,
+    pub(super) disk: Option<SimDisk>,
     dir: TempDir,
 }
 
@@ -51,7 +55,7 @@ async fn serve(listener: TcpListener, node: DataNode<Plain>, is_cut_off: Arc<Ato
     }
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
     let polling = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -61,8 +65,9 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 impl Node {
-    async fn start(coordinator: &Coordinator, id: NodeId) -> Self {
+    async fn start(coordinator: &Coordinator, id: NodeId, is_simulated: bool) -> Self {
         let (dir, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let disk = is_simulated.then(|| SimDisk::mount(dir.path(), Default::default()));
         let addr = listener.local_addr().unwrap().to_string();
         let config = NodeConfig {
             gossip: None,
@@ -74,16 +79,18 @@ impl Node {
                 .unwrap();
         let (mut tasks, is_cut_off) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
         tasks.spawn(serve(listener, node.clone(), is_cut_off.clone()));
-        tasks.spawn(async { task.run(CancellationToken::new(), std::future::pending()).await.unwrap() });
+        let shutdown = CancellationToken::new();
+        let stop = shutdown.clone();
+        tasks.spawn(async { task.run(stop, std::future::pending()).await.unwrap() });
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
-        Self { node, is_cut_off, _tasks: tasks, dir }
+        Self { id, node, is_cut_off, shutdown, tasks, disk, dir }
     }
 
-    fn store(&self) -> Arc<Kept<Plain>> {
+    pub(super) fn store(&self) -> Arc<Kept<Plain>> {
         self.node.inner.copies.store(SHARD).unwrap().inner()
     }
 
-    async fn put(&self, keys: impl IntoIterator<Item = &'static str>) {
+    pub(super) async fn put(&self, keys: impl IntoIterator<Item = &'static str>) {
         self.node
             .try_write(keys.into_iter().map(|key| (key.into(), Some(key.into()))).collect(), None)
             .await
@@ -104,6 +111,11 @@ impl Node {
 
 /// Starts a node for each copy of the only shard, and writes [`KEYS`]. The primary comes first.
 async fn cluster(copies: u8) -> Vec<Node> {
+    cluster_on(copies, false).await.1
+}
+
+/// Like [`cluster`], on real or simulated disks.
+pub(super) async fn cluster_on(copies: u8, is_simulated: bool) -> (Coordinator, Vec<Node>) {
     let options = CoordinatorOptions {
         num_shards: 1,
         replication_factor: copies.into(),
@@ -112,7 +124,9 @@ async fn cluster(copies: u8) -> Vec<Node> {
     };
     let (coordinator, mut nodes) = (Coordinator::new(options), Vec::new());
     for n in 0..copies {
-        nodes.push(Node::start(&coordinator, NodeId::new(format!("d{n}").as_str()).unwrap()).await);
+        nodes.push(
+            Node::start(&coordinator, NodeId::new(format!("d{n}").as_str()).unwrap(), is_simulated).await,
+        );
     }
     coordinator.found();
     coordinator.until_opened().await;
@@ -123,7 +137,7 @@ async fn cluster(copies: u8) -> Vec<Node> {
     };
     until("all copies", || nodes.iter().all(is_ready)).await;
     nodes.sort_by_key(|node| !node.node.held()[0].status.serving);
-    nodes
+    (coordinator, nodes)
 }
 
 #[tokio::test]
@@ -173,6 +187,27 @@ async fn row_without_a_good_copy_is_lost_alone_until_it_is_written() {
     assert_eq!(nodes[1].verify().await.copies[0].lost_ids, ["b"]);
     nodes[0].put(["b"]).await;
     until("the write", || nodes.iter().all(|node| !node.store().integrity().is_unresolved())).await;
+}
+
+#[tokio::test]
+async fn copy_is_deleted_only_after_it_has_supplied_what_the_others_lack() {
+    let (coordinator, nodes) = cluster_on(2, false).await;
+    nodes[1].is_cut_off.store(true, Ordering::SeqCst);
+    nodes[0].node.try_write(vec![("c".into(), Some("newer".into()))], None).await.unwrap();
+    let (store, leaving) = (nodes[0].store(), nodes[1].store());
+    ["b", "c"].into_iter().for_each(|key| corrupt(&store, key));
+    assert!(store.get("b").is_err() && store.get("c").is_err());
+
+    nodes[0].is_cut_off.store(true, Ordering::SeqCst);
+    coordinator.remove(SHARD, &nodes[1].id).unwrap();
+    until("the order to delete", || nodes[1].node.held().iter().all(|copy| !copy.status.held)).await;
+    until("the loss", || store.integrity().lost_rows == 2).await;
+    assert_eq!(leaving.get("b").unwrap(), Some("b".into()), "no in-sync copy has responded");
+
+    nodes[0].is_cut_off.store(false, Ordering::SeqCst);
+    until("the deletion", || leaving.last().is_none()).await;
+    assert_eq!(store.get("b").unwrap(), Some("b".into()));
+    assert_eq!(store.integrity().lost_ids, ["c"], "the leaving copy had only an older value");
 }
 
 /// Such a row was damaged before its first checksum was computed.

@@ -1,0 +1,65 @@
+//! A call that hangs blocks nothing that a heartbeat needs, and nothing overtakes it.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use super::power::{Machine, put};
+use super::*;
+use crate::disk::CallKind;
+use crate::disk::sim::{Fault, SimDisk};
+
+pub(super) const ALL_CALLS: [CallKind; 6] =
+    [CallKind::Read, CallKind::Write, CallKind::Sync, CallKind::Lookup, CallKind::Change, CallKind::Remove];
+
+fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        std::thread::yield_now();
+    }
+}
+
+/// Heals the disk even if the test fails, so that its threads end.
+struct Healing<'a>(&'a SimDisk);
+
+impl Drop for Healing<'_> {
+    fn drop(&mut self) {
+        self.0.heal();
+    }
+}
+
+#[test]
+fn hung_read_blocks_neither_writes_nor_heartbeats() {
+    let Machine { disk, lower: store, .. } = &Machine::with_rows(&["a"]);
+    disk.inject(Fault::hanging("database", &[CallKind::Read]));
+    std::thread::scope(|scope| {
+        let (_healing, (done, finished)) = (Healing(disk), mpsc::channel());
+        let reads = (scope.spawn(|| store.get("a").unwrap()), scope.spawn(|| store.try_search(&()).unwrap()));
+        until(|| disk.hung_calls() == 2);
+        scope.spawn(move || {
+            put(store, "a", Some(2));
+            disk.inject(Fault::hanging("", &ALL_CALLS));
+            done.send((store.size(), store.failing(), store.compaction_bytes(), store.integrity().kept))
+                .unwrap();
+        });
+        let reported = finished.recv_timeout(Duration::from_secs(60)).unwrap();
+        assert_eq!(reported, (Some(CopySize { vectors: 1, bytes: 2 }), None, None, None));
+        disk.heal();
+        assert_eq!((reads.0.join().unwrap(), reads.1.join().unwrap()), (Some(value(2)), 1));
+    });
+}
+
+#[test]
+fn copy_is_not_recreated_while_a_call_on_its_files_is_outstanding() {
+    let Machine { disk, lower: store, .. } = &Machine::with_rows(&["a"]);
+    disk.inject(Fault::hanging("database", &[CallKind::Read]));
+    std::thread::scope(|scope| {
+        let _healing = Healing(disk);
+        scope.spawn(|| store.get("a"));
+        until(|| disk.hung_calls() == 1);
+        let (changes, creating) = (disk.image().changes(), scope.spawn(|| store.create().unwrap()));
+        until(|| store.last().is_none());
+        // Without the wait for the read, the creation needs far less time.
+        std::thread::sleep(Duration::from_millis(100));
+        assert!(!creating.is_finished() && disk.image().changes() == changes);
+    });
+    assert_eq!(store.size(), Some(CopySize::default()));
+}
