@@ -74,7 +74,9 @@ async fn only_what_is_asked_for_moves(api: &Api) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_node_of_a_hundred_lines_is_replicated_moved_and_failed_over() {
-    let options = Options::default().shards(4).flags(&["--replication-factor", "2"]);
+    // The peers notice the kill, so no step waits for a lease. A short one could expire on a busy machine, and refuse a move.
+    let flags = ["--replication-factor", "2", "--failure-timeout", "10s", "--heartbeat-interval", "300ms"];
+    let options = Options { flags: Vec::new(), ..Options::default() }.shards(4).flags(&flags);
     let cluster = ControlCluster::start_with(options).await;
     let mut nodes: Vec<Node> = ["d1", "d2", "d3"].map(|name| Node::start(&cluster, name)).into();
     cluster.wait_for_healthy(3).await;
