@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Phase, Report};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Phase, Report, SET_BACK};
 use serde::{Deserialize, Serialize};
 
 use crate::liveness::Liveness;
@@ -336,7 +336,9 @@ impl LeaderView {
 
     /// Records an accepted report: bytes copied, or a copy that was deleted or lost.
     pub fn observe_report(&mut self, node: &NodeId, report: &Report, boot_ms: u64) {
-        if let Some(leader_view) = self.nodes.get_mut(node).filter(|_| report.retired || report.lost) {
+        // A rolled-back or salvaged copy is reported as lost again and again, but it exists, and an operator may force it.
+        let is_gone = report.retired || (report.lost && report.error.as_deref() != Some(SET_BACK));
+        if let Some(leader_view) = self.nodes.get_mut(node).filter(|_| is_gone) {
             Arc::make_mut(leader_view).held.remove(&report.shard);
         }
         let progress = report.migration.and_then(|id| self.progress.get_mut(&id));
@@ -442,6 +444,20 @@ mod tests {
         }
         let held: Vec<u32> = leader_view.nodes[&node].held.keys().map(|shard| shard.0).collect();
         assert_eq!(held, (0..64).collect::<Vec<u32>>());
+    }
+
+    #[test]
+    fn salvaged_copy_stays_known_when_it_is_reported_as_lost() {
+        let (mut leader_view, node) = (LeaderView::default(), NodeId::new("a").unwrap());
+        leader_view.record_heartbeat(&node, &beat(1, false, &[1]), 10, 5);
+        for (error, is_known) in [(Some(SET_BACK.to_owned()), true), (None, false)] {
+            leader_view.observe_report(
+                &node,
+                &Report { lost: true, error, ..Report::new(ShardId(1), Default::default()) },
+                6,
+            );
+            assert_eq!(leader_view.held(&node, ShardId(1)).is_some(), is_known);
+        }
     }
 
     fn copying() -> Progress {

@@ -142,16 +142,8 @@ async fn catalog_for(cluster: &Connected, shard: &ShardDetails) -> Result<Catalo
 
 /// Describes what is lost if `node` is forced to become the primary.
 fn consequences(details: &ShardDetails, catalog: &Catalog, node: &NodeId) -> String {
-    let ShardDetails { shard, candidates, must_stop, .. } = details;
-    let loss = if shard.replicas.contains(node) || candidates.iter().any(|copy| copy.node == *node) {
-        "It overwrites all other copies: the writes that it lacks will be lost permanently".to_owned()
-    } else if shard.in_sync.contains(node) && details.unreported.contains(node) {
-        "Its copy is damaged: it keeps its intact rows, and the others will be lost permanently".to_owned()
-    } else if shard.learners.contains(node) {
-        "Its copy is out of sync or incomplete: the writes that it lacks will be lost permanently".to_owned()
-    } else {
-        format!("It is not one of the replicas ({}): the shard may start EMPTY", list(&shard.replicas))
-    };
+    let ShardDetails { shard, must_stop, .. } = details;
+    let loss = newest_copy::content_of(details, node);
     let (id, status, stop) = (shard.id, word(&shard.status), must_stop::warning(must_stop));
     let of = details.collection.map(|_| format!(" of {}", catalog.name_of(details))).unwrap_or_default();
     let mut lines =

@@ -4,15 +4,18 @@
 use std::cmp::Reverse;
 
 use ruvector_cluster_protocol::ids::{NodeId, Position};
-use ruvector_cluster_protocol::wire::{Candidate, ShardDetails, ShardStatus};
+use ruvector_cluster_protocol::wire::{Candidate, PartialCopy, ShardDetails, ShardStatus};
 
 use super::must_stop;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
-use crate::text::{MAX_NAMED, some};
+use crate::text::{MAX_NAMED, counted, some};
 
 /// How many shards a summary examines. Each costs a look at every node, and health is polled.
 const MAX_EXAMINED: usize = 256;
+
+/// Says what forcing a partial copy risks, besides the writes that it lacks.
+pub(crate) const OLD_ROWS_RETURN: &str = "deleted rows and outdated values may return";
 
 /// Whether an operator may force a primary. In a suspended cluster, the resume chooses the newest copies.
 pub(crate) fn may_be_forced(state: &Metadata, row: &ShardRow) -> bool {
@@ -34,6 +37,27 @@ pub(crate) fn candidates(state: &Metadata, view: &LeaderView, row: &ShardRow) ->
     copies
 }
 
+/// Returns the copies on live nodes that have rows, but no log position.
+pub(crate) fn partial_copies(state: &Metadata, view: &LeaderView, row: &ShardRow) -> Vec<PartialCopy> {
+    let partial = |node: &NodeId| {
+        let held = view.held(node, row.id).filter(|held| held.filling && held.vectors > 0)?;
+        let storage = view.report(node).details.storage.as_deref();
+        let damage = storage.and_then(|storage| storage.copies().iter().find(|copy| copy.shard == row.id));
+        let unreadable = damage.map_or(0, |copy| copy.damaged_rows.saturating_add(copy.lost_rows));
+        let mut copy = PartialCopy::new(node.clone(), held.vectors.saturating_sub(unreadable));
+        // An in-sync copy is never filled, so it has lost its position to damage.
+        copy.damaged = row.in_sync.contains(node) || damage.is_some_and(|copy| copy.found_files > 0);
+        Some(copy)
+    };
+    view.nodes.keys().filter(|node| state.is_alive(node)).filter_map(partial).collect()
+}
+
+/// Describes a partial copy as a phrase that follows "the copy".
+pub(crate) fn describe_partial(copy: &PartialCopy) -> String {
+    let state = if copy.damaged { "damaged" } else { "incomplete" };
+    format!("is {state}, and has {}", counted(copy.intact_rows, "intact row"))
+}
+
 /// Returns the nodes with an out-of-sync or damaged copy that can't be compared now.
 pub(crate) fn unreported(state: &Metadata, view: &LeaderView, row: &ShardRow) -> Vec<NodeId> {
     let has_reported =
@@ -41,8 +65,10 @@ pub(crate) fn unreported(state: &Metadata, view: &LeaderView, row: &ShardRow) ->
     // What was salvaged of the last in-sync copy has no position, but may have the latest writes.
     let is_salvaged =
         |node: &NodeId| view.held(node, row.id).is_some_and(|held| held.filling && held.vectors > 0);
-    let is_unknown =
-        |node: &&NodeId| if row.in_sync.contains(node) { is_salvaged(node) } else { !has_reported(node) };
+    let is_unknown = |node: &&NodeId| match row.in_sync.contains(node) {
+        true => state.is_alive(node) && (!has_reported(node) || is_salvaged(node)),
+        false => !has_reported(node),
+    };
     row.copies().filter(is_unknown).cloned().collect()
 }
 
@@ -76,6 +102,10 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
             sentences.push(format!("Other copies: {}.", some(others.iter().map(describe))));
         }
     }
+    for copy in shard.partial_copies.iter().take(MAX_NAMED) {
+        let (node, state) = (&copy.node, describe_partial(copy));
+        sentences.push(format!("The copy on {node} {state}. If it becomes the primary, {OLD_ROWS_RETURN}."));
+    }
     if !shard.unreported.is_empty() {
         sentences.push(format!(
             "These nodes are down, starting or damaged, and may have a newer copy: {}.",
@@ -83,6 +113,28 @@ pub(crate) fn comparison(shard: &ShardDetails) -> Vec<String> {
         ));
     }
     sentences
+}
+
+/// Says what the copy on `chosen` has, and what is lost if it is forced to become the primary.
+pub(crate) fn content_of(details: &ShardDetails, chosen: &NodeId) -> String {
+    const LOSS: &str = "It overwrites all other copies: the writes that it lacks will be lost permanently";
+    let shard = &details.shard;
+    if let Some(copy) = details.candidates.iter().find(|copy| copy.node == *chosen) {
+        format!("Its copy is complete, with {}, but may be outdated. {LOSS}", counted(copy.vectors, "row"))
+    } else if let Some(copy) = details.partial_copies.iter().find(|copy| copy.node == *chosen) {
+        format!("Its copy {}, which it keeps. {LOSS}, and {OLD_ROWS_RETURN}", describe_partial(copy))
+    } else if details.unreported.contains(chosen) {
+        format!(
+            "It has not reported a complete copy, and keeps the intact rows that it has. {LOSS}, and {OLD_ROWS_RETURN}"
+        )
+    } else if shard.status != ShardStatus::Unavailable
+        && (shard.in_sync.contains(chosen) || shard.replicas.contains(chosen))
+    {
+        // Only an unavailable shard lists what its copies have.
+        LOSS.to_owned()
+    } else {
+        format!("It has reported no rows of this shard, so the shard may start EMPTY. {LOSS}")
+    }
 }
 
 /// Returns the node of the newest copy, if forcing `chosen` would overwrite writes that this copy has.

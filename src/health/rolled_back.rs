@@ -57,6 +57,23 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
         );
     }
     let candidates = newest_copy::candidates(state, leader_view, row);
+    let force = |node: &NodeId| {
+        format!("`ruvector-cluster shards force-primary {shard} --node={node} --accept-data-loss`")
+    };
+    let partial = newest_copy::partial_copies(state, leader_view, row);
+    if let Some(copy) = partial.iter().find(|copy| row.in_sync.contains(&copy.node)) {
+        let other = candidates.first().map_or(String::new(), |other| {
+            format!(" The alternative is the complete copy on {}, which is out of sync.", other.node)
+        });
+        return format!(
+            "The last in-sync copy of shard {shard}, on {}, {}. It can't tell which writes it lacks, so {}.{other} To accept \
+             that and serve these rows, run {}, and check health again",
+            copy.node,
+            newest_copy::describe_partial(copy),
+            newest_copy::OLD_ROWS_RETURN,
+            force(&copy.node)
+        );
+    }
     let Some(newest) = candidates.first() else { return intact };
     let (position, node) = (newest_copy::position(newest), &newest.node);
     let lacks = match position >= state.checkpoint(shard) {
@@ -64,8 +81,9 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
         false => "lacks acknowledged writes",
     };
     format!(
-        "{intact}. Otherwise the newest copy of shard {shard} is on {node}, and {lacks}. To accept that, run `ruvector-cluster shards \
-         force-primary {shard} --node={node} --accept-data-loss`, and check health again"
+        "{intact}. Otherwise the newest copy of shard {shard} is on {node}, and {lacks}. To accept that, run {}, and \
+         check health again",
+        force(node)
     )
 }
 

@@ -41,6 +41,7 @@ pub(crate) fn shard_on_leader(state: &Metadata, row: &ShardRow, leader_view: &Le
     }
     if newest_copy::may_be_forced(state, row) {
         shard.candidates = newest_copy::candidates(state, leader_view, row);
+        shard.partial_copies = newest_copy::partial_copies(state, leader_view, row);
         shard.unreported = newest_copy::unreported(state, leader_view, row);
     }
     if let Some((shown, split)) = shard.split.as_mut().zip(state.split_of(row.id)) {

@@ -72,7 +72,8 @@ pub(super) const CURRENT: &[(&str, &str)] = &[
     ),
     (
         "{} leads, alone in sync; data loss accepted",
-        "{} is now the primary and the only in-sync copy; data loss accepted",
+        "{} is now the primary and the only in-sync copy; data loss accepted: if its copy is damaged or out of sync, \
+         deleted rows and outdated values may return",
     ),
     ("{} does not lead shard {}", "{} is not the primary of shard {}"),
     (
@@ -97,7 +98,7 @@ pub(super) const CURRENT: &[(&str, &str)] = &[
     ),
     (
         "the copy on {} is older than the cluster remembers it",
-        "the copy on {} is behind the shard's checkpoint: its disk was rolled back",
+        "the copy on {} is behind the shard's checkpoint: its disk was rolled back, or its files were damaged",
     ),
     // Migrations.
     (

@@ -113,6 +113,37 @@ async fn forcing_an_older_copy_names_the_newest_one() {
     let new_store = json!({"addr": world.nodes[2].addr(), "store_id": "new"});
     let refused = world.cluster.any().send("PUT", "/v1/nodes/d3", &[], Some(&new_store)).await.unwrap();
     assert!(refused.body.to_string().contains("d2 for shard 0"), "{refused:?}");
-    world.run(&format!("{force} d2 --yes"), 0, &[]).await;
+    world.run(&format!("{force} d2 --yes"), 0, &["Its copy is complete, with 16 rows"]).await;
     world.assert_has_vectors(16).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forcing_a_salvaged_copy_counts_its_rows_and_warns_of_old_values() {
+    const WARNING: &str = "deleted rows and outdated values may return";
+    let mut world = World::with_one_shard().await;
+    world.nodes[1].stop().await;
+    world.nodes[2].stop().await;
+    write(&world.nodes[0], 8..16).await;
+    world.nodes[0].stop().await;
+    let journal = world.nodes[0].folder().join("shards/000000/journal");
+    let mut bytes = std::fs::read(&journal).unwrap();
+    bytes[20] ^= 1;
+    std::fs::write(&journal, bytes).unwrap();
+    world.nodes.iter_mut().for_each(DataNode::spawn);
+
+    let force = "shards force-primary 0 --accept-data-loss --node";
+    let has = "is damaged, and has 16 intact rows";
+    world.until("health", 3, &[has, WARNING, "complete copy on d", "force-primary 0 --node=d1"]).await;
+    world.until(&format!("{force} d2"), 2, &["Its copy is complete, with 8 rows"]).await;
+    let unconfirmed = json!({"node": "d1", "accept_data_loss": false});
+    let refused = world
+        .cluster
+        .any()
+        .send("POST", "/v1/shards/0/force-primary", &[], Some(&unconfirmed))
+        .await
+        .unwrap();
+    assert!(refused.body.to_string().contains(WARNING), "{refused:?}");
+    world.run(&format!("{force} d1 --yes"), 0, &[&format!("Its copy {has}"), WARNING]).await;
+    world.assert_has_vectors(16).await;
+    world.run("events --kind primary_forced", 0, &[WARNING]).await;
 }

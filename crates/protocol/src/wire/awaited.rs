@@ -49,6 +49,27 @@ impl Candidate {
     }
 }
 
+/// A copy that has rows but no log position, because it was salvaged from damaged files or its fill has not ended. It may lack any
+/// write, so it may have deleted rows and outdated values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct PartialCopy {
+    /// The data node that has the copy.
+    pub node: NodeId,
+    /// The number of rows in the copy, without those that are known to be damaged or lost.
+    pub intact_rows: u64,
+    /// Whether the copy is known to be damaged, and not only half filled.
+    pub damaged: bool,
+}
+
+impl PartialCopy {
+    /// Describes a copy that is not known to be damaged.
+    pub fn new(node: NodeId, intact_rows: u64) -> Self {
+        Self { node, intact_rows, damaged: false }
+    }
+}
+
 /// A shard with all fields of `GET /v1/shards`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -70,6 +91,9 @@ pub struct ShardDetails {
     /// Only for an unavailable shard: the complete copies on live nodes, newest first. Not replicated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<Candidate>,
+    /// Only for an unavailable shard: the damaged and the half-filled copies on live nodes. Not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partial_copies: Vec<PartialCopy>,
     /// Only for an unavailable shard: the nodes whose out-of-sync copies may be newer than `candidates`,
     /// because they are down or have not reported yet. Not replicated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -97,6 +121,7 @@ impl ShardDetails {
             waiting_for,
             must_stop: Vec::new(),
             candidates: Vec::new(),
+            partial_copies: Vec::new(),
             unreported: Vec::new(),
             from: None,
             into: Vec::new(),
