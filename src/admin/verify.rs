@@ -9,7 +9,7 @@ use super::failure::{Exit, Failure};
 use super::output::{View, word};
 use super::target::Target;
 use super::waiting::{self, Wait};
-use crate::health::damage::PROBLEMS;
+use crate::health::damage::{FILES_ADVICE, PROBLEMS};
 use crate::text::{counted, some};
 
 #[derive(clap::Args)]
@@ -47,7 +47,7 @@ impl Verify {
         let verification: Verification = typed(&json)?;
         target.output.print(&json, &View::done(id, &describe(&verification, &follow)))?;
         match verification.status {
-            VerificationStatus::Damaged => Err(Failure::new(Exit::Unhealthy, "some rows are not repaired")),
+            VerificationStatus::Damaged => Err(Failure::new(Exit::Unhealthy, "some damage is not repaired")),
             VerificationStatus::Incomplete => {
                 Err(Failure::new(Exit::Unhealthy, "some copies are not verified"))
             }
@@ -68,8 +68,8 @@ fn describe(verification: &Verification, follow: &str) -> String {
     ];
     if !unverified_nodes.is_empty() {
         lines.push(format!(
-            "Not verified on {}: a node is down, runs a build that can't verify, or could not read or \
-             compare a copy.",
+            "Not verified on {}: a node is down, has a stalled disk, runs a build that can't verify, or could \
+             not read or compare a copy.",
             some(unverified_nodes)
         ));
     }
@@ -78,6 +78,14 @@ fn describe(verification: &Verification, follow: &str) -> String {
         if let Some(copies) = copies.reduce(|all, copy| all + "\n  " + &copy) {
             lines.push(format!("There are {}:\n  {copies}\n{}.", problem.what, problem.advice));
         }
+    }
+    if verification.damaged_files > 0 {
+        lines.push(format!("Damaged files that are not replaced yet: {}", verification.damaged_files));
+        let copies = verification.damage.iter().filter(|one| one.copy.found_files > one.copy.repaired_files);
+        lines.extend(
+            copies.map(|one| format!("  shard {} on {}: {}", one.copy.shard, one.node, one.copy.detail)),
+        );
+        lines.push(format!("{FILES_ADVICE}."));
     }
     if *status == VerificationStatus::Running {
         lines.push(format!("To wait for the result:\n  {follow}"));

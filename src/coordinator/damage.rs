@@ -8,12 +8,16 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{CopyIntegrity, IntegrityReport, NodeFiles};
 
-use super::storage_reports::StorageReports;
-use crate::leader_view::LeaderView;
+use super::storage_reports::{DamagedFiles, StorageReports};
+use crate::leader_view::{LeaderView, Now};
 use crate::metadata::Metadata;
 use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, KNOWS_INTEGRITY};
 use crate::node_report::NodeReport;
 use crate::text::row_ids;
+
+/// How long a verification waits for a node to replace a damaged file. The node does that in the background, after its
+/// scrub, and needs seconds for a large copy.
+const REPLACEMENT_WAIT_MS: u64 = 10_000;
 
 /// The damage that data nodes have reported, and that is not committed yet.
 #[derive(Debug, Default)]
@@ -55,6 +59,7 @@ impl PendingDamage {
         state: &Metadata,
         view: &LeaderView,
         round: usize,
+        now: Now,
     ) -> impl Iterator<Item = IntegrityChange> {
         let unrecorded = self.unrecorded.iter().filter(|_| state.command_version() >= KNOWS_INTEGRITY);
         let records = unrecorded.flat_map(|((node, incarnation), records)| {
@@ -69,10 +74,31 @@ impl PendingDamage {
         // Checking a verification visits every node, so they take turns.
         let running = state.running_verifications().count();
         let in_turn = round.checked_rem(running).and_then(|turn| state.running_verifications().nth(turn));
-        records.chain(in_turn.into_iter().filter_map(|row| {
-            let (result, waiting_for) = StorageReports::new(state, view).progress(state, row);
-            waiting_for.is_empty().then_some(IntegrityChange::Finish { id: row.id, result })
+        records.chain(in_turn.into_iter().filter_map(move |row| {
+            let reports = StorageReports::new(state, view);
+            let (result, waiting_for) = reports.progress(state, row);
+            let mut files = reports.damaged_files().filter(|files| files.are_covered_by(state, row));
+            let is_done =
+                waiting_for.is_empty() && !files.any(|files| self.is_awaited(state, &reports, files, now));
+            is_done.then_some(IntegrityChange::Finish { id: row.id, result })
         }))
+    }
+
+    /// Returns whether the files were found only just now, and their node has the space to replace them.
+    fn is_awaited(
+        &self,
+        state: &Metadata,
+        reports: &StorageReports,
+        files: DamagedFiles<'_>,
+        now: Now,
+    ) -> bool {
+        let DamagedFiles { node, shard, .. } = files;
+        let is_blocked = reports.0.get(node).is_some_and(|report| report.blocked_compaction.is_some());
+        let is_unrecorded =
+            self.unrecorded.iter().any(|((of, _), records)| of == node && records.contains_key(&shard));
+        let recorded = state.recorded_damage().iter().find(|row| row.node == *node && row.shard == shard);
+        let is_recent = recorded.is_some_and(|row| now.wall_ms.abs_diff(row.at_ms) < REPLACEMENT_WAIT_MS);
+        !is_blocked && (is_unrecorded || is_recent)
     }
 
     /// Forgets the records that were applied, unless a heartbeat has replaced them since.

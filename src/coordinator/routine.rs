@@ -74,7 +74,7 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
     ops.extend(security.as_ref().and_then(|directory| directory.due(state)));
     ops.extend(checkpoints.batch(now.boot_ms).map(Op::RaiseCheckpoints));
     ops.extend(plan_split_steps(state, view, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Split));
-    ops.extend(damage.due(state, view, *round).take(MAX_PER_SUBJECT).map(Op::Integrity));
+    ops.extend(damage.due(state, view, *round, now).take(MAX_PER_SUBJECT).map(Op::Integrity));
     ops.extend(
         collections::due(state, view, support, now).into_iter().take(MAX_PER_SUBJECT).map(Op::Collection),
     );

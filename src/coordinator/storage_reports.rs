@@ -13,6 +13,17 @@ use crate::metadata::integrity::{UnresolvedRows, VerificationResult, Verificatio
 use crate::node_report::StorageReport;
 use crate::text::MAX_NAMED;
 
+/// The damaged files of a copy that its node has not replaced yet, for example for lack of space.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DamagedFiles<'a> {
+    pub(crate) node: &'a NodeId,
+    /// `None` for the node's own files.
+    pub(crate) shard: Option<ShardId>,
+    pub(crate) count: u64,
+    /// The latest finding.
+    pub(crate) detail: &'a str,
+}
+
 /// The last report of each live data node's current incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct StorageReports(pub(crate) BTreeMap<NodeId, Arc<StorageReport>>);
@@ -27,11 +38,28 @@ impl StorageReports {
         Self(current.collect())
     }
 
+    /// Iterates over the copies that are or were damaged.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (&NodeId, &CopyIntegrity)> {
+        self.0.iter().flat_map(|(node, report)| report.copies().iter().map(move |copy| (node, copy)))
+    }
+
     /// Iterates over the copies that have damaged, lost or differing rows.
     pub(crate) fn unresolved(&self) -> impl Iterator<Item = (&NodeId, &CopyIntegrity)> {
-        let all =
-            self.0.iter().flat_map(|(node, report)| report.copies().iter().map(move |copy| (node, copy)));
-        all.filter(|(_, copy)| copy.is_unresolved())
+        self.copies().filter(|(_, copy)| copy.is_unresolved())
+    }
+
+    /// Iterates over the damaged files that are not replaced yet.
+    pub(crate) fn damaged_files(&self) -> impl Iterator<Item = DamagedFiles<'_>> {
+        let of_copies = self.copies().map(|(node, copy)| {
+            let count = copy.found_files.saturating_sub(copy.repaired_files);
+            DamagedFiles { node, shard: Some(copy.shard), count, detail: &copy.detail }
+        });
+        let of_nodes = self.0.iter().filter_map(|(node, report)| {
+            let files = report.node_files()?;
+            let count = files.found_files.saturating_sub(files.repaired_files);
+            Some(DamagedFiles { node, shard: None, count, detail: &files.detail })
+        });
+        of_copies.chain(of_nodes).filter(|files| files.count > 0)
     }
 
     /// Counts the unresolved rows of one shard, or of all.
@@ -86,6 +114,13 @@ impl StorageReports {
         waiting_for.truncate(MAX_NAMED);
         result.unverified_nodes.truncate(MAX_NAMED);
         (result, waiting_for)
+    }
+}
+
+impl DamagedFiles<'_> {
+    /// Returns whether the verification reads these files.
+    pub(crate) fn are_covered_by(&self, state: &Metadata, row: &VerificationRow) -> bool {
+        self.shard.map_or_else(|| copies_to_verify(state, row, self.node) > 0, |shard| row.covers(shard))
     }
 }
 

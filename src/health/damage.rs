@@ -20,6 +20,10 @@ use crate::text::{bytes, bytes_needed, counted, row_ids, some};
 /// How long repaired damage is reported: a day, so that it outlasts a night.
 const RECENT_MS: u64 = 24 * 3_600_000;
 
+/// What to do about damaged files that are not replaced yet.
+pub(crate) const FILES_ADVICE: &str = "Their nodes replace them automatically, which needs free space for another copy of the \
+                                       shard. If this lasts, free disk space, or see the nodes' logs";
+
 /// A way in which rows are not repaired.
 pub(crate) struct Problem {
     code: &'static str,
@@ -93,13 +97,31 @@ pub(crate) fn findings(
     now_ms: u64,
 ) -> Vec<Finding> {
     let unresolved = PROBLEMS.iter().filter_map(|problem| problem.finding(state, reports));
-    unresolved.chain(repaired(state, now_ms)).chain(blocked_compactions(view, reports)).collect()
+    unresolved
+        .chain(damaged_files(state, reports))
+        .chain(repaired(state, now_ms))
+        .chain(blocked_compactions(view, reports))
+        .collect()
 }
 
 /// Iterates over the copies of registered nodes that had damage in the last day, newest first.
 pub(crate) fn recent(state: &Metadata, now_ms: u64) -> impl Iterator<Item = &DamageRow> {
     let rows = state.recorded_damage().iter().rev().filter(|row| state.node(&row.node).is_some());
     rows.filter(move |row| now_ms.saturating_sub(row.at_ms) < RECENT_MS)
+}
+
+/// This is a notice, since [`PROBLEMS`] report any rows that such a file lacks.
+fn damaged_files(state: &Metadata, reports: &StorageReports) -> Option<Finding> {
+    let described = reports.damaged_files().map(|files| {
+        let of = files.shard.map_or("the data directory".to_owned(), |shard| format!("shard {shard}"));
+        (files.node, format!("{} of {of} on {} ({})", counted(files.count, "file"), files.node, files.detail))
+    });
+    let (nodes, texts): (BTreeSet<&NodeId>, Vec<String>) = described.unzip();
+    nodes.first()?;
+    let collections = naming(state, reports.damaged_files().filter_map(|files| files.shard));
+    let detail = format!("damaged files that are not replaced yet: {}{collections}", some(texts));
+    let finding = Finding::new(Healthy, "files_damaged", detail).about(nodes);
+    Some(finding.remedy(&format!("{FILES_ADVICE}. To see the disks"), "nodes list -o wide"))
 }
 
 fn repaired(state: &Metadata, now_ms: u64) -> Option<Finding> {

@@ -1,6 +1,6 @@
 //! Derives the status of a verification from its row and the data nodes' reports.
 
-use ruvector_cluster_protocol::wire::{DamagedCopy, Verification, VerificationStatus};
+use ruvector_cluster_protocol::wire::{CopyIntegrity, DamagedCopy, Verification, VerificationStatus};
 
 use crate::coordinator::storage_reports::StorageReports;
 use crate::metadata::integrity::{DamageCounts, UnresolvedRows, VerificationRow};
@@ -16,7 +16,9 @@ pub(crate) fn describe(state: &Metadata, row: &VerificationRow, reports: &Storag
         None => reports.progress(state, row),
     };
     let mut body = Verification::default();
-    (body.id, body.shard, body.status) = (row.id.0, row.shard, status(row));
+    let files = reports.damaged_files().filter(|files| files.are_covered_by(state, row));
+    body.damaged_files = files.map(|files| files.count).fold(0, u64::saturating_add);
+    (body.id, body.shard, body.status) = (row.id.0, row.shard, status(row, body.damaged_files));
     body.created_at = view::time(state.day_ms(row.created_ms));
     (body.copies, body.verified_copies) = (result.copies, result.verified_copies);
     (body.waiting_for, body.unverified_nodes) = (waiting_for, result.unverified_nodes);
@@ -24,15 +26,19 @@ pub(crate) fn describe(state: &Metadata, row: &VerificationRow, reports: &Storag
     (body.found_files, body.repaired_files) = (row.counts.found_files, row.counts.repaired_files);
     let UnresolvedRows { damaged, lost, differing } = result.unresolved;
     (body.damaged_rows, body.lost_rows, body.differing_rows) = (damaged, lost, differing);
-    let damage = reports.unresolved().filter(|(_, copy)| row.covers(copy.shard)).take(MAX_LISTED);
+    let is_damaged = |copy: &CopyIntegrity| copy.is_unresolved() || copy.found_files > copy.repaired_files;
+    let damage =
+        reports.copies().filter(|(_, copy)| row.covers(copy.shard) && is_damaged(copy)).take(MAX_LISTED);
     body.damage = damage.map(|(node, copy)| DamagedCopy::new(node.clone(), copy.clone())).collect();
     body
 }
 
-fn status(row: &VerificationRow) -> VerificationStatus {
+fn status(row: &VerificationRow, damaged_files: u64) -> VerificationStatus {
     match &row.result {
         None => VerificationStatus::Running,
-        Some(result) if result.unresolved != UnresolvedRows::default() => VerificationStatus::Damaged,
+        Some(result) if result.unresolved != UnresolvedRows::default() || damaged_files > 0 => {
+            VerificationStatus::Damaged
+        }
         Some(result) if result.verified_copies < result.copies => VerificationStatus::Incomplete,
         Some(_) if row.counts != DamageCounts::default() => VerificationStatus::Repaired,
         Some(_) => VerificationStatus::Intact,

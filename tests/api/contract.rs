@@ -310,7 +310,7 @@ async fn force_primary(served: &Served) {
 
 async fn verifications(served: &Served) {
     let fields = "id shard status created_at copies verified_copies waiting_for unverified_nodes found_rows \
-        repaired_rows found_files repaired_files damaged_rows lost_rows differing_rows damage";
+        repaired_rows found_files repaired_files damaged_rows lost_rows differing_rows damaged_files damage";
     let started = call(&served.api, "POST", "/v1/verifications", None, 202).await;
     has(&started, "", fields);
     has(&get(served, &format!("/v1/verifications/{}?wait_ms=30000", started.body["id"])).await, "", fields);

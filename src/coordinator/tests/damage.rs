@@ -71,6 +71,23 @@ fn verification_ends_after_the_damage_that_it_found() {
 }
 
 #[test]
+fn verification_waits_briefly_for_a_damaged_file_to_be_replaced() {
+    for (wait_ms, repaired_files, is_ended) in [(9_999, 0, false), (10_000, 0, true), (0, 1, true)] {
+        let (mut world, mut observed) = (world(), Observed::default());
+        world.apply(Op::Integrity(IntegrityChange::Verify { shard: None }));
+        let done = json!({"id": world.metadata.revision(), "copies": 1, "done": 1});
+        for (wait_ms, repaired_files) in [(0, 0), (wait_ms, repaired_files)] {
+            world.now_ms += wait_ms;
+            let copy = json!({"shard": 0, "found_files": 1, "repaired_files": repaired_files});
+            report(&mut world, &mut observed, json!({"copies": [copy], "verifying": [done]}));
+            let ops = due(&world, &observed);
+            commit(&mut world, &mut observed, ops);
+        }
+        assert_eq!(world.metadata.verifications()[0].result.is_some(), is_ended, "{wait_ms} ms");
+    }
+}
+
+#[test]
 fn unfinished_verification_does_not_hold_back_a_later_one() {
     let (mut world, mut observed) = (world(), Observed::default());
     (0..2).for_each(|_| drop(world.apply(Op::Integrity(IntegrityChange::Verify { shard: None }))));

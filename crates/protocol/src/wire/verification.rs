@@ -25,7 +25,7 @@ pub enum VerificationStatus {
     /// Data nodes are still reading their copies.
     #[default]
     Running,
-    /// Rows are still damaged, are lost, or differ between copies.
+    /// Rows are still damaged, are lost, or differ between copies; or a damaged file is not replaced yet.
     Damaged,
     /// Some copies could not be verified.
     Incomplete,
@@ -70,7 +70,10 @@ pub struct Verification {
     pub lost_rows: u64,
     /// The rows that differed between copies at its end.
     pub differing_rows: u64,
-    /// Up to 100 copies of these shards that have damaged, lost or differing rows now. Not replicated.
+    /// The damaged files of these shards and their nodes that are not replaced now. Not replicated.
+    #[serde(default)]
+    pub damaged_files: u64,
+    /// Up to 100 copies of these shards that have such files, or damaged, lost or differing rows now. Not replicated.
     pub damage: Vec<DamagedCopy>,
 }
 

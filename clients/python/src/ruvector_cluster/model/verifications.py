@@ -11,7 +11,7 @@ from ..decode import Extra, extra_field
 
 @dataclass(frozen=True)
 class DamagedCopy:
-    """A copy with rows that are not repaired. Each list has up to 8 ids."""
+    """A copy with rows or files that are not repaired. Each list has up to 8 ids."""
 
     node: str
     shard: int
@@ -55,9 +55,14 @@ class Verification:
     damaged_rows: int
     lost_rows: int
     differing_rows: int
-    #: Up to 100 copies that have such rows now. Not replicated.
+    #: Up to 100 copies that have such rows, or damaged files, now. Not replicated.
     damage: tuple[DamagedCopy, ...]
     extra: Extra = extra_field()
+
+    @property
+    def damaged_files(self) -> int:
+        """The damaged files that are not replaced now. Not replicated."""
+        return int(self.extra.get("damaged_files", 0))
 
     @property
     def is_ended(self) -> bool:
