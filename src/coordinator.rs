@@ -20,6 +20,7 @@ mod driver;
 mod explain;
 mod heartbeat;
 pub(crate) mod minority;
+mod peer_disks;
 mod restored_cuts;
 mod resume;
 mod routine;

@@ -19,6 +19,7 @@ pub(crate) mod control_links;
 pub(crate) mod control_nodes;
 pub(crate) mod damage;
 pub(crate) mod data_nodes;
+mod disks;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
 pub(crate) mod foreign_nodes;

@@ -29,6 +29,7 @@
 //! no lease depends on those reports.
 
 mod reach;
+mod stalls;
 mod suspicion;
 mod trouble;
 
@@ -37,7 +38,7 @@ use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_protocol::wire::Trouble;
+use ruvector_cluster_protocol::wire::{DiskReport, Trouble};
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
@@ -46,6 +47,7 @@ use reach::LastContact;
 use suspicion::Contact;
 
 pub(crate) use reach::{Complaint, Unreached};
+pub(crate) use stalls::Stalls;
 pub(crate) use suspicion::{IN_FLIGHT_MS, Suspicion, Suspicions};
 pub(crate) use trouble::{Failing, Troubles};
 
@@ -72,6 +74,8 @@ pub struct Liveness {
     troubles: Troubles,
     #[serde(default)]
     suspicions: Suspicions,
+    #[serde(default, skip_serializing_if = "Stalls::is_empty")]
+    stalls: Stalls,
 }
 
 /// One node's lease.
@@ -297,6 +301,17 @@ impl Liveness {
         self.troubles.record(node, incarnation, trouble, now_ms) || stops || suspects
     }
 
+    /// Records the disk that a heartbeat reports. Returns whether a stall has begun or ended.
+    pub(crate) fn observe_disk(&mut self, beat: &Beat<'_>, disk: Option<&DiskReport>, now_ms: u64) -> bool {
+        let is_tracked = self.nodes.get(beat.node).is_some_and(|lease| lease.incarnation == beat.incarnation);
+        is_tracked && self.stalls.record((beat.node, beat.incarnation), disk, now_ms)
+    }
+
+    /// Returns the disks that are stalled, or recently were.
+    pub(crate) fn stalls(&self) -> &Stalls {
+        &self.stalls
+    }
+
     /// Records that a connection broke while the node waited for assignments. Returns whether that may confirm a report.
     pub(crate) fn observe_broken_poll(&mut self, node: &NodeId, now_ms: u64) -> bool {
         let Some(lease) = self.nodes.get_mut(node) else { return false };
@@ -323,6 +338,7 @@ impl Liveness {
 
     /// Re-evaluates which nodes are unreachable or suspected, from the current reports and the committed state.
     pub fn observe_reach(&mut self, metadata: &Metadata, now_ms: u64) {
+        self.stalls.observe(metadata, (now_ms, self.heartbeat_interval_ms));
         let mut troubles = std::mem::take(&mut self.troubles);
         let heard = |node: &NodeId| {
             self.nodes

@@ -317,7 +317,8 @@ fn start(
     slots.try_take(Parties::of(row, shard), turn).then_some(Step::Start)
 }
 
-/// Returns why a live target is unfit: other nodes can't reach it, or its store fails while the migration is still queued.
+/// Returns why a live target is unfit: other nodes can't reach it, its disk is stalled, or its store fails while the migration is
+/// still queued.
 fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> {
     let to = row.to.as_ref()?;
     let unreached =
@@ -327,8 +328,10 @@ fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> 
     // A promotion waits for an index instead.
     let is_index =
         |fault: &Fault<'_>| matches!(fault, Fault::Failing(copy) if copy.cause == CopyFault::Index);
-    let fault =
-        unreached.or_else(|| failing().filter(|fault| row.phase == Phase::Queued && !is_index(fault)))?;
+    let stall = leader_view.stall(to).filter(|_| leader_view.is_stalled(to));
+    let fault = unreached
+        .or(stall)
+        .or_else(|| failing().filter(|fault| row.phase == Phase::Queued && !is_index(fault)))?;
     Some(format!("{to} {}", fault.sentence()))
 }
 

@@ -22,7 +22,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_protocol::wire::{FullHeartbeat, MemoryReport};
+use ruvector_cluster_protocol::wire::{DiskReport, FullHeartbeat, MemoryReport};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::metadata::Metadata;
@@ -32,6 +32,9 @@ use splits::ReportedSplits;
 pub(crate) use collections::{MAX_LISTED, ReportedCollections};
 pub(crate) use storage::StorageReport;
 
+/// The protocol's limit for the description of a slow call.
+const MAX_DISK_DETAIL_BYTES: usize = 256;
+
 /// The report of one incarnation. The default stands for no heartbeat yet.
 ///
 /// The fields are part of the serialized `LeaderView`, so they keep their names, and a new one is skipped while empty.
@@ -40,6 +43,9 @@ pub(crate) use storage::StorageReport;
 pub(crate) struct NodeReport {
     /// The size of the node's disk.
     pub(crate) disk_total_bytes: Option<u64>,
+    /// Present if the node measures how long its disk takes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk: Option<DiskReport>,
     pub(crate) limits: ReportedLimits,
     /// Present once the node has reported that its searches need an index.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,17 +75,19 @@ pub(crate) struct Details {
 }
 
 impl NodeReport {
-    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `integrity` and the contents of
-    /// `splits` out of the heartbeat, instead of copying them.
+    /// Builds the report of a heartbeat that arrived at `received_ms`. Moves `memory`, `disk`, `integrity` and the contents
+    /// of `splits` out of the heartbeat, instead of copying them.
     pub(crate) fn take_from(beat: &mut FullHeartbeat, state: &Metadata, received_ms: u64) -> Self {
         let storage = StorageReport {
             integrity: beat.integrity.take(),
             blocked_compaction: beat.trouble.blocked_compaction,
+            is_stalled: beat.disk.as_ref().is_some_and(|disk| disk.stalled),
         };
         // A node that can't split doesn't count as supporting collections.
         let collections = beat.collections.as_ref().filter(|_| beat.splits.is_some());
         Self {
             disk_total_bytes: beat.disk_total_bytes.filter(|bytes| *bytes > 0),
+            disk: beat.disk.take().map(bounded_disk),
             limits: ReportedLimits {
                 memory: beat.memory.take().filter(|memory| memory.total_bytes > 0),
                 ignores_min_in_sync: !beat.enforces_min_in_sync,
@@ -100,7 +108,7 @@ impl NodeReport {
     /// Carries over what outlasts a single heartbeat. `beat` is the heartbeat of this report.
     pub(crate) fn inherit(&mut self, previous: &Self, beat: &FullHeartbeat) {
         // The pattern is exhaustive, so that each new field needs a choice. `_` means that every heartbeat replaces it.
-        let Self { disk_total_bytes, limits: _, indexes, lists_copies, splits, details } = self;
+        let Self { disk_total_bytes, disk: _, limits: _, indexes, lists_copies, splits, details } = self;
         let Details { storage, collections } = details;
         *disk_total_bytes = disk_total_bytes.or(previous.disk_total_bytes);
         *lists_copies = previous.lists_copies.max(*lists_copies);
@@ -128,6 +136,13 @@ impl NodeReport {
     pub(crate) fn index_backlog(&self, shard: ShardId) -> Option<u64> {
         self.indexes.as_ref()?.rows(shard)
     }
+}
+
+/// Limits the detail to one short line, since health and events quote it.
+fn bounded_disk(mut disk: DiskReport) -> DiskReport {
+    let kept = &disk.detail[..disk.detail.floor_char_boundary(MAX_DISK_DETAIL_BYTES)];
+    disk.detail = kept.replace(char::is_control, " ");
+    disk
 }
 
 impl PartialEq for Details {

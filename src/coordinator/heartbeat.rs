@@ -94,7 +94,11 @@ impl<'a> Heartbeat<'a> {
         let Some(trouble) = self.trouble.take() else { return (grant, false) };
         // Recording a stop revokes that grant or return. A zero lease acknowledges the stop.
         let grant = if trouble.stopped { Grant::Expiring } else { grant };
-        (grant, view.liveness.observe_trouble(self.node, beat.incarnation, trouble, now_ms))
+        let has_stall_changed = view.liveness.observe_disk(&beat, self.report.disk.as_ref(), now_ms);
+        (
+            grant,
+            view.liveness.observe_trouble(self.node, beat.incarnation, trouble, now_ms) || has_stall_changed,
+        )
     }
 
     /// Replaces the node's report, and records what follows from the difference.
@@ -197,8 +201,10 @@ pub fn handle_heartbeat(
     };
     // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
     let may_suspect = view.liveness.suspicions().has_open_reports();
+    let mut response = heartbeat.into_response(state, view, row, lease);
+    response.peer_disk_ms = observed.peer_disks.for_node(state, view, &row.id, now_ms);
     Ok(HeartbeatOutcome {
-        response: heartbeat.into_response(state, view, row, lease),
+        response,
         grant,
         has_new_trouble,
         wakes_driver: has_new_trouble || grant == Grant::Returning || may_suspect || may_end_handover,

@@ -6,6 +6,7 @@
 use super::checkpoints::PendingCheckpoints;
 use super::collections::{self, PendingSupport};
 use super::damage::PendingDamage;
+use super::peer_disks::PeerDisks;
 use super::security::SecurityDirectory;
 use super::splits::plan_split_steps;
 use crate::leader_view::{LeaderView, Now};
@@ -24,6 +25,7 @@ pub struct Observed {
     pub(super) damage: PendingDamage,
     pub(super) collections: PendingSupport,
     pub(super) local: LocalFacts,
+    pub(super) peer_disks: PeerDisks,
     /// Counts the routine decisions, so that expensive checks can take turns.
     pub(super) round: usize,
 }
@@ -64,6 +66,7 @@ pub(super) fn due(state: &Metadata, view: &LeaderView, observed: &Observed, now:
         damage,
         collections: support,
         round,
+        peer_disks: _,
         local: LocalFacts { members, clock_offset, security },
     } = observed;
     let mut ops = Vec::new();

@@ -73,12 +73,16 @@ pub(crate) fn is_ready(view: &LeaderView, node: &NodeId, split: &ActiveSplit) ->
 }
 
 /// Returns why the shard's nodes should not spend time on halves now.
-fn interruption(state: &Metadata, shard: &ShardRow) -> Option<String> {
+fn interruption(state: &Metadata, view: &LeaderView, shard: &ShardRow) -> Option<String> {
     if let Some(migration) = shard.migration {
         return Some(format!("the end of migration {migration}"));
     }
     let down = shard.copies().find(|node| !state.is_alive(node)).map(|node| format!("{node}, which is down"));
-    down.or_else(|| (shard.lost || shard.founding).then(|| "a primary that serves".to_owned()))
+    let stalled = || {
+        shard.copies().find(|node| view.is_stalled(node)).map(|node| format!("{node}, whose disk is stalled"))
+    };
+    down.or_else(stalled)
+        .or_else(|| (shard.lost || shard.founding).then(|| "a primary that serves".to_owned()))
 }
 
 /// Returns what the split waits for, besides its turn.
@@ -121,7 +125,7 @@ fn waits_given<'a>(
         let node = view.node_without_memory(state, shard).filter(|_| split.phase == SplitPhase::Queued)?;
         Some(format!("free memory on {node} (memory_watermark)"))
     };
-    interruption(state, shard).or_else(behind).or_else(own).or_else(memory)
+    interruption(state, view, shard).or_else(behind).or_else(own).or_else(memory)
 }
 
 /// Like [`waits_for`], for operators, who also see the waits that only the leader causes.
@@ -150,7 +154,7 @@ pub fn plan_split_steps(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Sp
                 continue;
             }
             commands.push(step(SplitStep::Start));
-        } else if interruption(state, shard).is_some() {
+        } else if interruption(state, view, shard).is_some() {
             // Gives way, so that its nodes can serve a migration or another split meanwhile.
             commands.push(step(SplitStep::Requeue));
         } else if let Some(awaited) = awaited() {
@@ -231,7 +235,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
         let is_due = state.split_of(shard.id).is_none()
             && state.cuts_of(shard.id).len() < MAX_CUTS
             && now.wall_ms.max(state.log_time_ms()) >= state.next_automatic_split_ms(shard.id);
-        let can_start = interruption(state, shard).is_none()
+        let can_start = interruption(state, view, shard).is_none()
             && (are_all_able || !needs_all_nodes(state, shard.id))
             && view.node_without_memory(state, shard).is_none()
             && shard.copies().all(|node| shard.in_sync.contains(node))

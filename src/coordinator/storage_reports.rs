@@ -97,7 +97,8 @@ impl StorageReports {
             }
             let report = self.0.get(node);
             // A live node without a report has only just registered, or this leader is new.
-            let is_able = state.is_alive(node) && report.is_none_or(|report| report.integrity.is_some());
+            let is_able = state.is_alive(node)
+                && report.is_none_or(|report| report.integrity.is_some() && !report.is_stalled);
             let requests = report.and_then(|report| Some(&report.integrity.as_ref()?.verifying));
             let progress = requests.into_iter().flatten().find(|progress| progress.id == row.id.0);
             // An assigned copy that the node lacks counts as unverified.

@@ -17,6 +17,7 @@ mod restored_collections;
 mod resume;
 mod splits;
 mod stale_plans;
+mod stalled_disks;
 mod suspicion;
 mod throttle;
 mod unfit;

@@ -9,8 +9,11 @@
 //! was granted to its node before the handover has expired (`src/migration.rs`). If no other in-sync copy can serve, the unfit
 //! primary keeps its role.
 //!
-//! Caveat: the shard may already have a move in the phase `handing_over`. That move must end before this module starts a
-//! handover, even if the move's target turns out to be unfit.
+//! A primary on a stalled disk may never begin to serve. Its shard then can't take a handover, because it is still initializing,
+//! or because the move that brought the primary waits for it. Such a primary is replaced by a failover, if it is fenced by copies.
+//!
+//! Caveat: otherwise, a move in the phase `handing_over` must end before this module starts a handover, even if the move's target
+//! turns out to be unfit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
+use super::verdicts::led_by;
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};
 use crate::migration::Answering;
@@ -25,12 +29,15 @@ use crate::migration::Answering;
 /// How long a shard waits after a failed hand-over.
 const RETRY_MS: u64 = 2_000;
 
+/// A disk with a longer recent wait may be about to stall. Data nodes count a call as slow from the same time on.
+const SLOW_DISK_MS: u64 = 500;
+
 /// The changes that replace unfit primaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Handovers {
     /// The changes, in proposal order.
     pub(super) changes: Vec<Change>,
-    /// The migrations that these changes abort.
+    /// The migrations that these changes abort or overtake.
     aborted: BTreeSet<MigrationId>,
 }
 
@@ -63,7 +70,36 @@ impl Handovers {
             let why = leader_view.fault(primary, shard.id).map_or(String::new(), |fault| fault.sentence());
             handovers.hand_over(shard, migration, candidate, format!("{primary} {why}"));
         }
+        for node in leader_view.stalled(metadata) {
+            if answering.is_alive(node) && metadata.is_fenced_by_copies(node) {
+                handovers.fail_over_unopened(answering, leader_view, node, &mut led);
+            }
+        }
         handovers
+    }
+
+    /// Replaces the primaries on a stalled node that their shards or moves still wait for.
+    fn fail_over_unopened(
+        &mut self,
+        answering: &Answering<'_>,
+        leader_view: &LeaderView,
+        node: &NodeId,
+        led: &mut BTreeMap<NodeId, u64>,
+    ) {
+        let metadata = answering.metadata;
+        for shard in led_by(metadata, node).filter_map(|id| metadata.shard(id)).filter(|shard| !shard.lost) {
+            let migration = shard.migration.and_then(|id| metadata.migration(id));
+            let is_awaited = migration
+                .is_some_and(|row| row.phase == Phase::HandingOver && row.has_arrived(shard))
+                && !leader_view.has_heard_primary(metadata, shard, 0);
+            if !shard.founding && !is_awaited {
+                continue;
+            }
+            let Some(to) = best_candidate(answering, leader_view, shard, led) else { continue };
+            *led.entry(to.clone()).or_insert_with(|| metadata.primaries_of(&to)) += 1;
+            self.aborted.extend(shard.migration);
+            self.changes.push(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to });
+        }
     }
 
     fn hand_over(
@@ -98,8 +134,8 @@ impl Handovers {
     }
 }
 
-/// Picks the new primary among the live, fit in-sync copies. Prefers a schedulable node, then the highest reported position, then
-/// the fewest primaries.
+/// Picks the new primary among the live, fit in-sync copies. Prefers a fast disk, then a schedulable node, then the highest
+/// reported position, then the fewest primaries.
 fn best_candidate(
     answering: &Answering<'_>,
     leader_view: &LeaderView,
@@ -113,7 +149,9 @@ fn best_candidate(
         let stays = metadata.node(node).is_some_and(|row| row.intent == Intent::Schedulable);
         let position = leader_view.nodes.get(*node).and_then(|reported| reported.position(shard.id));
         let leads = led.get(*node).copied().unwrap_or_else(|| metadata.primaries_of(node));
-        (!stays, Reverse(position.unwrap_or_default()), leads, (*node).clone())
+        let is_slow =
+            leader_view.report(node).disk.as_ref().is_some_and(|disk| disk.slowest_ms > SLOW_DISK_MS);
+        (is_slow, !stays, Reverse(position.unwrap_or_default()), leads, (*node).clone())
     };
     fit.min_by_key(rank).cloned()
 }

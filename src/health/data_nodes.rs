@@ -23,6 +23,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     all.extend(super::rolled_back::rolled_back_copies(state, leader_view));
     all.extend(not_restarted(state, leader_view));
     all.extend(suspected(state, leader_view));
+    all.extend(super::disks::findings(state, leader_view));
     let targets = Targets::count(state, leader_view);
     let full = over_watermark(state, leader_view, &targets);
     let blockers = &Blockers::new(state, &targets, full.as_slice());
@@ -118,12 +119,12 @@ fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     Some(finding.remedy(advice, "health --wait healthy"))
 }
 
-/// Reports failing copies, with one finding per cause.
+/// Reports failing copies, with one finding per cause. `disk_stalled` covers those on stalled disks.
 fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) -> Vec<Finding> {
     let troubles = leader_view.liveness.troubles();
     let mut by_cause: BTreeMap<CopyFault, BTreeMap<&NodeId, String>> = BTreeMap::new();
     let mut all_shards: BTreeMap<CopyFault, Vec<ShardId>> = BTreeMap::new();
-    for node in troubles.nodes().filter(|node| state.is_alive(node)) {
+    for node in troubles.nodes().filter(|node| state.is_alive(node) && !leader_view.is_stalled(node)) {
         let mut of_node: BTreeMap<CopyFault, (&str, Vec<ShardId>)> = BTreeMap::new();
         for (shard, failing) in troubles.failing(node).filter(|(_, failing)| failing.is_certain()) {
             of_node.entry(failing.cause).or_insert((&failing.detail, Vec::new())).1.push(shard);

@@ -24,9 +24,8 @@ impl Targets {
         let open = state
             .nodes()
             .filter(|row| !row.is_down() && row.intent == Intent::Schedulable && row.capacity.0 > 0);
-        let fit = open.filter(|row| {
-            troubles.failing(&row.id).next().is_none() && leader_view.unreached(&row.id).is_none()
-        });
+        let fit =
+            open.filter(|row| troubles.failing(&row.id).next().is_none() && !leader_view.is_unfit(&row.id));
         let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
         let count = |id| nodes.iter().filter(|node| state.exclusion(id, node).is_none()).count();
         Self {

@@ -1,5 +1,6 @@
 mod collections;
 mod control_faults;
+mod disks;
 mod fencing;
 mod links;
 mod vector_count;

@@ -1,8 +1,8 @@
 //! Determines whether a copy on a live data node can serve requests (the copy's *fitness*). If the copy can't serve, this module
 //! gives the reason.
 //!
-//! A copy can't serve if its storage or its index fails, or if other nodes can't reach its node. All code that chooses a primary
-//! consults this module. A copy is:
+//! A copy can't serve if its storage or its index fails, if its node's disk is stalled, or if other nodes can't reach its node. All
+//! code that chooses a primary consults this module. A copy is:
 //! - *unfit* while such a fault is confirmed. If an unfit copy is the primary, the leader at once hands the primary role over to
 //!   a fit in-sync copy, if there is one.
 //! - *doubtful* while a fault is unconfirmed or has just ended. A copy is also doubtful while the leader suspects that its node
@@ -84,6 +84,8 @@ impl Fault<'_> {
                     (CopyFault::OpenFiles, false) => "recently ran out of file descriptors",
                     (CopyFault::Index, true) => "has an index that can't answer queries",
                     (CopyFault::Index, false) => "recently had an index that couldn't answer queries",
+                    (CopyFault::Stalled, true) => "has a stalled disk",
+                    (CopyFault::Stalled, false) => "recently had a stalled disk",
                     (_, true) => "can't read or write its copy",
                     (_, false) => "recently failed to read or write its copy",
                 };
@@ -130,7 +132,29 @@ impl LeaderView {
         let unreached = troubles.reach().get(node).map(Fault::Unreached);
         let failing = troubles.copy(node, shard).map(Fault::Failing);
         let suspected = self.liveness.suspicions().get(node).map(Fault::Suspected);
-        suspected.into_iter().chain(unreached).chain(failing).max_by_key(|fault| fault.fitness())
+        let faults = suspected.into_iter().chain(unreached).chain(failing).chain(self.stall(node));
+        faults.max_by_key(|fault| fault.fitness())
+    }
+
+    /// Returns the fault of all copies on the node, if its disk is stalled or recently was.
+    pub(crate) fn stall(&self, node: &NodeId) -> Option<Fault<'_>> {
+        self.liveness.stalls().get(node).map(|stall| Fault::Failing(&stall.failing))
+    }
+
+    /// Returns how long this leader has known of the node's stall, if its disk is stalled now.
+    pub(crate) fn stalled_for_ms(&self, node: &NodeId) -> Option<u64> {
+        self.liveness.stalls().get(node).filter(|stall| stall.is_certain()).map(|stall| stall.age_ms)
+    }
+
+    /// Returns whether the node's disk is stalled now.
+    pub(crate) fn is_stalled(&self, node: &NodeId) -> bool {
+        self.stalled_for_ms(node).is_some()
+    }
+
+    /// Returns the live nodes whose disks are stalled now.
+    pub(crate) fn stalled<'a>(&'a self, metadata: &'a Metadata) -> impl Iterator<Item = &'a NodeId> {
+        let stalls = self.liveness.stalls().nodes();
+        stalls.filter(|(node, stall)| stall.is_certain() && metadata.is_alive(node)).map(|(node, _)| node)
     }
 
     /// Returns how well the node's copy of `shard` can serve.
@@ -185,7 +209,7 @@ impl LeaderView {
 
     /// Returns whether a fault keeps the node from taking new copies.
     pub(crate) fn is_unfit(&self, node: &NodeId) -> bool {
-        self.unreached(node).is_some() || self.shortage(node).is_some()
+        self.unreached(node).is_some() || self.shortage(node).is_some() || self.stall(node).is_some()
     }
 
     /// Returns the shards with a copy that is not fit, or is at an end of a broken link. The cost grows with the number of faults.
@@ -193,9 +217,10 @@ impl LeaderView {
         let troubles = self.liveness.troubles();
         let nodes = troubles.reach().nodes().map(|(node, _)| node).chain(self.liveness.suspicions().nodes());
         let ends = troubles.reach().disputed_ends().keys();
-        let cut_off = nodes.chain(ends).flat_map(|node| metadata.shards_of(node));
+        let stalled = self.liveness.stalls().nodes().map(|(node, _)| node);
+        let whole_nodes = nodes.chain(ends).chain(stalled).flat_map(|node| metadata.shards_of(node));
         let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
-        cut_off.chain(failing).collect()
+        whole_nodes.chain(failing).collect()
     }
 
     /// Returns the initialized shards whose primary is alive but unfit. The cost grows with the number of faults.

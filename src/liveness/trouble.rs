@@ -26,7 +26,7 @@ pub(crate) struct Failing {
     /// The store's error message.
     pub(crate) detail: String,
     /// When the node stopped reporting the fault.
-    ended_ms: Option<u64>,
+    pub(super) ended_ms: Option<u64>,
 }
 
 impl Failing {

@@ -12,6 +12,8 @@ pub(crate) struct StorageReport {
     /// `None` if the node can't verify its copies.
     pub(crate) integrity: Option<IntegrityReport>,
     pub(crate) blocked_compaction: Option<BlockedCompaction>,
+    /// Whether the disk is stalled, so that a scrub may never end.
+    pub(crate) is_stalled: bool,
 }
 
 impl StorageReport {

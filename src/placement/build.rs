@@ -42,16 +42,16 @@ pub(crate) struct Source<'a> {
     pub(crate) assume_draining: Option<&'a NodeId>,
 }
 
-/// Returns whether so many nodes became unreachable within `mass_failure_hold_ms` that a partition is likely.
+/// Returns whether so many nodes became unreachable or stalled within `mass_failure_hold_ms` that they probably share a cause.
 pub(super) fn is_mass_cut_off(
     metadata: &Metadata,
     leader_view: &LeaderView,
     policy: &RebalancePolicy,
 ) -> bool {
     let cut_off = metadata.nodes().filter(|node| {
-        leader_view
-            .unreached(&node.id)
-            .is_some_and(|unreached| unreached.age_ms < policy.mass_failure_hold_ms)
+        let unreached_ms = leader_view.unreached(&node.id).map(|unreached| unreached.age_ms);
+        let mut ages_ms = unreached_ms.into_iter().chain(leader_view.stalled_for_ms(&node.id));
+        ages_ms.any(|age_ms| age_ms < policy.mass_failure_hold_ms)
     });
     is_share(cut_off.count() as u64, metadata.num_nodes() as u64, policy)
 }
@@ -276,24 +276,29 @@ impl Source<'_> {
             (Verdict::Alive, Intent::Draining | Intent::Drained) => NodeUse::Draining,
             (Verdict::Alive, Intent::Schedulable | Intent::Maintenance) if is_draining => NodeUse::Draining,
             (Verdict::Alive, Intent::Maintenance) => NodeUse::Maintenance,
-            (Verdict::Alive, Intent::Schedulable) => match self.leader_view.unreached(&node.id) {
-                Some(unreached)
-                    if unreached.is_certain()
-                        && unreached.age_ms >= self.policy.down_grace_ms
-                        && !is_held_back =>
-                {
-                    NodeUse::CutOff
-                }
-                Some(_) => NodeUse::Away,
-                None if is_full => NodeUse::Full,
-                None => NodeUse::Open,
-            },
+            (Verdict::Alive, Intent::Schedulable) => {
+                let usual = if is_full { NodeUse::Full } else { NodeUse::Open };
+                self.use_despite_fault(&node.id, is_held_back).unwrap_or(usual)
+            }
         };
         NodeSpec {
             weight: node.capacity.0,
             rack,
             usage,
             space: room.map(|room| room.space(node)).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the use of a live node that is unreachable or stalled, or recently was.
+    fn use_despite_fault(&self, node: &NodeId, is_held_back: bool) -> Option<NodeUse> {
+        let is_grace_over = |age_ms: u64| age_ms >= self.policy.down_grace_ms && !is_held_back;
+        let unreached = self.leader_view.unreached(node);
+        if unreached.is_some_and(|unreached| unreached.is_certain() && is_grace_over(unreached.age_ms)) {
+            Some(NodeUse::CutOff)
+        } else if self.leader_view.stalled_for_ms(node).is_some_and(is_grace_over) {
+            Some(NodeUse::Stalled)
+        } else {
+            (unreached.is_some() || self.leader_view.stall(node).is_some()).then_some(NodeUse::Away)
         }
     }
 
@@ -389,7 +394,14 @@ impl Source<'_> {
         let has_candidate = || self.leader_view.fit_heirs(shard, alive).next().is_some();
         // A pending promotion of another copy comes first.
         let needs_new_primary = !is_reached(primary) || (is_unfit && has_candidate());
-        let waits = shard.migration.is_some() || needs_new_primary || self.is_surplus_unready(shard);
+        // A transfer from a stalled disk would only hold a slot until it times out. A drain tries, since the disk may be just slow.
+        let is_draining = || {
+            self.assume_draining == Some(primary)
+                || self.metadata.node(primary).is_some_and(|row| row.intent == Intent::Draining)
+        };
+        let has_no_source = self.leader_view.is_stalled(primary) && !is_draining();
+        let waits =
+            shard.migration.is_some() || needs_new_primary || has_no_source || self.is_surplus_unready(shard);
         if waits { ShardUse::Pinned } else { ShardUse::Open }
     }
 

@@ -114,16 +114,19 @@ impl<'a> Describer<'a> {
         zone.map_or("the nodes without a zone".to_owned(), |zone| format!("zone {zone}"))
     }
 
-    /// Returns the log time from which the copies of a down or unreachable node may be replaced. Returns `None` if time alone
-    /// does not decide that: in maintenance, while other nodes have contact with a down node, and while unreachability is
+    /// Returns the log time from which the copies of a down, unreachable or stalled node may be replaced. Returns `None` if time
+    /// alone does not decide that: in maintenance, while other nodes have contact with a down node, and while unreachability is
     /// uncertain.
     pub(super) fn replaced_from_ms(&self, row: &NodeRow) -> Option<u64> {
         let since_ms = match row.verdict {
             Verdict::Down { since_ms } => self.metadata.timeout_start_ms(since_ms),
             Verdict::Alive => {
                 let unreached =
-                    self.leader_view.unreached(&row.id).filter(|unreached| unreached.is_certain())?;
-                self.now_ms.saturating_sub(unreached.age_ms)
+                    self.leader_view.unreached(&row.id).filter(|unreached| unreached.is_certain());
+                let age_ms = unreached
+                    .map(|unreached| unreached.age_ms)
+                    .max(self.leader_view.stalled_for_ms(&row.id))?;
+                self.now_ms.saturating_sub(age_ms)
             }
         };
         let grace_over_ms = since_ms.saturating_add(self.policy.down_grace_ms);
@@ -149,6 +152,10 @@ impl<'a> Describer<'a> {
             let fault = Fault::Unreached(unreached);
             Some((fault.code(), format!("{}{doubt}", fault.sentence())))
         };
+        let stalled = || {
+            let fault = self.leader_view.stall(&row.id)?;
+            Some((fault.code(), format!("{}, and accepts no new copies", fault.sentence())))
+        };
         let until_day = |until_ms| format!(" until {}", at(self.metadata.day_ms(until_ms)));
         let until = row.maintenance_until_ms.map_or(String::new(), until_day);
         Some(match spec.usage {
@@ -163,7 +170,8 @@ impl<'a> Describer<'a> {
                     format!("{down}, but other nodes still see it by gossip: {SEEN_BY_GOSSIP_EFFECT}"),
                 )
             }
-            NodeUse::Away | NodeUse::CutOff if !row.is_down() => unreachable()?,
+            NodeUse::Away | NodeUse::CutOff if !row.is_down() => unreachable().or_else(stalled)?,
+            NodeUse::Stalled => stalled()?,
             NodeUse::CutOff => return None,
             NodeUse::Away if row.intent == Intent::Maintenance => {
                 ("away", format!("{down}, in maintenance{until}"))
@@ -172,7 +180,7 @@ impl<'a> Describer<'a> {
             NodeUse::Maintenance => ("away", format!("is in maintenance{until}")),
             NodeUse::Draining if row.intent == Intent::Drained => ("draining", "is drained".to_owned()),
             NodeUse::Draining => {
-                let assumed = unreachable().filter(|_| row.intent == Intent::Schedulable);
+                let assumed = unreachable().or_else(stalled).filter(|_| row.intent == Intent::Schedulable);
                 assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
             }
             NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),

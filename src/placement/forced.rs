@@ -230,7 +230,7 @@ impl Force<'_, '_> {
                 };
                 let load = std::cmp::Reverse(load(self.layout, copy.node));
                 let is_needed_apart = self.layout.narrows(self.shard, copy.node, None);
-                let is_there = !matches!(usage, NodeUse::Dead | NodeUse::CutOff);
+                let is_there = !matches!(usage, NodeUse::Dead | NodeUse::CutOff | NodeUse::Stalled);
                 // An absent copy can't move, so only its removal lets the shard spread.
                 let is_stuck = !usage.is_up() && self.layout.crowding(self.shard, copy.node) > 0;
                 (

@@ -81,7 +81,10 @@ impl<'a> WantedMove<'a> {
             Eligibility::Closed if spec.usage == NodeUse::Full && spec.weight > 0 => {
                 describer.use_of(self.to).map(named)
             }
-            Eligibility::Closed if leader_view.unreached(describer.name(self.to)).is_some() => {
+            Eligibility::Closed
+                if leader_view.unreached(describer.name(self.to)).is_some()
+                    || leader_view.stall(describer.name(self.to)).is_some() =>
+            {
                 describer.use_of(self.to).map(named)
             }
             // Apply rejects these cases with its own message.

@@ -24,7 +24,7 @@ pub(crate) enum NodeUse {
     Full,
     /// In maintenance. Keeps its copies, and hands its primaries over.
     Maintenance,
-    /// Temporarily down or unreachable. Its copies are expected to return.
+    /// Temporarily down, unreachable or stalled. Its copies are expected to return.
     Away,
     /// Being drained by an operator.
     Draining,
@@ -32,6 +32,8 @@ pub(crate) enum NodeUse {
     Dead,
     /// Alive, but unreachable beyond its grace period. Its copies must be replaced.
     CutOff,
+    /// Alive, but its disk is stalled beyond its grace period. Its copies must be replaced.
+    Stalled,
 }
 
 impl NodeUse {
@@ -39,7 +41,13 @@ impl NodeUse {
     pub(crate) fn takes(self) -> bool {
         match self {
             Self::Open => true,
-            Self::Full | Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff => false,
+            Self::Full
+            | Self::Maintenance
+            | Self::Away
+            | Self::Draining
+            | Self::Dead
+            | Self::CutOff
+            | Self::Stalled => false,
         }
     }
 
@@ -47,7 +55,7 @@ impl NodeUse {
     pub(crate) fn keeps(self) -> bool {
         match self {
             Self::Open | Self::Full | Self::Maintenance | Self::Away => true,
-            Self::Draining | Self::Dead | Self::CutOff => false,
+            Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => false,
         }
     }
 
@@ -55,7 +63,9 @@ impl NodeUse {
     pub(crate) fn gives(self) -> bool {
         match self {
             Self::Open | Self::Full => true,
-            Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff => false,
+            Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => {
+                false
+            }
         }
     }
 
@@ -63,7 +73,9 @@ impl NodeUse {
     pub(crate) fn leads(self) -> bool {
         match self {
             Self::Open | Self::Full => true,
-            Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff => false,
+            Self::Maintenance | Self::Away | Self::Draining | Self::Dead | Self::CutOff | Self::Stalled => {
+                false
+            }
         }
     }
 
@@ -73,7 +85,7 @@ impl NodeUse {
             Self::Open | Self::Full | Self::Maintenance | Self::Draining => Self::Draining,
             // There is no reason to wait for its return.
             Self::Away | Self::Dead => Self::Dead,
-            Self::CutOff => Self::CutOff,
+            Self::CutOff | Self::Stalled => self,
         }
     }
 
@@ -81,7 +93,7 @@ impl NodeUse {
     pub(crate) fn is_up(self) -> bool {
         match self {
             Self::Open | Self::Full | Self::Maintenance | Self::Draining => true,
-            Self::Away | Self::Dead | Self::CutOff => false,
+            Self::Away | Self::Dead | Self::CutOff | Self::Stalled => false,
         }
     }
 }
@@ -318,6 +330,8 @@ pub(crate) enum Why {
     Replace,
     /// Other nodes can't reach the source.
     CutOff,
+    /// The source's disk is stalled.
+    Stalled,
     /// Copies are missing.
     Missing,
     /// A copy was dropped from its shard, and its node is back.

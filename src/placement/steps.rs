@@ -289,6 +289,7 @@ fn why_moved(layout: &Layout<'_>, shard: usize, from: NodeIndex) -> Why {
     match problem.nodes[from].usage {
         NodeUse::Dead => return Why::Replace,
         NodeUse::CutOff => return Why::CutOff,
+        NodeUse::Stalled => return Why::Stalled,
         NodeUse::Draining => return Why::Drain,
         _ if problem.excludes(shard, from) => return Why::Excluded,
         NodeUse::Open | NodeUse::Full | NodeUse::Maintenance | NodeUse::Away => {}

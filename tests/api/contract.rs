@@ -82,11 +82,12 @@ async fn data_nodes(served: &Served) {
 
     let beat = json!({
         "incarnation": run, "installed_revision": 0, "partial": false, "disk_free_bytes": 5, "newer_field": 1,
+        "disk": {"slowest_ms": 200, "stalled": false, "detail": "sync"},
         "shards": [{"id": 0, "epoch": 0, "position": 0, "size_bytes": 1, "vectors": 1, "reads_per_s": 0.5,
             "writes_per_s": 0.25, "newer_field": 1}],
     });
     let beaten = call(api, "POST", "/v1/nodes/x1/heartbeat", Some(beat), 200).await;
-    has(&beaten, "", "lease_ms assigned_revision generation revision want_all ignored");
+    has(&beaten, "", "lease_ms assigned_revision generation revision want_all peer_disk_ms ignored");
 
     let report = json!({"shard": 0, "epoch": 999, "lost": true, "newer_field": 1});
     let reports = json!({"incarnation": run, "reports": [report]});

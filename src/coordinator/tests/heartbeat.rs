@@ -235,6 +235,44 @@ fn response_has_only_the_instructions_for_its_node() {
 }
 
 #[test]
+fn slow_disk_is_compared_with_the_lower_median_of_the_heard_nodes() {
+    let disk = |slowest_ms: u64| json!({"disk": {"slowest_ms": slowest_ms}});
+    let mut leader = Leader::new();
+    leader.world.join("d4", "");
+    leader.world.join("d5", "");
+    for (name, wait_ms, node, fields, expected) in [
+        ("new leader", 0, "d1", disk(3_000), None),
+        ("one of four", 100, "d2", disk(700), None),
+        ("two of four", 100, "d3", disk(900), Some(700)),
+        ("fast disk", 100, "d4", disk(5), None),
+        ("no measurement", 100, "d5", json!({}), None),
+        ("slowest", 100, "d1", disk(3_000), Some(700)),
+        ("in the middle, from the cache", 0, "d2", disk(700), Some(900)),
+        ("the others are silent", 3_000, "d1", disk(3_000), None),
+        ("only d1 is heard", 100, "d5", disk(100), None),
+        ("silent nodes don't count", 100, "d3", disk(900), Some(100)),
+    ] {
+        leader.world.now_ms += wait_ms;
+        assert_eq!(leader.send(node, &fields).unwrap().response.peer_disk_ms, expected, "{name}");
+    }
+}
+
+#[test]
+fn peer_disk_is_zero_without_a_live_peer_that_measures() {
+    let slow = json!({"disk": {"slowest_ms": 3_000}});
+    let mut leader = Leader::new();
+    leader.send("d1", &slow).unwrap();
+    leader.declare_down();
+    leader.send("d2", &json!({})).unwrap();
+    leader.world.now_ms += 100;
+    assert_eq!(leader.response("d3", &slow)["peer_disk_ms"], 0);
+
+    let mut alone = Leader { world: World::founded(1, 1), observed: Observed::default() };
+    alone.world.join("d1", "");
+    assert_eq!(alone.response("d1", &slow)["peer_disk_ms"], 0);
+}
+
+#[test]
 fn urgent_moves_follow_the_faults_in_the_same_heartbeat() {
     let mut leader = Leader::new();
     leader.world.nodes.values_mut().for_each(|node| node.idles = true);
@@ -258,6 +296,9 @@ fn driver_wakes_only_if_a_decision_may_change() {
         ("new fault", "d1", failing(0), (true, true)),
         ("same fault", "d1", failing(0), (false, false)),
         ("fault ends", "d1", json!({}), (true, true)),
+        ("stall", "d3", json!({"disk": {"stalled": true}}), (true, true)),
+        ("same stall", "d3", json!({"disk": {"stalled": true, "detail": "sync"}}), (false, false)),
+        ("stall ends", "d3", json!({"disk": {}}), (true, true)),
         ("former address", "d2", suspecting("old:1"), (false, false)),
         ("new suspicion", "d2", suspecting("d1:1"), (true, true)),
         ("open suspicion", "d3", json!({}), (false, true)),
@@ -309,6 +350,7 @@ fn next_heartbeat_replaces_or_inherits_each_part_of_the_report() {
         (json!({"disk_total_bytes": 50}), "/disk_total_bytes", json!(50)),
         (json!({}), "/limits", json!({"memory": null, "ignores_min_in_sync": true})),
         (json!({"shards": null}), "/lists_copies", json!(true)),
+        (json!({"disk": {"detail": "é\n".repeat(200)}}), "/disk/detail", json!("é ".repeat(85))),
         (json!({}), "/indexes", json!({})),
         (backlog(9), "/indexes/0", json!({"rows": 9, "lowest_rows": 5})),
         (json!({}), "/splits", json!({"cuts": {}, "halves": null, "changed_ms": first_ms + CONFIRM_MS})),

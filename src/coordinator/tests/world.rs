@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::SplitReport;
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport, MigrationKind,
-    PatchNodeRequest, Phase, RebalancePolicy, Report, Role, Trouble,
+    DiskReport, FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, IndexBacklog, MemoryReport,
+    MigrationKind, PatchNodeRequest, Phase, RebalancePolicy, Report, Role, Trouble,
 };
 
 use super::super::decide::{Lane, decide};
@@ -64,6 +64,8 @@ pub(crate) struct World {
     pub(crate) memory: BTreeMap<NodeId, MemoryReport>,
     /// The backlogs of the nodes whose searches need an index.
     pub(crate) indexes: BTreeMap<NodeId, Vec<IndexBacklog>>,
+    /// The nodes that measure their disks. While a disk is stalled, its node creates, deletes and initializes no copy.
+    pub(crate) disks: BTreeMap<NodeId, DiskReport>,
 }
 
 pub(crate) fn id(name: &str) -> NodeId {
@@ -100,6 +102,7 @@ impl World {
             splits: BTreeMap::new(),
             memory: BTreeMap::new(),
             indexes: BTreeMap::new(),
+            disks: BTreeMap::new(),
         };
         let settings = Settings {
             num_shards,
@@ -324,12 +327,14 @@ impl World {
             vectors: self.vectors,
             reads_per_s: Thousandths(load(*shard).0),
             writes_per_s: Thousandths(load(*shard).1),
+            begins: self.is_stalled(node) && leads(*shard),
             ..HeldShard::default()
         });
         let installed = data.installed.unwrap_or(self.metadata.revision());
         let mut request = FullHeartbeat::new(data.incarnation, installed, held.collect());
         request.memory = self.memory.get(node).cloned();
         request.index_backlogs = self.indexes.get(node).cloned();
+        request.disk = self.disks.get(node).cloned();
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());
         request.trouble = data.trouble.clone();
@@ -340,6 +345,10 @@ impl World {
         assert_eq!(response.lease.lease_ms > 0, granted);
     }
 
+    fn is_stalled(&self, node: &NodeId) -> bool {
+        self.disks.get(node).is_some_and(|disk| disk.stalled)
+    }
+
     /// Carries out the node's assignments and reports them.
     fn work(&mut self, node: &NodeId) {
         let assigned = view::full_assignments(&self.metadata, node).unwrap().assigned.assignments;
@@ -347,6 +356,14 @@ impl World {
         let mut reports = Vec::new();
         for (id, role) in roles {
             let shard = self.metadata.shard(id).unwrap().clone();
+            if self.is_stalled(node) {
+                reports.extend(self.migration_report(node, &shard).filter(|report| {
+                    report.phase == Some(Phase::HandingOver)
+                        && !self.nodes[node].idles
+                        && !self.has_arrived(&shard)
+                }));
+                continue;
+            }
             if role == Role::Retiring {
                 self.nodes.get_mut(node).unwrap().held.remove(&id);
                 reports.push(Report { retired: true, ..Report::new(id, shard.epoch) });
@@ -370,6 +387,10 @@ impl World {
         for (report, _) in reports.iter().zip(results).filter(|(_, result)| result.accepted) {
             self.leader_view.observe_report(node, report, self.now_ms);
         }
+    }
+
+    fn has_arrived(&self, shard: &ShardRow) -> bool {
+        shard.migration.and_then(|id| self.metadata.migration(id)).is_some_and(|row| row.has_arrived(shard))
     }
 
     fn migration_report(&self, node: &NodeId, shard: &ShardRow) -> Option<Report> {
@@ -404,7 +425,8 @@ impl World {
         let admitted = migration.filter(|row| row.phase == Phase::Admitting).and_then(|row| row.to.as_ref());
         let kept = shard.learners.iter().filter(|learner| shard.in_sync.contains(learner));
         let mut members: Vec<&NodeId> = shard.full_copies().chain(admitted).chain(kept).collect();
-        members.retain(|node| self.nodes[*node].runs && self.metadata.is_alive(node));
+        members
+            .retain(|node| self.nodes[*node].runs && self.metadata.is_alive(node) && !self.is_stalled(node));
         members.sort();
         members.dedup();
         if members == shard.in_sync.iter().collect::<Vec<_>>() && !shard.founding {

@@ -179,9 +179,12 @@ impl Case<'_> {
                 .map_or(("away", format!("{node} is temporarily absent")), |(code, text)| {
                     (code, format!("{node} {text}{}", self.prospect(index)))
                 }),
-            NodeUse::Open | NodeUse::Full | NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff => {
-                self.balanced(index, role)
-            }
+            NodeUse::Open
+            | NodeUse::Full
+            | NodeUse::Draining
+            | NodeUse::Dead
+            | NodeUse::CutOff
+            | NodeUse::Stalled => self.balanced(index, role),
         }
     }
 
@@ -194,6 +197,13 @@ impl Case<'_> {
         let fault = fault.filter(|(_, fault)| !matches!(fault, Fault::Suspected(_)));
         if fault.is_none() && primary.is_some_and(|node| metadata.is_alive(node)) {
             return "the shard has a surplus copy, which is removed once all copies are in sync".to_owned();
+        }
+        let is_last = leader_view.fit_heirs(self.row, |node| metadata.is_alive(node)).next().is_none();
+        if let Some((node, fault)) = fault.filter(|(node, _)| is_last && leader_view.is_stalled(node)) {
+            return format!(
+                "{node} {}: it keeps its role and its copy, since no other in-sync copy can serve",
+                fault.sentence()
+            );
         }
         let why = fault.map_or_else(
             || "the primary's node is down".to_owned(),

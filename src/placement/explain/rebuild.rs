@@ -24,6 +24,11 @@ impl Case<'_> {
     fn absent(&self) -> impl Iterator<Item = (NodeIndex, u64)> {
         let nodes = self.layout.copies[self.shard].iter().map(|copy| copy.node);
         let away = nodes.filter(|node| self.layout.problem.usage(self.shard, *node) == NodeUse::Away);
+        // Nothing is copied from a stalled primary.
+        let is_stalled_primary = |name: &NodeId| {
+            self.row.primary.as_ref() == Some(name) && self.describer.leader_view.is_stalled(name)
+        };
+        let away = away.filter(move |node| !is_stalled_primary(self.describer.name(*node)));
         away.filter_map(|node| Some((node, self.describer.replaced_from_ms(self.describer.row(node)?)?)))
     }
 
@@ -81,8 +86,8 @@ impl Case<'_> {
                 at(metadata.day_ms(until_ms))
             ))
         } else {
-            let detail = "so many nodes became unreachable at once that it looks like a partition: rebuilding waits for \
-                          the policy's mass_failure_hold_ms";
+            let detail = "so many nodes became unreachable or stalled at once that they probably share a cause: rebuilding \
+                          waits for the policy's mass_failure_hold_ms";
             is_mass_cut_off(metadata, leader_view, policy).then(|| detail.to_owned())
         };
         let hold = hold.map(|detail| Reason { code: "mass_failure".to_owned(), detail });

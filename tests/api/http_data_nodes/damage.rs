@@ -76,6 +76,35 @@ async fn a_verification_outlasts_its_leader_and_followers_return_its_result() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn verification_is_not_intact_while_a_damaged_file_waits_for_space() {
+    let world = World::start().await.open().await;
+    let copy = json!({"shard": 0, "found_files": 1, "detail": "rows: wrong checksum"});
+    world.report_copy(1, json!({"integrity": {"copies": [copy]}})).await;
+    world.until("/v1/events?kind=damage_found", |page| page["events"] != json!([])).await;
+    let id = world.verify().await;
+    let integrity = json!({"copies": [copy], "verifying": [{"id": id, "copies": 1, "done": 1}]});
+    let trouble = json!({"blocked_compaction": {"shard": 0, "needed_bytes": 1}});
+    world.report_copy(1, json!({"integrity": integrity, "trouble": trouble})).await;
+    let shown = world.run_unhealthy(&format!("shards verify --show {id} --wait"));
+    assert_says(&shown, "shard 0: damaged");
+    assert_says(&shown, "shard 0 on a: rows: wrong checksum");
+    assert_says(&world.reason("files_damaged").await["detail"], "1 file of shard 0 on a");
+
+    let copies = json!([{"shard": 0, "found_files": 1, "repaired_files": 1}]);
+    assert_eq!(world.finish(&world.verify().await, copies).await["status"], "repaired");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_disk_reaches_health_and_metrics_and_holds_no_verification() {
+    let world = World::start().await.open().await;
+    let disk = json!({"slowest_ms": 3_000, "stalled": true, "detail": "sync of journal"});
+    assert_eq!(world.report_copy(1, json!({"disk": disk, "integrity": {}})).await["peer_disk_ms"], 0);
+    assert_says(&world.reason("disk_stalled").await["detail"], "sync of journal");
+    assert_says(&world.get("/metrics").await, "data_node_disk_stalled{node=\"a\"} 1");
+    assert_says(&world.run_unhealthy("shards verify --wait"), "Not verified on a");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn health_says_how_much_space_a_compaction_needs() {
     let world = World::start().await.open().await;
     let trouble = json!({"blocked_compaction": {"shard": 0, "needed_bytes": 3 << 20}});

@@ -128,7 +128,7 @@ pub struct FullHeartbeatResponse {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urgent_moves: Vec<ShardId>,
     /// The lower median of `disk.slowest_ms` of the other live data nodes, or 0 if none of them measures its disk. Absent while the
-    /// leader has not heard from enough of them.
+    /// leader has heard from fewer than half of them, and if this node's disk is not stalled and its `slowest_ms` is below 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_disk_ms: Option<u64>,
 }
