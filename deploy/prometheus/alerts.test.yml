@@ -404,3 +404,20 @@ tests:
               summary: "Data node d1 had damaged data in the last 24 hours"
               remedy: ruvector-cluster events --kind damage,rows
               runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#damage-found
+
+  - interval: 15s
+    input_series:
+      - series: ruvector_cluster_data_node_disk_stalled{cluster="bad",instance="n1",node="d1"}
+        values: 1x20
+      - series: ruvector_cluster_data_node_disk_stalled{cluster="bad",instance="n1",node="d2"}
+        values: 1 0x19
+    alert_rule_test:
+      - {alertname: RuvectorDiskStalled, eval_time: 1m, exp_alerts: []}
+      - alertname: RuvectorDiskStalled
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, node: d1}
+            exp_annotations:
+              summary: "The disk of data node d1 is stalled"
+              remedy: ruvector-cluster health
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#disk-stalled

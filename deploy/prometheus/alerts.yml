@@ -64,6 +64,16 @@ groups:
           remedy: ruvector-cluster events --kind damage,rows
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#damage-found
 
+      # The range bridges a change of leader. It is shorter than `for`, so a stall of a few seconds raises no alert.
+      - alert: RuvectorDiskStalled
+        expr: max by (cluster, node) (max_over_time(ruvector_cluster_data_node_disk_stalled[1m])) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of data node {{ $labels.node }} is stalled"
+          remedy: ruvector-cluster health
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#disk-stalled
+
       # Data nodes report this themselves, so it also fires for a node that only the control nodes can't reach.
       - alert: RuvectorServingWithoutLease
         expr: ruvector_cluster_node_without_lease_seconds > 0
