@@ -7,12 +7,15 @@
 //! request survives a handover or failover, provided that the new primary serves before the request's deadline. The exception is
 //! a write that was in flight when its primary died.
 //!
+//! A read of a lost row is not retried ([`damaged_rows`]).
+//!
 //! A request stays within one collection. It fails once the map or a primary shows that the collection has lost the request's
 //! name ([`fence`]).
 //!
 //! A *stale* read or search may return outdated data, so any in-sync copy can serve it. The gateway never waits for a control
 //! node once it has a map.
 
+mod damaged_rows;
 pub(crate) mod fence;
 mod forward;
 pub(crate) mod limits;
@@ -42,10 +45,12 @@ use crate::replica::{Key, Value};
 use tokio::time::{Instant, timeout_at};
 
 use crate::peers::reachability::Reachability;
+use crate::peers::read_outcome::ReadOutcome;
 use crate::peers::{Consistency, Peers, ReadCall};
 use crate::storage::collections::Collections;
 use crate::storage::node_store::NodeCopies;
 use crate::store::ShardStore;
+use damaged_rows::DamageReports;
 use fence::Scope;
 use forward::AbandonOnce;
 use limits::{Limits, StoreThreads};
@@ -218,6 +223,7 @@ impl<S: ShardStore> Gateway<S> {
         let _permit = self.limits.reads.take()?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
+        let mut damage = DamageReports::default();
         while !attempts.is_over() {
             if let Some(target) = self.target(shard, &mut attempts, epoch)? {
                 let (at, consistency, fence) =
@@ -226,22 +232,29 @@ impl<S: ShardStore> Gateway<S> {
                 let outcome = if at.node == self.node {
                     self.read_here(shard, call, attempts.deadline).await?
                 } else {
-                    let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
+                    let read =
+                        self.peers.read_with_damage(&at.node, &at.addr, shard, &call, attempts.left_ms());
                     let shards = [(shard, call.epoch)];
                     let read = self.forward(at, &shards, AbandonOnce::Superseded, read).await;
                     scope.check(read.as_ref())?;
-                    read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
+                    read.and_then(Result::ok).unwrap_or(ReadOutcome::NO_RESPONSE)
                 };
+                let (outcome, damaged) = outcome.into_parts();
                 if let Outcome::Done { epoch, body } = outcome {
                     return Ok(PointRead { value: body.value, epoch, served_by: target.at.node });
                 }
                 attempts.hint = target.after(&outcome);
-                self.check_not_lost(shard, key)?;
+                damage.add(shard, damaged);
             }
+            damage.add(shard, self.lost_rows(shard, std::slice::from_ref(key)));
+            damage.check_not_lost([shard])?;
             self.wait_for_map(&mut attempts).await;
             self.follow_key(key, &mut shard, &mut attempts)?;
         }
-        Err(self.unavailable(shard, Consistency::Linearizable).into())
+        Err(damage
+            .unrepaired(shard)
+            .unwrap_or_else(|| self.unavailable(shard, Consistency::Linearizable))
+            .into())
     }
 
     /// Updates `shard` if a cut has moved `key`. Fails if the collection has lost the request's name.
@@ -265,9 +278,9 @@ impl<S: ShardStore> Gateway<S> {
         shard: ShardId,
         call: ReadCall,
         deadline: Instant,
-    ) -> Result<Outcome<Write>, RequestError> {
+    ) -> Result<ReadOutcome<Write>, RequestError> {
         let read = self.threads.read(self.read_fenced(shard, call));
-        timeout_at(deadline, read).await.unwrap_or(Ok(Outcome::Unavailable))
+        timeout_at(deadline, read).await.unwrap_or(Ok(ReadOutcome::NO_RESPONSE))
     }
 
     /// Reads from this node's copy, unless the collection has lost the call's name.
@@ -275,9 +288,11 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         shard: ShardId,
         mut call: ReadCall,
-    ) -> Result<Outcome<Write>, RequestError> {
-        let fence = call.fence.take();
-        self.collections().fenced(fence.as_ref(), || local::read(&self.copies, shard, call)).await
+    ) -> Result<ReadOutcome<Write>, RequestError> {
+        let (fence, keys) = (call.fence.take(), [call.key.clone()]);
+        let outcome =
+            self.collections().fenced(fence.as_ref(), || local::read(&self.copies, shard, call)).await?;
+        Ok(ReadOutcome::new(outcome, || self.damaged_rows(shard, Some(&keys))))
     }
 
     /// Handles another node's request, running its store reads on the read pool.

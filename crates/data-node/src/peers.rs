@@ -14,6 +14,7 @@ mod messenger;
 pub(crate) mod name_fence;
 pub(crate) mod peer_error;
 pub(crate) mod reachability;
+pub(crate) mod read_outcome;
 pub(crate) mod relay;
 
 use std::collections::BTreeMap;
@@ -37,6 +38,7 @@ use idle_timeout::IdleTimeout;
 use name_fence::NameFence;
 use peer_error::{Cause, PeerError};
 use reachability::Reachability;
+use read_outcome::ReadOutcome;
 use ruvector_cluster_security::{Credentials, Https, NodeKind, PeerClient, ReceiveWindow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -316,6 +318,18 @@ impl Peers {
         call: &ReadCall,
         timeout_ms: u64,
     ) -> Result<Outcome<Write>, PeerError> {
+        Ok(self.read_with_damage(to, addr, shard, call, timeout_ms).await?.into_parts().0)
+    }
+
+    /// Like [`Peers::read`], but also learns whether the row is damaged.
+    pub(crate) async fn read_with_damage(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        shard: ShardId,
+        call: &ReadCall,
+        timeout_ms: u64,
+    ) -> Result<ReadOutcome<Write>, PeerError> {
         self.post(to, addr, &format!("shards/{shard}/reads"), call, Timeouts::total(timeout_ms)).await
     }
 
@@ -329,7 +343,7 @@ impl Peers {
         addr: &str,
         call: &SearchCall<Q>,
         timeout_ms: u64,
-    ) -> Result<Vec<Outcome<F>>, PeerError> {
+    ) -> Result<Vec<ReadOutcome<F>>, PeerError> {
         let body = serde_json::to_vec(call).map_err(|error| PeerError::NotReached(error.into()))?;
         self.post_json(to, addr, "search", body, Timeouts::total(timeout_ms)).await
     }

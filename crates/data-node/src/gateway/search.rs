@@ -15,6 +15,7 @@ use ruvector_cluster_protocol::map::{CollectionView, CompactMap};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
+use super::damaged_rows::DamageReports;
 use super::local;
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
 use crate::copies::Outcome;
@@ -22,6 +23,7 @@ use crate::gateway::fence::Scope;
 use crate::gateway::limits::PERMIT_WAIT;
 use crate::gateway::request_error::{GatewayError, RequestError};
 use crate::peers::peer_error::PeerError;
+use crate::peers::read_outcome::ReadOutcome;
 use crate::peers::{Consistency, SearchCall};
 use crate::replica::Key;
 use crate::store::ShardStore;
@@ -88,6 +90,7 @@ struct Routes {
     overloaded: BTreeSet<ShardId>,
     /// The shards that were sent to a node that can't decode the query, and that node.
     unsupported: BTreeMap<ShardId, NodeId>,
+    damage: DamageReports,
 }
 
 /// What a search does after a round of calls.
@@ -122,6 +125,35 @@ impl Routes {
         self.plan(map, parts)
     }
 
+    /// Records why a node has not searched some of the `asked` shards. Returns the results of the others.
+    fn record<F>(
+        &mut self,
+        asked: &NodeShards,
+        answer: NodeAnswer<F>,
+        attempts: &mut Attempts,
+    ) -> Vec<(ShardId, F)> {
+        let (ids, mut found) = (asked.shards.iter().map(|(shard, _)| *shard), Vec::new());
+        match answer {
+            NodeAnswer::Overloaded => self.overloaded.extend(ids),
+            NodeAnswer::Unsupported => self.unsupported.extend(ids.map(|id| (id, asked.at.node.clone()))),
+            NodeAnswer::Searched(outcomes) => {
+                for (&(shard, epoch), outcome) in asked.shards.iter().zip(outcomes) {
+                    let (outcome, damaged) = outcome.into_parts();
+                    self.damage.add(shard, damaged);
+                    if let Outcome::Done { body, .. } = outcome {
+                        found.push((shard, body));
+                    } else if let Some(epoch) = epoch
+                        && let Some(next) = (Target { at: asked.at.clone(), epoch }).after(&outcome)
+                    {
+                        attempts.hint = Some(next.clone());
+                        self.hints.insert(shard, next);
+                    }
+                }
+            }
+        }
+        found
+    }
+
     /// Decides how to continue with the `pending` shards. Once all their copies were tried, each may be tried again.
     fn next_step(&mut self, pending: &BTreeSet<ShardId>) -> NextStep {
         let has_untried = |shard: &ShardId| self.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
@@ -143,7 +175,7 @@ impl Routes {
 /// The result of a call to one node.
 enum NodeAnswer<F> {
     /// The outcome of each shard of the call, in order. Empty if the call failed.
-    Searched(Vec<Outcome<F>>),
+    Searched(Vec<ReadOutcome<F>>),
     /// The node has too many searches.
     Overloaded,
     /// The node can't decode the query.
@@ -155,7 +187,8 @@ impl<S: ShardStore> Gateway<S> {
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if this node or another has too many searches; [`RequestError::Unsupported`];
-    /// [`GatewayError::Unavailable`] if a shard could not be searched in time, unless the search is partial.
+    /// [`GatewayError::Unavailable`] if a shard could not be searched in time, or has lost a row that the query
+    /// needs, unless the search is partial.
     pub(crate) async fn search(
         &self,
         scope: &Scope,
@@ -179,29 +212,19 @@ impl<S: ShardStore> Gateway<S> {
             let asked = self.by_node(&pending, options, &mut routes, &mut attempts)?;
             let calls = asked.values().map(|shards| self.search_node(shards, &query, options, &attempts));
             let answers = running.run(permit, join_all(calls)).await;
-            for (NodeShards { at, shards, .. }, answer) in asked.values().zip(answers) {
-                let ids = shards.iter().map(|(shard, _)| *shard);
-                match answer? {
-                    NodeAnswer::Overloaded => routes.overloaded.extend(ids),
-                    NodeAnswer::Unsupported => routes.unsupported.extend(ids.map(|id| (id, at.node.clone()))),
-                    NodeAnswer::Searched(outcomes) => {
-                        for (&(shard, epoch), outcome) in shards.iter().zip(outcomes) {
-                            if let Outcome::Done { body, .. } = outcome {
-                                found.push(body);
-                                pending.remove(&shard);
-                            } else if let Some(epoch) = epoch
-                                && let Some(next) = (Target { at: at.clone(), epoch }).after(&outcome)
-                            {
-                                attempts.hint = Some(next.clone());
-                                routes.hints.insert(shard, next);
-                            }
-                        }
-                    }
+            for (shards, answer) in asked.values().zip(answers) {
+                for (shard, body) in routes.record(shards, answer?, &mut attempts) {
+                    found.push(body);
+                    pending.remove(&shard);
                 }
             }
             let was_refused =
                 asked.values().flat_map(|node| &node.shards).any(|(id, _)| pending.contains(id));
-            match routes.next_step(&pending) {
+            let next_step = routes.next_step(&pending);
+            if next_step != NextStep::Continue && !options.partial {
+                self.check_not_lost(&query, &pending, &mut routes.damage)?;
+            }
+            match next_step {
                 NextStep::Continue => {}
                 NextStep::Unsupported(node) => return Err(RequestError::Unsupported(node)),
                 _ if options.partial && (!was_refused || attempts.have_lasted(PARTIAL_WAIT)) => break,
@@ -216,9 +239,24 @@ impl<S: ShardStore> Gateway<S> {
             }
         }
         match pending.first() {
-            Some(shard) if !options.partial => Err(self.unavailable(*shard, options.consistency()).into()),
+            Some(shard) if !options.partial => {
+                let unrepaired = routes.damage.unrepaired(*shard);
+                Err(unrepaired.unwrap_or_else(|| self.unavailable(*shard, options.consistency())).into())
+            }
             Some(_) | None => Ok(Searched { found, missing: pending.into_iter().collect() }),
         }
+    }
+
+    /// Fails if one of the `pending` shards has lost a row that `query` needs.
+    fn check_not_lost(
+        &self,
+        query: &S::Query,
+        pending: &BTreeSet<ShardId>,
+        damage: &mut DamageReports,
+    ) -> Result<(), GatewayError> {
+        let Some(keys) = S::keys_of(query) else { return Ok(()) };
+        pending.iter().for_each(|shard| damage.add(*shard, self.lost_rows(*shard, &keys)));
+        damage.check_not_lost(pending.iter().copied())
     }
 
     /// Groups the shards by the node to ask next. Omits a shard that has no such node.
@@ -260,7 +298,7 @@ impl<S: ShardStore> Gateway<S> {
     pub(crate) async fn search_here(
         &self,
         call: SearchCall<S::Query>,
-    ) -> Result<Vec<Outcome<S::Found>>, RequestError> {
+    ) -> Result<Vec<ReadOutcome<S::Found>>, RequestError> {
         let SearchCall { query, shards, cuts, consistency, partial, fence, .. } = call;
         let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
@@ -278,13 +316,16 @@ impl<S: ShardStore> Gateway<S> {
         query: &Arc<S::Query>,
         options: &SearchOptions,
         deadline: Instant,
-    ) -> Vec<Outcome<S::Found>> {
+    ) -> Vec<ReadOutcome<S::Found>> {
         let (consistency, max_wait) = (options.consistency(), options.partial.then_some(PARTIAL_WAIT));
         let threads = self.threads.search();
         let each = shards.into_iter().map(|(shard, epoch)| {
-            let shard = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
-            let search = local::search(&self.copies, &threads, shard, query.clone(), consistency, max_wait);
-            async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
+            let routed = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
+            let search = local::search(&self.copies, &threads, routed, query.clone(), consistency, max_wait);
+            async move {
+                let Ok(outcome) = timeout_at(deadline, search).await else { return ReadOutcome::NO_RESPONSE };
+                ReadOutcome::new(outcome, || self.damaged_rows(shard, S::keys_of(query).as_deref()))
+            }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await
     }

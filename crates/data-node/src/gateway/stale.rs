@@ -8,16 +8,19 @@
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::timeout;
 
+use super::damaged_rows::DamageReports;
 use super::{AbandonOnce, Attempts, Gateway, PointRead};
 use crate::copies::Outcome;
 use crate::gateway::fence::Scope;
 use crate::gateway::request_error::RequestError;
+use crate::peers::read_outcome::ReadOutcome;
 use crate::peers::{Consistency, ReadCall};
 use crate::replica::Key;
+use crate::replica::wire::Write;
 use crate::store::ShardStore;
 
 /// How long a read waits for a copy before it also asks the next one. This is longer than the 100 ms after which the failure
@@ -33,16 +36,18 @@ impl<S: ShardStore> Gateway<S> {
         let _permit = self.limits.stale_reads.take()?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
+        let mut damage = DamageReports::default();
         while !attempts.is_over() {
             let untried = self.copies_to_try(shard, &mut attempts);
-            if let Some(read) = self.read_any(untried, shard, key, &attempts).await {
-                return read;
+            if let Some(read) = self.read_any(untried, shard, key, &attempts, &mut damage).await? {
+                return Ok(read);
             }
-            self.check_not_lost(shard, key)?;
+            damage.add(shard, self.lost_rows(shard, std::slice::from_ref(key)));
+            damage.check_not_lost([shard])?;
             self.wait_for_map(&mut attempts).await;
             self.follow_key(key, &mut shard, &mut attempts)?;
         }
-        Err(self.unavailable(shard, Consistency::Stale).into())
+        Err(damage.unrepaired(shard).unwrap_or_else(|| self.unavailable(shard, Consistency::Stale)).into())
     }
 
     /// Returns the nodes that can serve a stale read of `shard`. The one to try first comes last.
@@ -62,20 +67,30 @@ impl<S: ShardStore> Gateway<S> {
         shard: ShardId,
         key: &Key,
         attempts: &Attempts,
-    ) -> Option<Result<PointRead, RequestError>> {
+        damage: &mut DamageReports,
+    ) -> Result<Option<PointRead>, RequestError> {
+        let mut served = |(served_by, outcome): (NodeId, ReadOutcome<Write>)| match outcome.into_parts() {
+            (Outcome::Done { epoch, body }, _) => Some(PointRead { value: body.value, epoch, served_by }),
+            (_, damaged) => {
+                damage.add(shard, damaged);
+                None
+            }
+        };
         let mut in_flight = FuturesUnordered::new();
         while let Some(at) = untried.pop() {
             in_flight.push(self.read_copy(at, shard, key, attempts));
-            if let Ok(Some(Some(read))) = timeout(HEDGE_AFTER, in_flight.next()).await {
-                return Some(read);
+            if let Ok(Some(response)) = timeout(HEDGE_AFTER, in_flight.next()).await
+                && let Some(read) = served(response?)
+            {
+                return Ok(Some(read));
             }
         }
-        while let Some(result) = in_flight.next().await {
-            if result.is_some() {
-                return result;
+        while let Some(response) = in_flight.next().await {
+            if let Some(read) = served(response?) {
+                return Ok(Some(read));
             }
         }
-        None
+        Ok(None)
     }
 
     async fn read_copy(
@@ -84,23 +99,18 @@ impl<S: ShardStore> Gateway<S> {
         shard: ShardId,
         key: &Key,
         attempts: &Attempts,
-    ) -> Option<Result<PointRead, RequestError>> {
+    ) -> Result<(NodeId, ReadOutcome<Write>), RequestError> {
         // The call names no epoch, since a released build would hold or refuse it if its own epoch differs.
         let (fence, consistency) = (attempts.scope.fence().cloned(), Consistency::Stale);
         let call = ReadCall { epoch: None, key: key.clone(), fence, consistency };
         let outcome = if at.node == self.node {
-            self.read_here(shard, call, attempts.deadline).await
+            self.read_here(shard, call, attempts.deadline).await?
         } else {
-            let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
-            let read = self.forward(&at, &[], AbandonOnce::Suspected, read).await?;
-            attempts.scope.check(Some(&read)).map(|()| read.unwrap_or(Outcome::Unavailable))
+            let read = self.peers.read_with_damage(&at.node, &at.addr, shard, &call, attempts.left_ms());
+            let read = self.forward(&at, &[], AbandonOnce::Suspected, read).await;
+            attempts.scope.check(read.as_ref())?;
+            read.and_then(Result::ok).unwrap_or(ReadOutcome::NO_RESPONSE)
         };
-        match outcome {
-            Ok(Outcome::Done { epoch, body }) => {
-                Some(Ok(PointRead { value: body.value, epoch, served_by: at.node }))
-            }
-            Ok(_) => None,
-            Err(changed) => Some(Err(changed)),
-        }
+        Ok((at.node, outcome))
     }
 }

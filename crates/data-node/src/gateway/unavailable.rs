@@ -8,25 +8,11 @@ use ruvector_cluster_protocol::wire::WithoutQuorum;
 use super::{Gateway, HOLD_MS};
 use crate::gateway::request_error::GatewayError;
 use crate::peers::Consistency;
-use crate::replica::Key;
 use crate::storage::search_fault;
 use crate::store::ShardStore;
-use crate::store::content::{Content, Stage};
+use crate::store::content::Content;
 
 impl<S: ShardStore> Gateway<S> {
-    /// Fails if this node knows that the row of `key` is lost, so that a failed read is not retried until its
-    /// deadline.
-    pub(super) fn check_not_lost(&self, shard: ShardId, key: &Key) -> Result<(), GatewayError> {
-        let stage =
-            self.copies.store(shard).and_then(|store| store.inner().inspect(|content| content.stage(key))?);
-        if stage != Some(Stage::Lost) {
-            return Ok(());
-        }
-        Err(GatewayError::Unavailable(format!(
-            "{key:?} is damaged in every copy of shard {shard}: write it again, or delete it"
-        )))
-    }
-
     /// Returns the error for a request that `shard` has not served in time.
     pub(super) fn unavailable(&self, shard: ShardId, consistency: Consistency) -> GatewayError {
         let copy = match consistency {

@@ -60,6 +60,9 @@ pub(super) struct UpdateResponse {
     /// Only for an update by ids.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<Vec<Key>>,
+    /// Those of `missing` whose points exist, but are damaged in every copy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Key>,
 }
 
 pub(super) async fn update<S: Store>(
@@ -75,17 +78,25 @@ pub(super) async fn update<S: Store>(
     };
     let ((effect, selection, change), ignored) = parse_change(&headers, body, take).await?;
     reject_unknown(&ignored, "`ids`, `filter` or `all`, `set` and `unset` or `replace`, and `dry_run`")?;
-    let mut update = Update { service: &service, change: change?, filter: None, effect, updated: 0 };
+    let mut update = Update {
+        service: &service,
+        change: change?,
+        filter: None,
+        effect,
+        updated: 0,
+        lost: BTreeSet::new(),
+    };
     let missing = match selection {
         Selection::Ids(ids) => update.by_ids(ids).await.map(Some),
         Selection::Matching(filter) => {
             update.by_filter(filter).await.map(|()| None).map_err(ApiError::without_repeat)
         }
     };
-    let Update { updated, .. } = update;
+    let Update { updated, lost, .. } = update;
     let changed = if effect == Effect::Real { updated } else { 0 };
     let missing = missing.map_err(|error| error.after_changing(changed, "updated"))?;
-    Ok(Json(Changed::new(UpdateResponse { updated, missing }, ignored, effect)))
+    let lost = missing.iter().flatten().filter(|id| lost.contains(*id)).cloned().collect();
+    Ok(Json(Changed::new(UpdateResponse { updated, missing, lost }, ignored, effect)))
 }
 
 /// An update in progress.
@@ -95,6 +106,8 @@ struct Update<'a, S: Store> {
     filter: Option<Filter>,
     effect: Effect,
     updated: usize,
+    /// The selected points that could not be updated, because they are lost.
+    lost: BTreeSet<Key>,
 }
 
 impl<S: Store> Update<'_, S> {
@@ -149,6 +162,8 @@ impl<S: Store> Update<'_, S> {
         shards.options.keys = Some(ids);
         loop {
             let (page, last) = shards.scroll(Scroll::new(after, limit), by_id.as_ref(), WHOLE).await?;
+            self.lost
+                .extend(page.values().filter(|point| point.value.is_none()).map(|point| point.key.clone()));
             let (change, filter) = (self.change.clone(), self.filter.clone());
             let bytes =
                 page.values().map(Write::size_bytes).sum::<usize>() + page.len() * change.size_bytes();

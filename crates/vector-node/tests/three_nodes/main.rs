@@ -7,6 +7,7 @@ mod deletes;
 mod files;
 mod input;
 mod limits;
+mod lost;
 mod model;
 mod search;
 mod updates;

@@ -1,0 +1,121 @@
+//! Tests of requests that need a damaged point.
+
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use ruvector_cluster_data_node::node::HOLD_MS;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::*;
+
+/// Occurs only in the metadata of the point to damage.
+const MARKER: &str = "marker of the damaged point";
+const LOST: &str = r#""victim" is damaged in every copy of shard"#;
+const UNREPAIRED: &str = r#""victim" is damaged in shard"#;
+
+fn files_under(dir: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.flat_map(|path| if path.is_dir() { files_under(&path) } else { vec![path] }).collect()
+}
+
+/// Returns the databases that contain the marker, and its offset in each.
+fn marked_databases(cluster: &Cluster) -> Vec<(PathBuf, u64)> {
+    let is_database = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("database-");
+    let find = |path: PathBuf| {
+        let bytes = std::fs::read(&path).ok()?;
+        let offset = bytes.windows(MARKER.len()).position(|window| window == MARKER.as_bytes())?;
+        Some((path, offset as u64))
+    };
+    files_under(cluster.dir.path()).into_iter().filter(is_database).filter_map(find).collect()
+}
+
+fn damage(cluster: &Cluster) {
+    for (path, offset) in marked_databases(cluster) {
+        std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"M", offset).unwrap();
+    }
+}
+
+/// Writes the points "intact" and "victim", and damages both copies of the latter. Returns once a read has noticed that.
+async fn with_damaged_point() -> Cluster {
+    let cluster = Cluster::start().await;
+    let metadata = Some(BTreeMap::from([("text".to_owned(), json!(MARKER))]));
+    let victim = IdPoint { id: "victim".to_owned(), metadata, ..point(1) };
+    cluster.write("d1", vec![victim, IdPoint { id: "intact".to_owned(), ..point(2) }]).await;
+    cluster.until("the point in both databases", |cluster| marked_databases(cluster).len() == 2).await;
+    damage(&cluster);
+    // A copy reads the point from memory until its flush has ended.
+    for node in NODES {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while get_one(&cluster, node, "?consistency=stale").await.0 == 200 {
+            assert!(Instant::now() < deadline, "{node} still serves the point");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    cluster
+}
+
+async fn get_one(cluster: &Cluster, node: &str, query: &str) -> (u16, Value) {
+    let response =
+        cluster.http.get(cluster.url(node, &format!("/v1/vectors/victim{query}"))).send().await.unwrap();
+    (response.status().as_u16(), response.json().await.unwrap())
+}
+
+/// The three nodes are the shard's primary, its replica, and a node without a copy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_for_a_lost_point_name_it_without_waiting() {
+    let cluster = with_damaged_point().await;
+    let ids = json!(["intact", "victim", "absent"]);
+    for node in NODES {
+        for query in ["", "?consistency=stale"] {
+            let began = Instant::now();
+            let batch = cluster.post(node, &format!("/v1/get{query}"), &json!({"ids": ids})).await;
+            for (status, problem) in [batch, get_one(&cluster, node, query).await] {
+                let is_named = problem["detail"].as_str().is_some_and(|detail| detail.starts_with(LOST));
+                assert!(status == 503 && is_named, "{node}{query}: {problem}");
+            }
+            assert!(
+                began.elapsed() < Duration::from_millis(HOLD_MS),
+                "{node}{query} waited for the deadline"
+            );
+        }
+        let update = cluster.query(node, "/v1/update", &json!({"ids": ids, "set": {"a": 1}})).await;
+        assert_eq!(update, json!({"updated": 1, "missing": ["victim", "absent"], "lost": ["victim"]}));
+    }
+    cluster.write("d1", vec![IdPoint { id: "victim".to_owned(), ..point(3) }]).await;
+    for node in NODES {
+        let found = cluster.query(node, "/v1/get", &json!({"ids": ids})).await;
+        assert_eq!(ids_in(&found["points"]), ["intact", "victim"], "no node remembers the loss");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_for_an_unrepaired_point_wait_and_then_name_it() {
+    let mut cluster = Cluster::start().await;
+    let metadata = Some(BTreeMap::from([("text".to_owned(), json!(MARKER))]));
+    cluster.write("d1", vec![IdPoint { id: "victim".to_owned(), metadata, ..point(1) }]).await;
+    cluster.until("the point in both databases", |cluster| marked_databases(cluster).len() == 2).await;
+    // The replica may have the point intact, so the primary can't declare it lost while the replica is away.
+    let has_copy = |node: &&str| {
+        marked_databases(&cluster).iter().any(|(path, _)| path.starts_with(cluster.dir.path().join(node)))
+    };
+    let away = NODES.into_iter().find(has_copy).unwrap();
+    cluster.fail_over(away).await;
+    damage(&cluster);
+    let cluster = &cluster;
+    let check = async |node: &str| {
+        let get = json!({"ids": ["victim"]});
+        let both = async || tokio::join!(get_one(cluster, node, ""), cluster.post(node, "/v1/get", &get));
+        let (deadline, (mut single, mut batch)) = (Instant::now() + Duration::from_secs(30), both().await);
+        // A copy reads the point from memory until its flush has ended.
+        while (single.0 == 200 || batch.0 == 200) && Instant::now() < deadline {
+            (single, batch) = both().await;
+        }
+        for (status, problem) in [single, batch] {
+            let is_named = problem["detail"].as_str().is_some_and(|detail| detail.starts_with(UNREPAIRED));
+            assert!(status == 503 && is_named, "{node}: {problem}");
+        }
+    };
+    let others: Vec<&str> = NODES.into_iter().filter(|node| *node != away).collect();
+    tokio::join!(check(others[0]), check(others[1]));
+}
