@@ -80,6 +80,7 @@ pub use crate::store::damage::Damage;
 pub use crate::store::row::{Row, Space, Stamp, StoreFault};
 pub use crate::store::search_fault::SearchFault;
 pub use crate::store::{NAMED_ONLY_LAYOUT, ShardStore, View};
+pub use crate::system_memory::set_memory_limit;
 #[expect(deprecated, reason = "the released path")]
 pub use compat::CopyError;
 pub use opening::OpenError;

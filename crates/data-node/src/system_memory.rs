@@ -3,21 +3,32 @@
 //! A cgroup's own total (`memory.current`) includes the page cache, which grows to the limit on any node that
 //! writes files. So this module adds up the kinds of memory that the kernel can't reclaim.
 //!
-//! Caveats: cgroups must be mounted under `/sys/fs/cgroup`. Swap never counts as available.
+//! A container sees only its own cgroup. Version 1 still shows the lowest limit of the cgroups above it, but version 2 doesn't.
+//! An operator can declare such a hidden limit ([`set_memory_limit`]).
+//!
+//! Caveats: cgroups must be mounted under `/sys/fs/cgroup`. Swap never counts as available. The memory that other containers
+//! use under a hidden cgroup is unknown.
 
 use std::fs::read_to_string;
+use std::num::NonZeroU64;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ruvector_cluster_protocol::wire::MemoryReport;
 
 /// Memory is low once less than this percentage is available.
 const MIN_AVAILABLE_PERCENT: u64 = 5;
 
+/// The limit of [`set_memory_limit`] in bytes, or 0.
+static DECLARED_LIMIT: AtomicU64 = AtomicU64::new(0);
+
 /// The file layout of one version of cgroups.
 struct Hierarchy {
     /// The controller's name in `/proc/self/cgroup`, and its directory. Version 2 has neither.
     controller: &'static str,
     limit_files: &'static [&'static str],
+    /// The field of `memory.stat` with the lowest limit of the cgroup and its ancestors, visible or not.
+    inherited_limit: Option<&'static str>,
     /// Disjoint fields of `memory.stat`, which include the cgroup's descendants.
     unreclaimable: &'static [&'static str],
 }
@@ -25,6 +36,7 @@ struct Hierarchy {
 const V1: Hierarchy = Hierarchy {
     controller: "memory",
     limit_files: &["memory.limit_in_bytes"],
+    inherited_limit: Some("hierarchical_memory_limit"),
     unreclaimable: &["total_rss", "total_shmem"],
 };
 
@@ -32,12 +44,13 @@ const V2: Hierarchy = Hierarchy {
     controller: "",
     // The kernel throttles a process above `memory.high`.
     limit_files: &["memory.max", "memory.high"],
+    inherited_limit: None,
     unreclaimable: &["anon", "shmem", "slab_unreclaimable", "kernel_stack", "pagetables", "sock"],
 };
 
 impl Hierarchy {
-    /// Measures each enclosing cgroup that has a limit. `memberships` is the text of `/proc/self/cgroup`.
-    fn measure(&self, root: &Path, memberships: &str) -> Vec<MemoryReport> {
+    /// Reads the visible cgroups that enclose this process, innermost first. `memberships` is the text of `/proc/self/cgroup`.
+    fn enclosing(&self, root: &Path, memberships: &str) -> Vec<Cgroup> {
         let own = memberships.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
             controllers.split(',').any(|name| name == self.controller).then_some(path)
@@ -45,22 +58,38 @@ impl Hierarchy {
         let mount = root.join("sys/fs/cgroup").join(self.controller);
         // A container may see the host's path, but have its own cgroup at the mount: the last ancestor.
         let enclosing = Path::new(own.unwrap_or_default()).ancestors();
-        enclosing.filter_map(|path| self.measure_cgroup(&mount.join(path))).collect()
+        enclosing.filter_map(|path| self.read_cgroup(&mount.join(path))).collect()
     }
 
-    fn measure_cgroup(&self, dir: &Path) -> Option<MemoryReport> {
+    fn read_cgroup(&self, dir: &Path) -> Option<Cgroup> {
         let read = |file: &str| read_to_string(dir.join(file)).ok();
-        // Without a limit, version 2 has `max`, and version 1 a number above any machine's memory.
-        let limit: u64 = self.limit_files.iter().filter_map(|file| read(file)?.trim().parse().ok()).min()?;
         let stat = read("memory.stat")?;
+        // Without a limit, version 2 has `max`, and version 1 a number above any machine's memory.
+        let own_limits = self.limit_files.iter().filter_map(|file| read(file)?.trim().parse().ok());
+        let limit_bytes = own_limits.chain(self.inherited_limit.and_then(|name| field(&stat, name))).min();
         let used = self.unreclaimable.iter().filter_map(|name| field(&stat, name));
-        Some(MemoryReport::new(used.fold(limit, u64::saturating_sub), limit))
+        Some(Cgroup { limit_bytes, used_bytes: used.fold(0, u64::saturating_add) })
     }
+}
+
+/// The limit of a cgroup, and its memory that the kernel can't reclaim.
+struct Cgroup {
+    limit_bytes: Option<u64>,
+    used_bytes: u64,
+}
+
+/// Declares a memory limit that this process can't see, such as that of a parent cgroup under cgroup v2. `None` removes it.
+///
+/// All data nodes in the process then treat it like a limit on the process's own cgroup, or without cgroups, on the process. It
+/// counts for the memory watermark, and for whether a split or compaction fits. Lower limits still apply. The limit is not
+/// enforced, and has an effect only on Linux.
+pub fn set_memory_limit(bytes: Option<NonZeroU64>) {
+    DECLARED_LIMIT.store(bytes.map_or(0, NonZeroU64::get), Ordering::Relaxed);
 }
 
 /// Returns the lowest limit, and the fewest bytes that any limit leaves. Reads no disk.
 pub(crate) fn measure() -> Option<MemoryReport> {
-    measure_under(Path::new("/"))
+    measure_under(Path::new("/"), NonZeroU64::new(DECLARED_LIMIT.load(Ordering::Relaxed)))
 }
 
 /// Whether the process is about to run out of memory.
@@ -79,12 +108,24 @@ fn is_nearly_exhausted(memory: MemoryReport) -> bool {
     memory.available_bytes < memory.total_bytes / 100 * MIN_AVAILABLE_PERCENT
 }
 
-fn measure_under(root: &Path) -> Option<MemoryReport> {
+fn measure_under(root: &Path, declared_limit: Option<NonZeroU64>) -> Option<MemoryReport> {
     let memberships = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let cgroups = [V1, V2].into_iter().flat_map(|hierarchy| hierarchy.measure(root, &memberships));
-    cgroups.chain(measure_machine(root)).reduce(|a, b| {
+    let cgroups: Vec<Cgroup> =
+        [V1, V2].into_iter().flat_map(|hierarchy| hierarchy.enclosing(root, &memberships)).collect();
+    let report = |limit: u64, used: u64| MemoryReport::new(limit.saturating_sub(used), limit);
+    let declared = declared_limit.and_then(|limit| {
+        let used = cgroups.first().map(|own| own.used_bytes).or_else(|| used_by_process(root))?;
+        Some(report(limit.get(), used))
+    });
+    let visible = cgroups.iter().filter_map(|cgroup| Some(report(cgroup.limit_bytes?, cgroup.used_bytes)));
+    visible.chain(declared).chain(measure_machine(root)).reduce(|a, b| {
         MemoryReport::new(a.available_bytes.min(b.available_bytes), a.total_bytes.min(b.total_bytes))
     })
+}
+
+fn used_by_process(root: &Path) -> Option<u64> {
+    let status = read_to_string(root.join("proc/self/status")).ok()?;
+    field(&status, "RssAnon:")?.checked_add(field(&status, "RssShmem:")?)?.checked_mul(1_024)
 }
 
 fn measure_machine(root: &Path) -> Option<MemoryReport> {
@@ -108,14 +149,22 @@ mod tests {
 
     /// Writes one file after another, and checks the available and total bytes after each.
     fn assert_steps(steps: &[(&str, &str, (u64, u64))]) {
+        assert_steps_with(None, steps);
+    }
+
+    fn assert_steps_with(declared: Option<NonZeroU64>, steps: &[(&str, &str, (u64, u64))]) {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(measure_under(root.path()), None);
+        assert_eq!(measure_under(root.path(), declared), None);
         let machine = [("proc/meminfo", "MemTotal:  100 kB\nMemFree: 1 kB\nMemAvailable:  50 kB\n", MACHINE)];
         for &(file, text, (available, total)) in machine.iter().chain(steps) {
             let path = root.path().join(file);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
-            assert_eq!(measure_under(root.path()), Some(MemoryReport::new(available, total)), "{file}");
+            assert_eq!(
+                measure_under(root.path(), declared),
+                Some(MemoryReport::new(available, total)),
+                "{file}"
+            );
         }
     }
 
@@ -141,6 +190,32 @@ mod tests {
             ("sys/fs/cgroup/memory/a/memory.stat", "total_rss 400\n", (1_500, 2_000)),
             ("sys/fs/cgroup/memory/a/memory.limit_in_bytes", "300\n", (0, 300)),
         ]);
+    }
+
+    #[test]
+    fn version_1_limit_of_a_hidden_parent_counts() {
+        let stat = "sys/fs/cgroup/memory/memory.stat";
+        assert_steps(&[
+            ("proc/self/cgroup", "4:memory:/task/container\n", MACHINE),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n", MACHINE),
+            (stat, "hierarchical_memory_limit 9223372036854771712\ntotal_rss 500\n", MACHINE),
+            (stat, "hierarchical_memory_limit 512\ntotal_rss 500\n", (12, 512)),
+        ]);
+    }
+
+    #[test]
+    fn declared_limit_applies_to_the_own_cgroup_or_else_to_the_process() {
+        assert_steps_with(
+            NonZeroU64::new(4_096),
+            &[
+                ("proc/self/status", "RssAnon:\t2 kB\nRssFile:\t9 kB\nRssShmem:\t1 kB\n", (1_024, 4_096)),
+                ("proc/self/cgroup", "0::/node\n", (1_024, 4_096)),
+                ("sys/fs/cgroup/node/memory.stat", "anon 4000\nfile 900\n", (96, 4_096)),
+                ("sys/fs/cgroup/memory.stat", "anon 9000\n", (96, 4_096)),
+                ("sys/fs/cgroup/node/memory.max", "8000\n", (96, 4_096)),
+                ("sys/fs/cgroup/node/memory.max", "4010\n", (10, 4_010)),
+            ],
+        );
     }
 
     #[test]

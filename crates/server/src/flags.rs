@@ -1,9 +1,15 @@
 //! Defines the flags for a data node's identity, location and security.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 
-use ruvector_cluster_process::arguments::host_port;
+use ruvector_cluster_process::arguments::{host_port, size_bytes};
 use ruvector_cluster_protocol::ids::check_host_port;
+
+/// The environment variable for `--memory-limit`.
+pub const MEMORY_LIMIT_VARIABLE: &str = "RUVECTOR_MEMORY_LIMIT";
+/// No node runs in less memory, so a lower limit has probably lost its unit.
+const MIN_MEMORY_LIMIT_BYTES: u64 = 1_000_000;
 
 /// Defines a `clap` parser with these flags and the given fields, and its enum `Gossip`.
 ///
@@ -137,6 +143,16 @@ pub fn coordinator(addr: &str) -> Result<String, String> {
         check_host_port(host_port(addr))?;
     }
     Ok(addr.to_owned())
+}
+
+/// Parses `--memory-limit` into bytes.
+///
+/// # Errors
+/// If it is not a size, or is implausibly small.
+pub fn memory_limit(text: &str) -> Result<NonZeroU64, String> {
+    let bytes = NonZeroU64::new(size_bytes(text)?).filter(|bytes| bytes.get() >= MIN_MEMORY_LIMIT_BYTES);
+    bytes
+        .ok_or_else(|| format!("{text:?} is less than 1MB: give a size with its unit, such as 512MiB or 4GB"))
 }
 
 /// Parses `--label`.

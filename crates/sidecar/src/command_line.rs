@@ -1,12 +1,13 @@
 //! Defines the command line.
 
 use std::ffi::OsString;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
 use ruvector_cluster_process::arguments::duration_ms;
-use ruvector_cluster_server::flags::label;
+use ruvector_cluster_server::flags::{MEMORY_LIMIT_VARIABLE, label, memory_limit};
 
 const MAX_LAYOUT_BYTES: usize = 128;
 const MAX_TIMEOUT_MS: u64 = 24 * 3_600_000;
@@ -50,6 +51,10 @@ ruvector_cluster_server::node_options! {
         /// are lost. Stop the previous process first, and pass this flag for one start only.
         #[arg(long)]
         pub accept_data_loss: bool,
+        /// A memory limit that the node can't see, such as 4GiB on a parent of its container under cgroup v2. The node takes no
+        /// new copies when its cgroup gets close to that limit, but does not enforce it.
+        #[arg(long, value_name = "SIZE", env = MEMORY_LIMIT_VARIABLE, value_parser = memory_limit)]
+        pub memory_limit: Option<NonZeroU64>,
         #[command(flatten)]
         pub program: ProgramFlags,
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_data_node::node::{DataDir, NodeError};
+use ruvector_cluster_data_node::node::{DataDir, NodeError, set_memory_limit};
 use ruvector_cluster_server::startup::{self, ServerError};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +26,7 @@ pub(crate) async fn run(mut flags: StoreFlags, shutdown: CancellationToken) -> R
         data_dir.ok_or_else(|| ServerError::Options("--data-dir must be a path in UTF-8".to_owned()))?;
     let (layout, launch, listen) =
         (format!("{LAYOUT_PREFIX}{}", flags.layout), flags.program.clone(), flags.listen);
+    set_memory_limit(flags.memory_limit);
     let (labels, accept_data_loss) = (flags.labels.clone(), flags.accept_data_loss);
     let settings = flags.settings(labels, accept_data_loss).map_err(ServerError::Options)?;
     let listener = startup::listen(listen)?;

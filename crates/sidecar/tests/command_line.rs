@@ -15,6 +15,7 @@ fn usage_errors_name_their_cause() {
         (format!("{store} --layout a"), "samples.json", "name its interpreter first"),
         (format!("{store} --layout b"), "true", "was created for the sidecar layout a"),
         (format!("{store} --layout a --call-timeout 5"), "true", "is not a duration"),
+        (format!("{store} --layout a --memory-limit 512"), "true", "give a size with its unit"),
         ("check --samples missing.json".to_owned(), "true", "missing.json: No such file"),
         ("check --samples samples.json".to_owned(), "no-such-program", "cannot start the program"),
     ] {

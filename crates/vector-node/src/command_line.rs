@@ -1,8 +1,10 @@
 //! Defines the complete command line of `vector-node`. It combines the options of version 0.1.0 (the struct `Options`) with the
 //! options of later versions.
 
+use std::num::NonZeroU64;
+
 use clap::Parser;
-use ruvector_cluster_server::flags::label;
+use ruvector_cluster_server::flags::{MEMORY_LIMIT_VARIABLE, label, memory_limit};
 
 use crate::options::Options;
 use crate::store::{Metric, Quantization};
@@ -38,6 +40,10 @@ pub struct CommandLine {
     /// A label of this node, such as disk=ssd. A collection's placement rules select nodes by their labels. May be repeated.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,
+    /// A memory limit that the node can't see, such as 4GiB on a parent of its container under cgroup v2. The node takes no
+    /// new copies when its cgroup gets close to that limit, but does not enforce it.
+    #[arg(long, value_name = "SIZE", env = MEMORY_LIMIT_VARIABLE, value_parser = memory_limit)]
+    pub memory_limit: Option<NonZeroU64>,
 }
 
 /// How a node searches its shards.
@@ -61,6 +67,7 @@ impl From<Options> for CommandLine {
             index_threshold: None,
             quantization: Quantization::default(),
             labels: Vec::new(),
+            memory_limit: None,
         }
     }
 }

@@ -85,8 +85,20 @@ pub async fn serve(
     line: CommandLine,
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    let CommandLine { options, accept_data_loss, metric, index, index_threshold, quantization, labels } =
-        line;
+    let CommandLine {
+        options,
+        accept_data_loss,
+        metric,
+        index,
+        index_threshold,
+        quantization,
+        labels,
+        memory_limit,
+    } = line;
+    // Without the flag, a limit that an embedding program has set stays.
+    if memory_limit.is_some() {
+        node::set_memory_limit(memory_limit);
+    }
     let given = StoreOptions::new(options.dimensions as usize, metric);
     let settings = options.settings(labels, accept_data_loss).map_err(NodeError::Options)?;
     let store = check_directory(&settings.config, given)?;

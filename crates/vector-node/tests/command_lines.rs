@@ -44,6 +44,9 @@ fn vector_node_rejects_bad_values_and_ignores_unrelated_variables() {
         ),
         (run(&[], "RUST_LOG", b"\xff"), "RUST_LOG: is not UTF-8"),
         (run(&[b"--zone", b"J\xfcrgen"], "RUST_LOG", b"info"), "--zone: is not UTF-8"),
+        (run(&[b"--memory-limit", b"512"], "RUST_LOG", b"info"), "give a size with its unit"),
+        (run(&[b"--memory-limit", b"0GB"], "RUST_LOG", b"info"), "is less than 1MB"),
+        (run(&[], "RUVECTOR_MEMORY_LIMIT", b"half"), "\"half\" is not a size"),
         (run(&[b"--advertise", b"0.0.0.0:7101"], "RUST_LOG", b"info"), "--advertise"),
         (run(&[b"--advertise", b"0.0.0.0:7101"], "RUST_LOG", b"info"), "at which others reach the node"),
     ] {
