@@ -30,6 +30,9 @@
 //! 9. A conditional write gets a position only if its key's last write in the primary's log has the expected stamp. A failed
 //!    condition is a read, so invariants 4 and 5 apply to its reply (see the module `conditions`).
 //!
+//! The module `invariants` lists what these rules mean for the state of one replica. Builds with debug assertions check that
+//! after each input.
+//!
 //! Caveats:
 //! - The caller passes in the time, from a clock that must keep running while the machine is suspended.
 //! - The caller must execute the operations on the copy's storage (*store actions*) in order.
@@ -54,6 +57,7 @@ mod follow;
 mod hand_over;
 mod in_sync;
 pub(crate) mod input;
+mod invariants;
 mod lead;
 mod limits;
 pub mod memory;
@@ -237,6 +241,7 @@ impl Replica {
     pub(crate) fn handle(&mut self, now_ms: u64, input: Input) -> Vec<Output> {
         self.out.now_ms = self.out.now_ms.max(now_ms);
         let is_passive = input.is_passive();
+        let before = cfg!(debug_assertions).then(|| self.progress());
         match input {
             Input::Tick => {}
             Input::Assigned { assignment, cuts } => self.on_assigned_with_cuts(*assignment, cuts),
@@ -272,6 +277,9 @@ impl Replica {
         }
         if !is_passive {
             self.advance();
+        }
+        if let Some(before) = before {
+            self.assert_invariants(&before);
         }
         std::mem::take(&mut self.out.outputs)
     }

@@ -54,7 +54,7 @@ impl Then {
 pub(super) struct Op {
     id: OpId,
     /// The copy's last position after the action.
-    last: Position,
+    pub(super) last: Position,
     pub(super) then: Then,
     /// Responses to send once the action is durable.
     pub(super) answers: Vec<(Ticket, Answer)>,

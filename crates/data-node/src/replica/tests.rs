@@ -4,6 +4,7 @@ mod conditions;
 mod coordinator;
 mod failing;
 mod fill;
+mod invariants;
 mod large;
 mod learner;
 mod lost;
