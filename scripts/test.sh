@@ -53,7 +53,7 @@ share() {
     [ "$tier" = ci ] || return 0
     for ((at = $1; at < ${#names[@]}; at++)); do left_out[${names[(seed + at) % ${#names[@]}]}]=yes; done
 }
-share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link"} "chaos without control nodes" "damaged files"
+share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link","a stalled disk"} "chaos without control nodes" "damaged files"
 share 1 simulation migrations model
 share 1 demo openapi dashboard deploy "default rustls"
 # A rolling upgrade covers the same steps.
@@ -164,6 +164,12 @@ compiling_steps() {
     check packages scripts/package.sh --no-build
 }
 
+# A run of 1 s injects one fault.
+stalled_disks() {
+    scripts/chaos.sh --built "$built" --seed "$((seed + 7))" --vector-nodes --only disk-hang --seconds 1 &&
+        scripts/chaos.sh --built "$built" --seed "$((seed + 8))" --vector-nodes --only disks-slow --seconds 1
+}
+
 other_checks() {
     local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
     check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
@@ -173,6 +179,7 @@ other_checks() {
     # These allow no failed request, so they have the machine to themselves.
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
+    check "chaos with a stalled disk" stalled_disks
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi

@@ -1,5 +1,6 @@
 //! Fault injection. Each fault starts here, and [`Cluster::heal`] undoes it.
 
+mod disks;
 mod lasting;
 mod members;
 mod outage;
@@ -92,6 +93,10 @@ pub(crate) enum Kind {
     LinkMtu,
     /// Like `link-broken`, but cut one data node off from all its peers.
     CutOffData,
+    /// Block the calls on one data node's files for about 15 s, and check the other nodes meanwhile. Requires --vector-nodes or --sidecars.
+    DiskHang,
+    /// Make each sync of all data nodes take 3 s for about 15 s, and check that no primary changes. Requires --vector-nodes or --sidecars.
+    DisksSlow,
     /// Drain a data node, and end the drain when the faults are healed. Requires --sidecars.
     Drain,
     /// Stop a sidecar with SIGTERM. Requires --sidecars.
@@ -148,6 +153,11 @@ impl Kind {
         )
     }
 
+    /// Whether this stalls the disks of data nodes. [`Faults::run_stall`] runs those, without a second fault.
+    pub(crate) fn is_stall(self) -> bool {
+        matches!(self, Self::DiskHang | Self::DisksSlow)
+    }
+
     /// Whether the fault requests a split.
     pub(crate) fn is_split(self) -> bool {
         matches!(self, Self::Split | Self::SplitCancel | Self::SplitKillData | Self::OutageSplit)
@@ -181,6 +191,7 @@ impl Kind {
             || self.is_outage()
             || self.is_split()
             || self.is_lasting()
+            || self.is_stall()
     }
 }
 
@@ -195,6 +206,8 @@ pub(crate) struct Faults {
     pub(crate) outages: OutageCounts,
     /// The number of the probes' requests that had to succeed during a lasting fault, and did.
     pub(crate) served_with_broken_links: usize,
+    /// The same for a stalled disk.
+    pub(crate) served_with_stalled_disk: usize,
     /// The number of completed splits, if the run splits shards.
     pub(crate) cuts: Option<usize>,
     /// The shards that may be migrated, including those that a requested split will create.
@@ -214,6 +227,7 @@ impl Faults {
             killed_opening: 0,
             outages,
             served_with_broken_links: 0,
+            served_with_stalled_disk: 0,
             cuts: None,
             shards: (0..SHARDS).map(ShardId).collect(),
             drain: None,
@@ -264,7 +278,13 @@ impl Faults {
             | Kind::DeleteIndex
             | Kind::RollBackIndex
             | Kind::DamageIndex => self.fail_sidecar(cluster, kind).await?,
-            Kind::LinkBroken | Kind::LinkOneWay | Kind::LinkLossy | Kind::LinkMtu | Kind::CutOffData => {
+            Kind::LinkBroken
+            | Kind::LinkOneWay
+            | Kind::LinkLossy
+            | Kind::LinkMtu
+            | Kind::CutOffData
+            | Kind::DiskHang
+            | Kind::DisksSlow => {
                 anyhow::bail!("{} cannot be combined with another fault", kind.name())
             }
         };

@@ -43,6 +43,7 @@ mod rounds;
 mod run;
 mod secure;
 mod settings;
+mod stalls;
 mod summary;
 mod sweep;
 /// How this build displays stored texts. It is included by path, because the runner does not link the product.
@@ -84,7 +85,7 @@ struct Options {
     /// does not reproduce a run exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Inject only these kinds of faults. Default: all but those of the links between data nodes.
+    /// Inject only these kinds of faults. Default: all but those of the data nodes' links and disks.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Kind>,
     /// Instead of injecting faults, kill and restart one control node this many times. A third of the kills hit it during startup.
@@ -183,12 +184,18 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         options.beside.is_none() || !options.only.iter().any(|kind| kind.is_lasting()),
         "--beside excludes the faults of links between data nodes, because older builds don't route around them"
     );
+    anyhow::ensure!(
+        options.beside.is_none() || !options.only.iter().any(|kind| kind.is_stall()),
+        "--beside excludes the faults of data nodes' disks, because older builds don't notice a stalled disk"
+    );
     if !options.only.is_empty() || options.sweep.is_some() {
         return Ok(options.only.clone());
     }
     let weight = |kind: Kind| match kind {
         // Behind a proxy, a killed data node doesn't refuse connections, so the other faults would miss the fast failover.
         _ if kind.is_lasting() => 0,
+        // These allow no failed request, so they need an otherwise idle machine.
+        _ if kind.is_stall() => 0,
         _ if kind.needs_sidecars() => usize::from(options.sidecars) * SIDECAR_FAULT_WEIGHT,
         _ => 1,
     };

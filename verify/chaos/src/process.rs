@@ -45,6 +45,8 @@ pub(crate) struct NodeProcess {
     name: String,
     process: Option<Process>,
     log: PathBuf,
+    /// Additional environment variables for each start.
+    pub(crate) environment: Vec<(&'static str, PathBuf)>,
     /// The log offset up to which panics have been reported.
     checked: usize,
     /// The log offset at which the current process's output begins.
@@ -55,7 +57,7 @@ impl NodeProcess {
     /// Starts no process. The log is `NAME.log` in `work`.
     pub(crate) fn new(name: &str, work: &Path) -> Self {
         let log = work.join(format!("{name}.log"));
-        Self { name: name.to_owned(), process: None, log, checked: 0, started_at: 0 }
+        Self { name: name.to_owned(), process: None, log, environment: Vec::new(), checked: 0, started_at: 0 }
     }
 
     /// Starts `program`, and returns its process id.
@@ -63,6 +65,7 @@ impl NodeProcess {
         self.started_at = std::fs::metadata(&self.log).map_or(0, |data| data.len() as usize);
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(AS_CHILD).arg(std::process::id().to_string()).arg(program).args(args);
+        command.envs(self.environment.iter().cloned());
         // Use a separate process group, so that Ctrl-C reaches only this process.
         command.process_group(0);
         let process = Process::start(command, &self.log)

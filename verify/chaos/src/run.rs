@@ -123,6 +123,9 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
         if kinds.iter().any(|kind| kind.is_lasting()) {
             nodes.add_proxies().await?;
         }
+        if kinds.iter().any(|kind| kind.is_stall()) {
+            nodes.add_stalls()?;
+        }
         if let [_, other] = config.vector_programs.as_slice() {
             println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
             let splits = kinds.extract_if(.., |kind| kind.is_split());
@@ -195,6 +198,10 @@ impl Run {
             let points = self.rounds.points().context("this fault requires --vector-nodes")?;
             return self.faults.run_lasting(&mut self.cluster, points, kind).await;
         }
+        if let Some(kind) = first.filter(|kind| kind.is_stall()) {
+            let points = self.rounds.points().context("this fault requires --vector-nodes")?;
+            return self.faults.run_stall(&mut self.cluster, points, kind).await;
+        }
         for kind in first.into_iter().chain(self.second(first)) {
             self.faults.begin(&mut self.cluster, kind).await?;
             // The next fault, or the healing, should hit a split that is still in progress.
@@ -227,7 +234,9 @@ impl Run {
             .cloned()
             .filter(|kind| !alone && !kind.changes_membership() && !kind.needs_healthy_cluster());
         // `Partial` requires a connected majority, which another fault may remove.
-        second.filter(|kind| *kind != Kind::Partial && !kind.is_outage() && !kind.is_lasting())
+        second.filter(|kind| {
+            *kind != Kind::Partial && !kind.is_outage() && !kind.is_lasting() && !kind.is_stall()
+        })
     }
 
     fn print_progress(&mut self) {

@@ -21,6 +21,7 @@ pub(crate) struct Summary {
     /// The cases of a sweep, by kind of file.
     pub(crate) damaged: BTreeMap<&'static str, CaseCounts>,
     served_with_broken_links: usize,
+    served_with_stalled_disk: usize,
     reopened: u64,
     killed_opening: u64,
     outages: OutageCounts,
@@ -46,6 +47,7 @@ impl Summary {
             cycles: None,
             damaged: BTreeMap::new(),
             served_with_broken_links: faults.served_with_broken_links,
+            served_with_stalled_disk: faults.served_with_stalled_disk,
             faults: faults.counts.clone(),
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
@@ -98,6 +100,9 @@ impl fmt::Display for Summary {
         }
         if self.served_with_broken_links > 0 {
             row("requests served with broken links", self.served_with_broken_links.to_string())?;
+        }
+        if self.served_with_stalled_disk > 0 {
+            row("requests served with a stalled disk", self.served_with_stalled_disk.to_string())?;
         }
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;

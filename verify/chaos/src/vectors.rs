@@ -15,6 +15,7 @@ use crate::points::DIMENSIONS;
 use crate::process::NodeProcess;
 use crate::programs::Programs;
 use crate::run::RunConfig;
+use crate::stalls::Stalls;
 use ruvector_cluster_witness::recorder::Recorder;
 
 /// A sidecar's own flags. By default, it would wait 10 minutes for a program that hangs in `open`.
@@ -37,6 +38,8 @@ pub(crate) struct VectorNodes {
     recorder: Recorder,
     /// `None` if the nodes reach each other directly.
     pub(crate) links: Option<Links>,
+    /// `None` if the nodes' disks can't stall.
+    stalls: Option<Stalls>,
 }
 
 impl VectorNodes {
@@ -68,7 +71,14 @@ impl VectorNodes {
         };
         let nodes = (1..=count).zip(config.vector_programs.iter().cycle()).map(node).collect();
         let programs = is_sidecar.then(|| Programs::prepare(work, config.index_bug)).transpose()?;
-        Ok(Self { nodes, programs, work: work.clone(), recorder: recorder.clone(), links: None })
+        Ok(Self {
+            nodes,
+            programs,
+            work: work.clone(),
+            recorder: recorder.clone(),
+            links: None,
+            stalls: None,
+        })
     }
 
     /// Makes the nodes advertise proxies, so that the links between them can fail. Call this before they start.
@@ -82,6 +92,17 @@ impl VectorNodes {
         self.links =
             Some(Links::listen(self.nodes.iter_mut().map(end).collect(), self.recorder.trace()).await?);
         Ok(())
+    }
+
+    /// Preloads the library that can stall the nodes' disks. Call this before they start.
+    pub(crate) fn add_stalls(&mut self) -> Result<()> {
+        let stalls = self.stalls.insert(Stalls::prepare(&self.work)?);
+        self.nodes.iter_mut().for_each(|node| node.process.environment = stalls.environment(&node.name));
+        Ok(())
+    }
+
+    pub(crate) fn stalls(&self) -> Result<&Stalls> {
+        self.stalls.as_ref().context("the data nodes' disks can't stall")
     }
 
     pub(crate) fn add_flags(&mut self, flags: &[&str]) {
@@ -161,7 +182,7 @@ impl VectorNodes {
         rng.pick(&up).copied()
     }
 
-    /// Restores the links, and resumes or restarts all nodes. Resumes the paused programs.
+    /// Restores the links and disks, and resumes or restarts all nodes. Resumes the paused programs.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.check();
         self.links.iter().for_each(Links::heal);
@@ -169,6 +190,7 @@ impl VectorNodes {
         for at in 0..self.nodes.len() {
             let args = self.args(at);
             let node = &mut self.nodes[at];
+            self.stalls.iter().for_each(|stalls| stalls.end(&node.name));
             if node.process.is_up() {
                 node.process.signal(Signal::CONT);
             } else {

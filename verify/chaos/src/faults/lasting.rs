@@ -24,7 +24,7 @@ use crate::settings;
 const READY: &str = "a data node stays ready while a link is broken";
 const SERVED: &str = "no request fails after a link has been broken for 10 s";
 /// The time that the cluster has to route around the fault.
-const GRACE: Duration = Duration::from_secs(10);
+pub(super) const GRACE: Duration = Duration::from_secs(10);
 /// The range of the time for which the fault stays after that.
 const CHECKED_MS: (u64, u64) = (3_000, 12_000);
 const BATCH_PAUSE: Duration = Duration::from_millis(500);
@@ -119,7 +119,7 @@ async fn stays_ready(client: &VectorClient, addr: &str, until: Instant) -> Resul
 }
 
 /// Sends writes and searches that, unlike the probes' requests, span shards and need several packets.
-async fn serves_batches(
+pub(super) async fn serves_batches(
     client: &DataClient,
     addr: &str,
     from: Instant,

@@ -4,12 +4,13 @@
 //! phases, heals the cluster, and checks the probes' requests against [`Expectations`]. The check comes last, because only the
 //! event log shows whether the coordinator began to migrate a shard just before the outage.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
 use ruvector_cluster_protocol::map::CompactMap;
-use ruvector_cluster_protocol::wire::{ClusterView, Event, FullShardMap};
+use ruvector_cluster_protocol::wire::{ClusterView, Event, FullShardMap, MapShard};
 use ruvector_cluster_witness::{ApiRequest, HistoryRecorder};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -57,7 +58,13 @@ pub(super) struct Baseline {
     pub(super) map: CompactMap,
     /// The revision at which the stable period ended.
     revision: Revision,
-    lease: Duration,
+    pub(super) lease: Duration,
+}
+
+impl Baseline {
+    pub(super) fn shards(&self) -> &BTreeMap<ShardId, MapShard> {
+        &self.expectations.shards
+    }
 }
 
 /// An outage in progress.
@@ -271,10 +278,14 @@ async fn baseline(cluster: &Cluster) -> Result<Baseline, String> {
         ));
     }
     let other_build = cluster.vectors.iter().flat_map(VectorNodes::of_other_build).collect();
-    let split_off = after.split_off.iter().map(|off| (off.id, off.shard.clone()));
-    let shards = (0..).map(ShardId).zip(after.map.shards.clone()).chain(split_off).collect();
-    let expectations = Expectations { setting, shards, changing: Vec::new(), other_build };
+    let expectations = Expectations { setting, shards: shards_of(&after), changing: Vec::new(), other_build };
     Ok(Baseline { expectations, revision: after.map.revision, map: CompactMap::from_full(after), lease })
+}
+
+/// Returns the shards of the collection `default`, including the split-off ones.
+pub(super) fn shards_of(full: &FullShardMap) -> BTreeMap<ShardId, MapShard> {
+    let split_off = full.split_off.iter().map(|off| (off.id, off.shard.clone()));
+    (0..).map(ShardId).zip(full.map.shards.clone()).chain(split_off).collect()
 }
 
 /// Returns the shard map, provided that all data nodes are alive, all copies are in sync, and no migration is active.
@@ -294,6 +305,6 @@ pub(crate) async fn healthy_map(cluster: &Cluster) -> Result<FullShardMap, Strin
     Ok(full)
 }
 
-async fn get(cluster: &Cluster, path: &str) -> Result<Value, String> {
+pub(super) async fn get(cluster: &Cluster, path: &str) -> Result<Value, String> {
     Ok(cluster.retry_until(&ApiRequest::get(path), TIMEOUT, |response| response.status == 200).await?.body)
 }
