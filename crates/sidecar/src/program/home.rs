@@ -10,7 +10,7 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use ruvector_cluster_row_file::remove_if_present;
+use ruvector_cluster_data_node::unstable::disk;
 use tempfile::TempDir;
 
 /// The kernel's limit for the path of a socket is 107 bytes on Linux, and lower elsewhere.
@@ -50,7 +50,7 @@ impl Home {
         let private = || tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o700)).tempdir();
         let short_dir = is_long.then(private).transpose()?;
         let path = short_dir.as_ref().map_or(&*self.dir, TempDir::path).join("socket");
-        remove_if_present(&path)?;
+        disk::remove(&path)?;
         Ok(Socket { listener: UnixListener::bind(&path)?, path, _short_dir: short_dir })
     }
 
