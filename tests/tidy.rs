@@ -164,7 +164,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "system_memory",
         ],
     ),
-    ("unstable", &["agent", "copies", "disk", "key_map", "replica"]),
+    ("unstable", &["agent", "copies", "disk", "key_map", "replica", "storage"]),
 ];
 
 /// The modules of src that hold no I/O of any kind, and the exceptions within.
@@ -215,6 +215,16 @@ const SEAMS: &[(&str, &str)] = &[
 
 /// Decisions and replicated state use integers. (Jump hash, in crates/protocol/, is defined over doubles.)
 const FLOATS: &[&str] = &["f32", "f64"];
+
+/// The code that reaches a data node's disk only through the file interface, so that its stalls and power failures are covered.
+const BEHIND_DISK: &[&str] = &[
+    "crates/data-node/src/files.rs",
+    "crates/data-node/src/storage/",
+    "crates/row-file/src/",
+    "crates/vector-node/src/store/conversion",
+];
+/// The exceptions, which touch no stored data.
+const BESIDE_DISK: &[&str] = &["/dir_lock.rs", "/open_files.rs"];
 
 /// The data node that authors of others begin with, and its longest length, in lines (clients/rust/README.md).
 const SHORT_EXAMPLE: (&str, usize) = ("examples/data-node/src/main.rs", 100);
@@ -385,6 +395,20 @@ fn check_arrows(source: &Source) -> Vec<String> {
     wrong
 }
 
+/// See [`BEHIND_DISK`].
+fn check_file_interface(source: &Source) -> Vec<String> {
+    let path = &source.path;
+    if source.is_test()
+        || !BEHIND_DISK.iter().any(|start| path.starts_with(start))
+        || BESIDE_DISK.iter().any(|end| path.ends_with(end))
+    {
+        return Vec::new();
+    }
+    let code = without_tests(&code_of(&source.text));
+    let lines = ["fs::", "try_exists"].into_iter().flat_map(|word| lines_with(&code, word));
+    lines.map(|line| format!("{path}:{line}: use the file interface `disk`")).collect()
+}
+
 /// No file over [`MAX_FILE_LINES`], tests apart.
 fn check_file_length(source: &Source) -> Vec<String> {
     if source.is_test() {
@@ -511,6 +535,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_pure,
     check_seams,
     check_arrows,
+    check_file_interface,
     check_file_length,
     check_function_length,
     check_habits,
@@ -1015,6 +1040,13 @@ fn what_the_shell_reaches_past_a_seam_is_refused() {
     assert_accepted(check_seams, "crates/data-node/src/copies/outside.rs", "tokio::spawn(future);");
     assert_accepted(check_seams, "crates/data-node/src/copies/tests/world.rs", "use tokio::time::Instant;");
     assert_accepted(check_seams, "crates/protocol/src/router.rs", "tokio::spawn(follow());");
+}
+
+#[test]
+fn storage_code_that_bypasses_the_file_interface_is_refused() {
+    assert_refused(check_file_interface, "crates/row-file/src/lib.rs", "use std::fs::File;");
+    assert_refused(check_file_interface, "crates/data-node/src/storage/dir.rs", "path.try_exists()?;");
+    assert_accepted(check_file_interface, "crates/data-node/src/disk/real.rs", "use std::fs::File;");
 }
 
 #[test]

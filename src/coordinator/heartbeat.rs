@@ -203,6 +203,7 @@ pub fn handle_heartbeat(
     let may_suspect = view.liveness.suspicions().has_open_reports();
     let mut response = heartbeat.into_response(state, view, row, lease);
     response.peer_disk_ms = observed.peer_disks.for_node(state, view, &row.id, now_ms);
+    response.stalled_disks = super::peer_disks::stalled_besides(state, view, &row.id);
     Ok(HeartbeatOutcome {
         response,
         grant,

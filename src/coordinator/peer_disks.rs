@@ -15,6 +15,21 @@ const COMPARED_FROM_MS: u64 = 100;
 /// How long a ranking is reused. Nodes with slow disks report every 500 ms, so it adds little to the age of a report.
 const MAX_AGE_MS: u64 = 100;
 
+/// The maximum length of a response's `stalled_disks`.
+const MAX_STALLED: usize = 64;
+
+/// Returns the other stalled nodes, for a node with a slow disk. Its replicas must not leave their shards to those.
+pub(super) fn stalled_besides(state: &Metadata, view: &LeaderView, node: &NodeId) -> Vec<NodeId> {
+    if !needs_comparison(view, node) {
+        return Vec::new();
+    }
+    view.stalled(state).filter(|other| *other != node).take(MAX_STALLED).cloned().collect()
+}
+
+fn needs_comparison(view: &LeaderView, node: &NodeId) -> bool {
+    view.report(node).disk.as_ref().is_some_and(|disk| disk.stalled || disk.slowest_ms >= COMPARED_FROM_MS)
+}
+
 /// Caches the ranking of the disks.
 #[derive(Debug, Default)]
 pub(super) struct PeerDisks(Option<Ranking>);
@@ -40,7 +55,9 @@ impl PeerDisks {
         node: &NodeId,
         now_ms: u64,
     ) -> Option<u64> {
-        view.report(node).disk.as_ref().filter(|disk| disk.stalled || disk.slowest_ms >= COMPARED_FROM_MS)?;
+        if !needs_comparison(view, node) {
+            return None;
+        }
         self.0.take_if(|ranking| now_ms >= ranking.at_ms.saturating_add(MAX_AGE_MS));
         self.0.get_or_insert_with(|| Ranking::new(state, view, now_ms)).median_without(node)
     }

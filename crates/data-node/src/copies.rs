@@ -66,7 +66,7 @@ use crate::replica::input::{ClientWrite, Input, Operation};
 use crate::replica::output::Reply;
 use crate::replica::wire::{Answer, Request, Write};
 pub use blocking::{Blocking, BlockingStore};
-pub(crate) use deletions::Deletion;
+pub(crate) use deletions::{Deletion, Reason};
 pub use failing::Failing;
 use handle::{CopyHandle, PendingReply};
 use links::Links;
@@ -203,11 +203,6 @@ impl<N: NodeStore> Copies<N> {
 
     pub(crate) fn store(&self, shard: ShardId) -> Option<Arc<N::Copy>> {
         Some(self.get(shard)?.store.clone())
-    }
-
-    /// Returns the epoch of the copy's latest assignment.
-    pub(crate) fn epoch_of(&self, shard: ShardId) -> Option<Epoch> {
-        Some(self.get(shard)?.published.status().epoch)
     }
 
     /// Returns the store of each shard, ordered by shard.

@@ -415,8 +415,7 @@ impl Peers {
         // A build that knows named calls may still lack these.
         let is_optional = path == CONFIRM_PATH
             || path.starts_with(relay::RELAY_PATH)
-            || path.ends_with("/rows")
-            || path.ends_with("/versions");
+            || ["/rows", "/versions", "/missing", "/supply"].iter().any(|call| path.ends_with(call));
         let response = async {
             let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
             let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;

@@ -14,6 +14,7 @@ use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
 pub use crate::replica::output::{Output, Reply};
 use crate::replica::wire::Request;
+pub use crate::storage::journaled::kept_rows::READ_ERRORS_PASS_MS;
 
 /// Passes an input to the replica, and returns the outputs in order. `now_ms` must be monotonic.
 pub fn handle(replica: &mut Replica, now_ms: u64, input: Input) -> Vec<Output> {

@@ -258,6 +258,14 @@ fn slow_disk_is_compared_with_the_lower_median_of_the_heard_nodes() {
 }
 
 #[test]
+fn node_with_a_slow_disk_learns_which_others_have_stalled() {
+    let (mut leader, stalled) = (Leader::new(), json!({"disk": {"slowest_ms": 3_000, "stalled": true}}));
+    assert_eq!(leader.response("d1", &stalled)["stalled_disks"], Value::Null);
+    assert_eq!(leader.response("d2", &stalled)["stalled_disks"], json!(["d1"]));
+    assert_eq!(leader.response("d3", &json!({"disk": {"slowest_ms": 5}}))["stalled_disks"], Value::Null);
+}
+
+#[test]
 fn peer_disk_is_zero_without_a_live_peer_that_measures() {
     let slow = json!({"disk": {"slowest_ms": 3_000}});
     let mut leader = Leader::new();

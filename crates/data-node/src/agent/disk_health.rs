@@ -3,6 +3,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::DiskReport;
 use tokio::sync::watch;
 
@@ -13,6 +14,8 @@ use super::stall::{Detector, Sample};
 pub(crate) struct DiskHealth {
     detector: Mutex<Detector>,
     is_stalled: watch::Sender<bool>,
+    /// The other nodes that have stalled, as far as the leader has told this one.
+    stalled_peers: Mutex<Vec<NodeId>>,
 }
 
 impl DiskHealth {
@@ -24,23 +27,26 @@ impl DiskHealth {
     pub(crate) fn on_sample(&self, sample: Sample) -> bool {
         let mut detector = self.detector();
         let is_due = detector.on_sample(sample);
-        self.publish(&detector);
+        self.publish(detector);
         is_due
     }
 
-    /// Takes the field `peer_disk_ms` of a heartbeat's response. Returns whether a heartbeat is due.
-    pub(crate) fn on_response(&self, peers_ms: Option<u64>) -> bool {
+    /// Takes what a heartbeat's response says about the other disks. Returns whether a heartbeat is due.
+    pub(crate) fn on_response(&self, peers_ms: Option<u64>, stalled_peers: Vec<NodeId>) -> bool {
+        *self.stalled_peers.lock().unwrap_or_else(PoisonError::into_inner) = stalled_peers;
         let mut detector = self.detector();
         detector.on_response(peers_ms);
-        self.publish(&detector)
+        self.publish(detector)
     }
 
     /// Returns whether a stall has begun or ended.
-    fn publish(&self, detector: &Detector) -> bool {
-        let stall = detector.stall();
+    fn publish(&self, detector: MutexGuard<'_, Detector>) -> bool {
+        let stall = detector.stall().map(str::to_owned);
         let has_changed = self
             .is_stalled
             .send_if_modified(|was| std::mem::replace(was, stall.is_some()) != stall.is_some());
+        // The log may be on the stalled disk.
+        drop(detector);
         match stall {
             Some(why) if has_changed => tracing::error!(
                 why,
@@ -55,6 +61,11 @@ impl DiskHealth {
     /// Returns what has stalled.
     pub(crate) fn stall(&self) -> Option<String> {
         self.detector().stall().map(str::to_owned)
+    }
+
+    /// Whether another node's disk has stalled too. This is known only while the own disk is slow.
+    pub(crate) fn is_peer_stalled(&self, node: &NodeId) -> bool {
+        self.stalled_peers.lock().unwrap_or_else(PoisonError::into_inner).contains(node)
     }
 
     /// Subscribes to whether the disk has stalled.

@@ -207,6 +207,7 @@ impl Session<'_> {
             purged,
             urgent_moves,
             peer_disk_ms,
+            stalled_disks,
             ..
         } = answered.body;
         let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
@@ -221,7 +222,7 @@ impl Session<'_> {
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         self.agent.host.on_verify(&verify);
         self.agent.lease.set_urgent_moves(urgent_moves);
-        if self.agent.lease.disk().on_response(peer_disk_ms) {
+        if self.agent.lease.disk().on_response(peer_disk_ms, stalled_disks) {
             self.agent.lease.renew_soon();
         }
         if *self.purged.borrow() != purged {

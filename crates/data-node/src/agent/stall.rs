@@ -106,7 +106,8 @@ impl Detector {
         self.peers_ms = peers_ms.unwrap_or(0);
         let is_lasting =
             self.slow_since_ms.is_some_and(|since_ms| self.now_ms >= since_ms + DiskReport::HUNG_MS);
-        let has_stalled = match peers_ms {
+        // Every node that measures reports at least 1 ms. So 0 means that the others are older builds, unless there are none.
+        let has_stalled = match peers_ms.filter(|ms| *ms > 0 || self.last.is_alone) {
             Some(peers_ms) => is_lasting && self.latency_ms() >= peers_ms.saturating_mul(FAR_SLOWER),
             // The leader is new, or of an older build.
             None => self.last.wait_ms >= DEAD_MS,
@@ -143,7 +144,7 @@ impl Detector {
     /// Returns `None` until the first sample.
     pub(super) fn report(&self) -> Option<DiskReport> {
         let mut report = DiskReport::default();
-        (report.slowest_ms, report.stalled) = (self.peaks.front()?.1, self.stall.is_some());
+        (report.slowest_ms, report.stalled) = (self.peaks.front()?.1.max(1), self.stall.is_some());
         report.detail = match self.stall() {
             _ if report.slowest_ms >= SLOW_MS => self.detail(report.slowest_ms),
             stall => stall.unwrap_or_default().to_owned(),
@@ -172,7 +173,7 @@ mod tests {
     /// Runs nodes whose probes take `latency(node, time)`. A report takes effect up to `lag_ms` late. Returns the times at which each
     /// node's stalls begin and end.
     fn run(nodes: usize, lag_ms: u64, latency: impl Fn(usize, u64) -> u64) -> Vec<Vec<u64>> {
-        let start = |at: usize| Node { probe_at_ms: at as u64 * 400, ..Node::default() };
+        let start = |at: usize| Node { probe_at_ms: at as u64 * 400, reported_ms: 1, ..Node::default() };
         let (mut all, mut changes) = ((0..nodes).map(start).collect::<Vec<_>>(), vec![Vec::new(); nodes]);
         let mut in_flight = VecDeque::new();
         for now_ms in (0..120_000_u64).step_by(TICK_MS as usize) {
@@ -259,12 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn without_a_figure_from_the_leader_only_a_long_hang_is_a_stall() {
-        let mut detector = Detector::default();
-        for (wait_ms, is_stalled) in [(1_000, false), (9_000, false), (10_000, true)] {
-            detector.on_sample(Sample { elapsed_ms: 5_000, wait_ms, ..Sample::default() });
-            detector.on_response(None);
-            assert_eq!(detector.stall().is_some(), is_stalled);
+    fn without_a_figure_for_the_others_only_a_long_hang_is_a_stall() {
+        for peers_ms in [None, Some(0)] {
+            let mut detector = Detector::default();
+            for (wait_ms, is_stalled) in [(1_000, false), (9_000, false), (10_000, true)] {
+                detector.on_sample(Sample { elapsed_ms: 5_000, wait_ms, ..Sample::default() });
+                detector.on_response(peers_ms);
+                assert_eq!(detector.stall().is_some(), is_stalled);
+            }
         }
     }
 }

@@ -3,19 +3,28 @@
 
 use std::sync::Mutex;
 
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::unpoison;
 
-/// A copy that is about to be deleted, or replaced by an empty one.
+/// Why a copy is about to be deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// An assignment of this epoch retires it.
+    Retired(Epoch),
+    /// It counts as lost, and an empty copy replaces it.
+    Replaced,
+}
+
+/// A request to approve a deletion. It is withdrawn if `approval` closes.
 pub(crate) struct Deletion {
     pub(crate) shard: ShardId,
-    /// Lets the deletion proceed.
+    pub(crate) reason: Reason,
     pub(crate) approval: oneshot::Sender<()>,
 }
 
-/// The queue of deletions, if anything guards them. It has at most one for each copy.
+/// The queue of deletions, if anything guards them. It has at most two open requests for each copy.
 #[derive(Default)]
 pub(super) struct Deletions(Mutex<Option<mpsc::UnboundedSender<Deletion>>>);
 
@@ -26,12 +35,10 @@ impl Deletions {
         receiver
     }
 
-    /// Waits until the copy may be deleted. Never returns if the guard has ended, since the node is stopping then.
-    pub(super) async fn until_approved(&self, shard: ShardId) {
-        let Some(guard) = unpoison(&self.0).clone() else { return };
+    /// Asks for an approval, unless none is needed. The result fails if the guard has ended, since the node is stopping.
+    pub(super) fn request(&self, shard: ShardId, reason: Reason) -> Option<oneshot::Receiver<()>> {
         let (approval, approved) = oneshot::channel();
-        if guard.send(Deletion { shard, approval }).is_err() || approved.await.is_err() {
-            std::future::pending::<()>().await;
-        }
+        unpoison(&self.0).as_ref()?.send(Deletion { shard, reason, approval }).ok();
+        Some(approved)
     }
 }

@@ -10,6 +10,7 @@
 
 mod cuts;
 mod reports;
+mod retiring;
 mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +121,7 @@ pub(super) struct CopyTask {
     /// Acknowledgements of [`TaskInput::Finish`], to be sent once no write is in flight.
     finishing: Vec<oneshot::Sender<()>>,
     age_logged_under: Epoch,
+    retirement: retiring::Retirement,
     is_store_failing: bool,
     is_stalled: watch::Receiver<bool>,
 }
@@ -137,6 +139,7 @@ impl CopyTask {
         let published = Published::new(replica.status(), replica.local());
         Self {
             parts: links.parts.clone(),
+            retirement: retiring::Retirement::default(),
             is_store_failing: false,
             is_stalled: links.parts.lease.disk().subscribe(),
             links,
@@ -183,6 +186,10 @@ impl CopyTask {
             tokio::select! {
                 biased;
                 Some(input) = completions.recv() => self.take(input),
+                () = self.retirement.until_approved() => {
+                    self.apply_assignment();
+                    self.publish();
+                }
                 _ = ticks.tick() => self.tick(),
                 Some(()) = unbound => self.tick(),
                 Ok(()) = suspects.changed() => {
@@ -215,7 +222,7 @@ impl CopyTask {
                 self.answer(done, ());
             }
             TaskInput::Unassigned(done) => {
-                self.assigned = None;
+                (self.assigned, self.retirement) = Default::default();
                 self.step(Input::Unassigned);
                 self.answer(done, ());
             }
@@ -277,17 +284,15 @@ impl CopyTask {
         if *self.published.steps_back.borrow() {
             self.step(Input::StoreFails);
         }
-        if let Some((assignment, cuts)) = self.assigned.clone() {
-            self.step(Input::Assigned { assignment, cuts });
-        }
+        self.apply_assignment();
     }
 
     fn assign(&mut self, assignment: Box<Assignment>, cuts: Cuts, done: oneshot::Sender<()>) {
         if let Some(migration) = assignment.migration.as_ref() {
             fail_point::pass("assigned", migration.phase.name());
         }
-        self.assigned = Some((assignment.clone(), cuts.clone()));
-        self.step(Input::Assigned { assignment, cuts });
+        self.assigned = Some((assignment, cuts));
+        self.apply_assignment();
         self.follow_stall();
         self.answer(done, ());
     }

@@ -11,7 +11,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::ShardId;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use super::deletions::Deletions;
+use super::deletions::{Deletions, Reason};
 use super::health::{Health, Waits};
 use super::store::{Carried, CopyStore, Idle, PutOff};
 use super::task::TaskInput;
@@ -84,9 +84,12 @@ pub(super) async fn run<S: CopyStore>(
             }
             taken.into_iter().for_each(|action| waiting.add(action));
         }
-        let deletes = |action: &StoreAction| matches!(action, StoreAction::Delete | StoreAction::Create);
-        if waiting.actions.iter().any(deletes) && store.size().is_some_and(|size| size.vectors > 0) {
-            deletions.until_approved(shard).await;
+        if waiting.actions.contains(&StoreAction::Create)
+            && let Some(approval) = deletions.request(shard, Reason::Replaced)
+            && approval.await.is_err()
+        {
+            // The node is stopping.
+            std::future::pending::<()>().await;
         }
         let count = waiting.actions.len();
         let Carried { results, left } = store.carry_out(std::mem::take(&mut waiting.actions)).await;

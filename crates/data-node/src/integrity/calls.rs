@@ -51,7 +51,7 @@ pub(crate) struct MissingCall {
 /// The first damaged and lost rows after the key of a [`MissingCall`], in order. The list is empty at the end.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Missing {
-    /// The number of cuts that the copy has made.
+    /// The number of cuts that the copy has made. `None` stands for a released build, which says nothing about its copy.
     pub(super) cuts: Option<usize>,
     pub(super) rows: Vec<Version>,
 }
@@ -114,7 +114,7 @@ impl<S: ShardStore> Integrity<S> {
         store.inner().inspect(|content| content.cuts.len())
     }
 
-    /// Returns `None` if the node does not respond, or has no full copy. A released build counts as missing nothing.
+    /// Returns `None` if the node does not respond, or has no full copy.
     pub(super) async fn missing_at(
         &self,
         at: &NodeAddr,

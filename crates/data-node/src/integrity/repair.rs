@@ -119,7 +119,8 @@ impl<S: ShardStore> Integrity<S> {
     /// Whether another in-sync copy is open, and lacks no row.
     async fn has_whole_peer(&self, shard: ShardId) -> bool {
         for peer in self.members(shard).into_iter().flat_map(|members| members.others) {
-            if matches!(self.missing_at(&peer, shard, None).await, Some(missing) if missing.rows.is_empty()) {
+            if matches!(self.missing_at(&peer, shard, None).await, Some(missing) if missing.cuts.is_some() && missing.rows.is_empty())
+            {
                 return true;
             }
         }

@@ -6,23 +6,26 @@
 //! The copy's own node decides this, and not the leader. So an election forgets nothing, and a restart only starts over. The map says
 //! which shards now have the copy's keys, so the rows also reach the halves of later splits.
 //!
-//! Caveat: an in-sync copy of a release before 0.1.13 can't be supplied, and counts as missing nothing.
+//! Caveat: an in-sync copy of a release before 0.1.14 can't be supplied. If the shard has no other, the deletion proceeds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::control::Backoff;
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::NodeAddr;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::{Integrity, Store};
-use crate::copies::{CopyStore as _, Deletion};
-use crate::storage::journaled::Kept;
+use crate::copies::{Deletion, Reason};
+use crate::replica::store::StoreError;
+use crate::storage::journaled::FileSearch;
 use crate::store::ShardStore;
+use crate::store::content::Version;
 
 /// The initial and maximum backoff of a deletion that has to wait, in milliseconds.
 const FIRST_WAIT_MS: u64 = 20;
@@ -44,6 +47,12 @@ enum Pending {
     Unreadable,
 }
 
+/// The result of an offer to one in-sync copy.
+enum Supplied {
+    NothingMissing,
+    AllThatWeHave,
+}
+
 impl<S: ShardStore> Integrity<S> {
     /// Approves each deletion once its copy has nothing left to supply.
     pub(super) async fn guard_deletions(&self) {
@@ -58,9 +67,11 @@ impl<S: ShardStore> Integrity<S> {
         }
     }
 
-    async fn approve(&self, Deletion { shard, approval }: Deletion, delayed: &Recurring) {
+    async fn approve(&self, Deletion { shard, reason, approval }: Deletion, delayed: &Recurring) {
         let (begun, mut waits) = (Instant::now(), Backoff::new(FIRST_WAIT_MS, MAX_WAIT_MS));
-        while let Err(why) = self.offer(shard).await {
+        while !approval.is_closed()
+            && let Err(why) = self.offer(shard, reason).await
+        {
             if begun.elapsed() >= QUIET && delayed.came(SystemClock.boot_ms()).is_some() {
                 tracing::warn!(%shard, %why, "not deleting a copy yet, since it may have rows that the others lack");
             }
@@ -69,17 +80,20 @@ impl<S: ShardStore> Integrity<S> {
         approval.send(()).ok();
     }
 
-    /// Lets copies without an assignment supply rows too. They are deleted only once their shard has all its copies again.
+    /// Lets copies without an assignment supply rows too, and the files that deleted copies have left. Such a copy is deleted only
+    /// once its shard has all its copies again.
     pub(super) async fn offer_unassigned(&self) {
         let mut offered: BTreeMap<ShardId, Instant> = BTreeMap::new();
         loop {
             sleep(CHECK_UNASSIGNED).await;
             offered.retain(|_, at| at.elapsed() < OFFER_AGAIN);
             for (shard, status) in self.copies.statuses() {
-                let has_left = status.held
-                    && status.role.is_none()
-                    && self.members(shard).is_some_and(|members| !members.is_in_sync);
-                if has_left && !offered.contains_key(&shard) && self.offer(shard).await.is_ok() {
+                let has_left =
+                    status.role.is_none() && self.members(shard).is_some_and(|members| !members.is_in_sync);
+                if has_left
+                    && !offered.contains_key(&shard)
+                    && self.offer(shard, Reason::Retired(Epoch(0))).await.is_ok()
+                {
                     offered.insert(shard, Instant::now());
                 }
             }
@@ -87,30 +101,30 @@ impl<S: ShardStore> Integrity<S> {
     }
 
     /// Supplies each shard that has some of the keys of this node's copy of `shard`.
-    async fn offer(&self, shard: ShardId) -> Result<(), Pending> {
-        let Some((store, epoch)) = self.copies.store(shard).zip(self.copies.epoch_of(shard)) else {
-            return Ok(());
-        };
+    async fn offer(&self, shard: ShardId, reason: Reason) -> Result<(), Pending> {
+        let Some(store) = self.copies.store(shard) else { return Ok(()) };
+        let Some(cut_count) = store.inner().supply_cuts() else { return Ok(()) };
         let map = self.map.get().ok_or(Pending::Map)?;
-        // A shard that has left the map belonged to a dropped collection.
-        let Some(mapped) = map.shard(shard) else { return Ok(()) };
-        if mapped.epoch < epoch {
-            return Err(Pending::Map);
+        let mapped = map.shard(shard).ok_or(Pending::Map)?;
+        match reason {
+            Reason::Retired(epoch) if mapped.epoch < epoch => return Err(Pending::Map),
+            // An operator has given up the shard's data, and the other copies wait for this one.
+            Reason::Replaced if mapped.primary().is_some_and(|primary| *primary.id == self.node) => {
+                return Ok(());
+            }
+            Reason::Retired(_) | Reason::Replaced => {}
         }
-        for part in map.parts_of(shard, store.cuts().len()) {
+        for part in BTreeSet::from_iter(map.parts_of(shard, cut_count)) {
             let targets = self.members(part).ok_or(Pending::Map)?.others;
-            // One in-sync copy is enough, since the others repair their rows from it. With none, nobody can be supplied.
-            let mut result = if targets.is_empty() { Ok(()) } else { Err(Pending::Unreachable(part)) };
+            // One in-sync copy is enough, since the others repair their rows from it. With none, this may be the shard's last copy.
+            let mut result = Err(Pending::Unreachable(part));
             for target in targets.iter().filter(|at| !self.copies.suspects().check(at)) {
                 match self.supply(&store, target, part, map.cut_count(part)).await {
-                    Ok(0) => {
+                    Ok(Supplied::NothingMissing) => {
                         result = Ok(());
                         break;
                     }
-                    Ok(rows) => {
-                        tracing::info!(%shard, rows, to = %target.node, "supplied rows that an in-sync copy lacked");
-                        result = Ok(());
-                    }
+                    Ok(Supplied::AllThatWeHave) => result = Ok(()),
                     Err(why) => result = result.map_err(|_| why),
                 }
             }
@@ -119,40 +133,45 @@ impl<S: ShardStore> Integrity<S> {
         Ok(())
     }
 
-    /// Makes the rows that `target` lacks durable there, and returns how many. The map knows `cut_count` cuts of `part`.
+    /// Makes the rows that `target` lacks durable there. The map knows `cut_count` cuts of `part`.
     async fn supply(
         &self,
         store: &Store<S>,
         target: &NodeAddr,
         part: ShardId,
         cut_count: usize,
-    ) -> Result<usize, Pending> {
-        let (mut after, mut supplied, mut is_damaged) = (None, 0, false);
+    ) -> Result<Supplied, Pending> {
+        let mut wanted: Vec<Version> = Vec::new();
         loop {
-            let missing =
-                self.missing_at(target, part, after.clone()).await.ok_or(Pending::Unreachable(part))?;
-            if missing.cuts.is_some_and(|cuts| cuts > cut_count) {
-                return Err(Pending::Map);
-            }
-            let Some(last) = missing.rows.last() else { break };
-            if after.replace(last.key.clone()).is_none() {
-                store.run(Kept::search_files_if_due).await;
-            }
-            let mut wanted = missing.rows;
-            while !wanted.is_empty() {
-                let read = store.run(move |kept| kept.supply(wanted)).await.and_then(Result::ok);
-                let offer = read.ok_or(Pending::Unreadable)?;
-                (wanted, is_damaged) = (offer.rest, is_damaged || offer.lacks_some);
-                supplied += offer.rows.len();
-                if !offer.rows.is_empty() && !self.send_rows(target, part, offer.rows, cut_count).await {
-                    return Err(Pending::Unreachable(part));
-                }
+            let after = wanted.last().map(|row| row.key.clone());
+            let missing = self.missing_at(target, part, after).await.ok_or(Pending::Unreachable(part))?;
+            match missing.cuts {
+                // A released build says nothing about its copy.
+                None => return Ok(Supplied::AllThatWeHave),
+                Some(cuts) if cuts > cut_count => return Err(Pending::Map),
+                Some(_) if missing.rows.is_empty() => break,
+                Some(_) => wanted.extend(missing.rows),
             }
         }
-        if is_damaged && store.inner().may_have_unreadable_rows() {
-            Err(Pending::Unreadable)
-        } else {
-            Ok(supplied)
+        if wanted.is_empty() {
+            return Ok(Supplied::NothingMissing);
+        }
+        let (batches, mut queued) = mpsc::channel(1);
+        let send = move |rows| batches.blocking_send(rows).map_err(|_| StoreError::Missing);
+        let sending = async move {
+            while let Some(rows) = queued.recv().await {
+                let count = Vec::len(&rows);
+                if !self.send_rows(target, part, rows, cut_count).await {
+                    return false;
+                }
+                tracing::info!(shard = %part, rows = count, to = %target.node, "supplied rows that an in-sync copy lacked");
+            }
+            true
+        };
+        match tokio::join!(store.run(|kept| kept.supply(wanted, send)), sending) {
+            (Some(Ok(FileSearch::Exhausted)), true) => Ok(Supplied::AllThatWeHave),
+            (_, true) => Err(Pending::Unreadable),
+            (_, false) => Err(Pending::Unreachable(part)),
         }
     }
 }

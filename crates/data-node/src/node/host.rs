@@ -14,6 +14,7 @@ use ruvector_cluster_protocol::wire::{
 use super::shutdown;
 use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
+use crate::copies::CopyStore as _;
 use crate::gateway::server_state::ServerState;
 use crate::integrity::Integrity;
 use crate::peers::Peers;
@@ -44,7 +45,9 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
     }
 
     fn cluster_id(&self) -> Option<String> {
-        self.copies.cluster_id()
+        // A copy may have been created since the directory was last listed.
+        let has_open_copy = || self.copies.stores().iter().any(|(_, store)| store.size().is_some());
+        self.copies.cluster_id().filter(|_| self.dir.had_copies() || has_open_copy())
     }
 
     async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
@@ -64,8 +65,10 @@ pub struct DataDir {
     /// Held while a file is written.
     writing: Mutex<()>,
     findings: Mutex<NodeFiles>,
-    /// The latest result of [`DataDir::space`].
+    /// The space at the last [`DataDir::observe`].
     known_space: Mutex<Option<DiskSpace>>,
+    /// Whether there were copies at the last [`DataDir::observe`].
+    had_copies: AtomicBool,
     pub(super) volume: Arc<Volume>,
     _lock: Lock,
 }
@@ -141,11 +144,13 @@ impl DataDir {
             age: Mutex::new(age),
             writing: Mutex::default(),
             findings: Mutex::default(),
-            known_space: Mutex::new(disk::space(path)),
+            known_space: Mutex::default(),
+            had_copies: AtomicBool::new(true),
             volume,
             _lock: lock,
         };
         dir.verify_files();
+        dir.observe();
         Ok(dir)
     }
 
@@ -182,9 +187,23 @@ impl DataDir {
 
     /// Returns the cluster that the copies belong to. Returns `None` if there are no copies: the node may then join any cluster.
     pub fn cluster_id(&self) -> Option<String> {
-        let holds_default = || self.shards().map_or(true, |shards| !shards.is_empty());
-        let holds_named = || CollectionFiles::new(&self.path).has_copies().unwrap_or(true);
-        self.saved_cluster_id().filter(|_| holds_default() || holds_named())
+        self.saved_cluster_id().filter(|_| self.has_copies())
+    }
+
+    fn has_copies(&self) -> bool {
+        let files = CollectionFiles::new(&self.path);
+        !files.is_unused(CollectionId::DEFAULT).unwrap_or(false) || files.has_copies().unwrap_or(true)
+    }
+
+    /// Measures what heartbeats and registrations report, since those must not call a file system that may hang. Blocks.
+    pub(super) fn observe(&self) {
+        let space = self.space();
+        *self.known_space.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        self.had_copies.store(self.has_copies(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn had_copies(&self) -> bool {
+        self.had_copies.load(Ordering::Relaxed)
     }
 
     /// Returns the last saved cluster id, for a node that stores its copies outside this directory.
@@ -262,9 +281,7 @@ impl DataDir {
 
     /// Returns the size and free space of the file system.
     pub fn space(&self) -> Option<DiskSpace> {
-        let space = disk::space(&self.path);
-        *self.known_space.lock().unwrap_or_else(PoisonError::into_inner) = space;
-        space
+        disk::space(&self.path)
     }
 
     /// Returns the latest measurement of the space, without a call that a stalled file system could block.

@@ -65,7 +65,7 @@ pub(crate) async fn run<S: ShardStore>(
         loop {
             let (dir, stores) = (copies.node_store().dir.clone(), copies.stores());
             let measure = move || {
-                dir.space();
+                dir.observe();
                 stores.iter().for_each(|(_, store)| store.inner().observe_disk());
             };
             spawn_blocking(measure).await.ok();

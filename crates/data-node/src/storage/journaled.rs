@@ -31,7 +31,7 @@ mod evidence;
 mod halves;
 mod integrity;
 mod journal;
-mod kept_rows;
+pub(crate) mod kept_rows;
 mod recovery;
 mod space;
 #[cfg(test)]

@@ -72,7 +72,7 @@ impl<S: ShardStore> NodeStore for Directory<S> {
     }
 
     fn cluster_id(&self) -> Option<String> {
-        self.dir.cluster_id()
+        self.dir.saved_cluster_id()
     }
 
     async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {

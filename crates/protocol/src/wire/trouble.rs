@@ -131,6 +131,9 @@ pub struct FullHeartbeatResponse {
     /// leader has heard from fewer than half of them, and if this node's disk is not stalled and its `slowest_ms` is below 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_disk_ms: Option<u64>,
+    /// If this node's disk is slow: up to 64 other data nodes whose disks have stalled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_disks: Vec<NodeId>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -144,6 +147,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             purged: Vec::new(),
             urgent_moves: Vec::new(),
             peer_disk_ms: None,
+            stalled_disks: Vec::new(),
         }
     }
 }

@@ -44,6 +44,13 @@ fn step((disk, file): &(SimDisk, RowFile), act: impl FnOnce(&RowFile)) {
                 "{loss:?} after change {at}: {rows:?}"
             );
         }
+        // The power may also fail during the recovery from a kill.
+        let recovering = SimDisk::with_image(image.clone());
+        recovering.record();
+        RowFile::open(&recovering.path(NAME)).unwrap();
+        for image in recovering.take_history() {
+            Loss::kinds(0).for_each(|loss| drop(rows_in(image.after_power_failure(loss))));
+        }
         // After a kill, the caller relies on what it finds, and on what it then writes.
         for more in [None, Some(row("later", 99, 10))] {
             let (restarted, file) = boot(image.clone());

@@ -17,10 +17,13 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use ruvector_cluster_data_node::node::{Damage, Row, StoreFault};
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::READ_ERRORS_PASS_MS;
 use ruvector_cluster_data_node::unstable::disk::{self, File, Mode};
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::Position;
 
 use pages::Pages;
@@ -67,6 +70,18 @@ pub(super) fn scan_damaged(
     pages.check_readable()
 }
 
+/// Fails with an error of the system if pages were unreadable, so that the node retries. The result would lack their rows, or be of
+/// an older commit. Once the process has met such errors for [`READ_ERRORS_PASS_MS`], they count as bad sectors.
+fn wait_for_read_errors(pages: &Pages) -> Result<(), StoreFault> {
+    static FIRST_MS: LazyLock<u64> = LazyLock::new(|| SystemClock.boot_ms());
+    match pages.check_readable() {
+        Err(error) if SystemClock.boot_ms() < *FIRST_MS + READ_ERRORS_PASS_MS => {
+            Err(format!("input/output error: {error}").into())
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 fn marker_path(path: &Path) -> PathBuf {
     path.with_added_extension("consumed")
 }
@@ -78,7 +93,8 @@ fn convert(path: &Path, free_bytes: impl FnMut() -> io::Result<u64>) -> Result<b
     let is_resumed = disk::exists(&marker)?;
     // A consumed file was verified before it got its holes.
     let commit = if is_resumed { Commit::last(&pages)? } else { Commit::best(&pages)? };
-    let Some(commit) = commit else { return Ok(false) };
+    wait_for_read_errors(&pages)?;
+    let Some(commit) = commit else { return pages.check_readable().map(|()| false) };
     if !is_resumed {
         disk::remove(&target)?;
     }
@@ -152,6 +168,7 @@ fn copy_rows(
                 batch.push(row);
             }
         }
+        wait_for_read_errors(pages)?;
         if batch.is_empty() {
             return Ok(lost);
         }

@@ -10,8 +10,13 @@ use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};
 use super::CopyTask;
 use crate::replica::input::Input;
 
-/// Whether the copy on the stalled `node` steps back.
-fn steps_back(assignment: &Assignment, node: &NodeId, min_in_sync: u32) -> bool {
+/// Whether the copy on the stalled `node` steps back. `is_stalled` says which other nodes have stalled.
+fn steps_back(
+    assignment: &Assignment,
+    node: &NodeId,
+    min_in_sync: u32,
+    is_stalled: impl Fn(&NodeId) -> bool,
+) -> bool {
     if assignment.role == Role::Primary {
         // Only the leader knows whether another copy can do better. It then starts a hand-over.
         let handing_over =
@@ -20,7 +25,7 @@ fn steps_back(assignment: &Assignment, node: &NodeId, min_in_sync: u32) -> bool 
             .and_then(|migration| migration.target.as_ref())
             .is_some_and(|target| target.node != *node);
     }
-    let others = assignment.in_sync.iter().filter(|member| *member != node).count();
+    let others = assignment.in_sync.iter().filter(|member| *member != node && !is_stalled(member)).count();
     others >= min_in_sync.max(1) as usize
 }
 
@@ -36,10 +41,11 @@ impl CopyTask {
     pub(super) fn follow_stall(&mut self) {
         let min_in_sync = self.min_in_sync.unwrap_or(1);
         let now = *self.is_stalled.borrow()
-            && self
-                .assigned
-                .as_ref()
-                .is_some_and(|(assignment, _)| steps_back(assignment, &self.parts.node, min_in_sync));
+            && self.assigned.as_ref().is_some_and(|(assignment, _)| {
+                steps_back(assignment, &self.parts.node, min_in_sync, |peer| {
+                    self.parts.lease.disk().is_peer_stalled(peer)
+                })
+            });
         if self.published.steps_back.send_if_modified(|before| std::mem::replace(before, now) != now) {
             self.set_store_failing(self.is_store_failing);
         }
@@ -61,13 +67,19 @@ mod tests {
             ("replica", &["a", "b"], 2, false),
             ("replica", &["a", "b", "c"], 2, true),
             ("replica", &["a"], 1, false),
+            ("replica", &["a", "stalled"], 1, false),
+            ("replica", &["a", "b", "stalled"], 1, true),
             ("learner", &["b"], 1, true),
             ("learner", &["b"], 2, false),
         ] {
             let assignment = json!({"shard": 0, "epoch": 1, "founding": false, "role": role, "in_sync_version": 1,
                 "in_sync": in_sync, "copies": [], "migration": null});
             let (assignment, node) = (serde_json::from_value(assignment).unwrap(), NodeId::new("a").unwrap());
-            assert_eq!(steps_back(&assignment, &node, min_in_sync), expected, "{assignment:?} {min_in_sync}");
+            assert_eq!(
+                steps_back(&assignment, &node, min_in_sync, |peer| peer.as_str() == "stalled"),
+                expected,
+                "{assignment:?} {min_in_sync}"
+            );
         }
     }
 }

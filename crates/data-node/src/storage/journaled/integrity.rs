@@ -240,10 +240,6 @@ impl<S: ShardStore> Kept<S> {
     /// Replaces files that were deleted or truncated. An open file would keep working until the next start.
     pub(crate) fn check_files(&self) -> Result<(), StoreError> {
         self.update_lost_list();
-        if self.inspect(|content| !content.has_damage()) == Some(true) {
-            // Later read errors get their own time to pass.
-            *unpoison(self.repairs.search.lock()) = kept_rows::LastSearch::default();
-        }
         let changing = unpoison(self.actions.lock());
         let Ok(copy) = self.copy() else { return Ok(()) };
         let cut = copy.find_cut_file();

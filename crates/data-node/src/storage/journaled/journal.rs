@@ -249,9 +249,10 @@ impl Journal {
 }
 
 /// Returns the intact and readable records of a damaged journal, which may be missing.
-pub(super) fn salvage<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
-    let Some(file) = disk::if_present(File::open(path, Mode::Read))? else { return Ok(Vec::new()) };
-    Ok(intact_records::<Vec<T>>(&read_all(&file)?.0).into_iter().flatten().collect())
+pub(super) fn salvage<T: DeserializeOwned>(path: &Path) -> io::Result<(Vec<T>, Sectors)> {
+    let file = disk::if_present(File::open(path, Mode::Read))?;
+    let (bytes, sectors) = file.map_or(Ok((Vec::new(), Sectors::Readable)), |file| read_all(&file))?;
+    Ok((intact_records::<Vec<T>>(&bytes).into_iter().flatten().collect(), sectors))
 }
 
 /// Reads a journal's file, with zeros for its bad sectors.

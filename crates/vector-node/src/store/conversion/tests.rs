@@ -224,14 +224,15 @@ fn conversion_survives_power_failures_and_needs_each_sync() {
 }
 
 #[test]
-fn rows_that_were_unreadable_during_the_conversion_are_found_in_the_kept_file() {
+fn read_errors_delay_a_conversion_and_the_search_of_a_kept_file() {
     let (old, disk) = (Old::new(3), SimDisk::new());
     let (path, kept) = (disk.path("7/database-1"), disk.path("7.damaged/database-1.redb"));
     disk::create_dir(&disk.path("7")).unwrap();
     File::open(&path, Mode::Create).unwrap().write_at(&old.closed, 0).unwrap();
     let at = old.closed.windows(7).rposition(|window| window == b"text150").unwrap() as u64;
     disk.inject(Fault::unreadable("database-1", at..at + 1));
-    assert!(old.readable(&open(&path).unwrap()) < ROWS);
+    assert!(open(&path).is_err_and(|error| error.to_string().contains("input/output error")));
+    disk::create_dir(&disk.path("7.damaged")).and_then(|()| disk::link(&path, &kept)).unwrap();
     let count = || {
         let mut rows = 0;
         let mut visit = |_| {
@@ -242,5 +243,5 @@ fn rows_that_were_unreadable_during_the_conversion_are_found_in_the_kept_file() 
     };
     assert!(matches!(count().unwrap_err().downcast_ref(), Some(Damage::Unreadable { .. })));
     disk.heal();
-    assert_eq!(count().unwrap(), ROWS);
+    assert_eq!((count().unwrap(), old.readable(&open(&path).unwrap())), (ROWS, ROWS));
 }

@@ -164,7 +164,8 @@ impl<S: ShardStore> Copy<S> {
     /// Removes the kept databases once no row is damaged, whether the rows were repaired, written or deleted.
     pub(in crate::storage::journaled) fn release_kept(&self) {
         let content = unpoison(self.content.read());
-        let is_whole = content.state.full && !content.has_damage();
+        // A new copy is full and empty until its fill begins, and may then need its predecessor's files.
+        let is_whole = content.state.full && content.state.tail.last().n > 0 && !content.has_damage();
         drop(content);
         if is_whole && self.may_keep_databases.swap(false, Ordering::SeqCst) {
             evidence::release_databases(&self.dir);

@@ -109,8 +109,9 @@ impl<S: ShardStore> Copy<S> {
         cut: Cut,
     ) -> Result<(), StoreError> {
         {
+            let inherited = (whole.state(), whole.cuts().with(cut));
             let mut content = unpoison(self.content.write());
-            (content.state, content.cuts) = (whole.state(), whole.cuts().with(cut));
+            (content.state, content.cuts) = inherited;
         }
         whole.keep_for(self)?;
         self.database()?.set_half(false);

@@ -23,7 +23,8 @@ impl<S: ShardStore> Copy<S> {
                 .filter(|_| bad_sectors == BadSectors::Retry)
                 .map_or(Ok(()), |path| Err(OpenError::Unreadable(path)))
         };
-        let (records, mut unreadable) = (journal::salvage::<Record>(&dir.join("journal"))?, None);
+        // The open has already checked that the journal is readable.
+        let ((records, _), mut unreadable) = (journal::salvage::<Record>(&dir.join("journal"))?, None);
         let expected = expected_rows(dir, &records, &mut unreadable)?;
         check_readable(unreadable)?;
         evidence::keep_copy(dir)?;

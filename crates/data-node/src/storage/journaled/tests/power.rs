@@ -239,6 +239,15 @@ fn directory_that_was_deleted_while_open() {
     machine.step(|m| put(&m.lower, "b", Some(2)));
 }
 
+#[test]
+fn directory_that_an_operator_has_just_moved_into_place() {
+    let disk = Machine::with_rows(&["a"]).disk;
+    let (place, aside) = (disk.path("7"), disk.path("aside"));
+    disk::rename(&place, &aside).and_then(|()| disk::sync_parent(&place)).unwrap();
+    disk::rename(&aside, &place).unwrap();
+    Machine::boot(disk.image()).step(|m| put(&m.lower, "b", Some(2)));
+}
+
 /// The kernel drops the pages of a failed sync, so repeating only the sync would acknowledge a write that is not on disk.
 #[test]
 fn failed_syncs() {
@@ -260,6 +269,7 @@ fn each_sync_is_needed() {
             node_files::identity_and_age,
             node_files::collections,
             salvage,
+            directory_that_an_operator_has_just_moved_into_place,
             directory_that_was_deleted_while_open,
             appends_and_flushes,
             compaction,

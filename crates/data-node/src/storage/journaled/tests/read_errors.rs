@@ -26,11 +26,6 @@ fn row_waits_while_read_errors_may_pass_and_returns_even_after_it_was_listed_as_
     assert_eq!(store.search_files(), FileSearch::Open);
     assert!(store.may_have_unreadable_rows());
 
-    // The boot clock of a machine that has just started is too low to go back that far.
-    if let Some(long_ago_ms) = SystemClock.boot_ms().checked_sub(READ_ERRORS_PASS_MS) {
-        store.repairs.search.lock().unwrap().unreadable_since_ms = Some(long_ago_ms);
-        assert_eq!((store.search_files(), store.may_have_unreadable_rows()), (FileSearch::Exhausted, false));
-    }
     declare_lost(&store);
     assert_eq!((store.integrity().lost_rows, store.try_search(&()).unwrap()), (1, 1));
 
@@ -69,6 +64,29 @@ fn kept_file_supplies_both_halves_after_a_later_split() {
         };
         assert_eq!(value_in(&machine.lower).xor(value_in(&machine.upper)), Some(value(1)));
     }
+}
+
+#[test]
+fn kept_file_of_a_deleted_copy_still_supplies_others() {
+    let Machine { disk, lower: store, .. } = without("b", &["a", "b"]);
+    let wanted = store.missing_rows(None).unwrap().1;
+    store.delete().unwrap();
+    store.create().unwrap();
+    store.tend(Idle::Yes).unwrap();
+    store.delete().unwrap();
+    assert_eq!(store.supply_cuts(), Some(0));
+    let supply = || {
+        let mut sent = Vec::new();
+        let send = |rows| {
+            sent = rows;
+            Ok(())
+        };
+        (store.supply(wanted.clone(), send).unwrap(), sent)
+    };
+    assert_eq!(supply(), (FileSearch::Open, Vec::new()));
+    disk.heal();
+    let supplied = std::iter::repeat_with(supply).find(|(search, _)| *search == FileSearch::Exhausted);
+    assert_eq!(supplied.unwrap().1, [write(1, 2, "b", Some(1))]);
 }
 
 #[test]

@@ -30,19 +30,30 @@ pub(super) struct Node {
     pub(super) node: DataNode<Plain>,
     /// The node responds to other nodes with 502.
     is_cut_off: Arc<AtomicBool>,
+    /// The node knows only the calls of 0.1.12.
+    is_released: Arc<AtomicBool>,
     pub(super) shutdown: CancellationToken,
     pub(super) tasks: JoinSet<()>,
     pub(super) disk: Option<SimDisk>,
     dir: TempDir,
 }
 
-async fn serve(listener: TcpListener, node: DataNode<Plain>, is_cut_off: Arc<AtomicBool>) {
+async fn serve(
+    listener: TcpListener,
+    node: DataNode<Plain>,
+    is_cut_off: Arc<AtomicBool>,
+    is_released: Arc<AtomicBool>,
+) {
     let mut connections = JoinSet::new();
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (node, is_cut_off, (head, body)) =
             (node.clone(), is_cut_off.load(Ordering::SeqCst), request.into_parts());
+        let is_released = is_released.load(Ordering::SeqCst);
         async move {
             let body = body.collect().await?.to_bytes();
+            if is_released && head.uri.path().ends_with("/missing") {
+                return Ok(http::Response::builder().status(404).body(Full::default()).unwrap());
+            }
             if is_cut_off {
                 return Ok(http::Response::builder().status(502).body(Full::default()).unwrap());
             }
@@ -78,12 +89,13 @@ impl Node {
                 .await
                 .unwrap();
         let (mut tasks, is_cut_off) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
-        tasks.spawn(serve(listener, node.clone(), is_cut_off.clone()));
+        let is_released = Arc::new(AtomicBool::new(false));
+        tasks.spawn(serve(listener, node.clone(), is_cut_off.clone(), is_released.clone()));
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone();
         tasks.spawn(async { task.run(stop, std::future::pending()).await.unwrap() });
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
-        Self { id, node, is_cut_off, shutdown, tasks, disk, dir }
+        Self { id, node, is_cut_off, is_released, shutdown, tasks, disk, dir }
     }
 
     pub(super) fn store(&self) -> Arc<Kept<Plain>> {
@@ -200,14 +212,25 @@ async fn copy_is_deleted_only_after_it_has_supplied_what_the_others_lack() {
 
     nodes[0].is_cut_off.store(true, Ordering::SeqCst);
     coordinator.remove(SHARD, &nodes[1].id).unwrap();
-    until("the order to delete", || nodes[1].node.held().iter().all(|copy| !copy.status.held)).await;
+    until("the order to delete", || nodes[1].node.held().iter().all(|copy| copy.status.role.is_none())).await;
     until("the loss", || store.integrity().lost_rows == 2).await;
     assert_eq!(leaving.get("b").unwrap(), Some("b".into()), "no in-sync copy has responded");
+    assert!(nodes[1].node.held()[0].status.held, "the leader can still choose this copy");
 
     nodes[0].is_cut_off.store(false, Ordering::SeqCst);
     until("the deletion", || leaving.last().is_none()).await;
     assert_eq!(store.get("b").unwrap(), Some("b".into()));
     assert_eq!(store.integrity().lost_ids, ["c"], "the leaving copy had only an older value");
+}
+
+#[tokio::test]
+async fn copy_is_deleted_although_its_peer_is_a_released_build() {
+    let (coordinator, nodes) = cluster_on(2, false).await;
+    // After this call, the node knows that its peer accepts calls that name it.
+    nodes[1].put(["d"]).await;
+    nodes[0].is_released.store(true, Ordering::SeqCst);
+    coordinator.remove(SHARD, &nodes[1].id).unwrap();
+    until("the deletion", || nodes[1].store().last().is_none()).await;
 }
 
 /// Such a row was damaged before its first checksum was computed.

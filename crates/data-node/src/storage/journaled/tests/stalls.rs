@@ -15,7 +15,7 @@ async fn hang(node: &Node) {
     node.disk.as_ref().unwrap().inject(Fault::hanging("", &ALL_CALLS));
     let is_reported = || {
         // The mock's responses have no figure for the other disks.
-        node.node.inner.lease.disk().on_response(Some(0));
+        node.node.inner.lease.disk().on_response(Some(1), Vec::new());
         node.node.inner.for_agent.trouble().failing.iter().any(|copy| copy.cause == CopyFault::Stalled)
     };
     until("the stall", is_reported).await;
