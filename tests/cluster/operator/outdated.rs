@@ -147,3 +147,45 @@ async fn forcing_a_salvaged_copy_counts_its_rows_and_warns_of_old_values() {
     world.assert_has_vectors(16).await;
     world.run("events --kind primary_forced", 0, &[WARNING]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn returning_copy_supplies_lost_rows_after_a_split_and_a_new_leader() {
+    const MARK: f32 = 1_234.5;
+    let options = Options { count: 1, ..Options::default() }.shards(1).flags(&["--replication-factor", "2"]);
+    let cluster = ControlCluster::start_with(options).await;
+    let nodes = Vec::from(["d1", "d2"].map(|name| DataNode::start(&cluster, name, None)));
+    cluster.wait_for_healthy(2).await;
+    let mut world = World { cluster, nodes };
+    write(&world.nodes[0], 0..8).await;
+    for n in 0..16 {
+        wait_for("a write", DEADLINE, async || world.nodes[0].write(&format!("marked{n}"), [MARK; _]).await)
+            .await;
+    }
+    world.nodes[1].stop().await;
+    write(&world.nodes[0], 8..9).await;
+    world.nodes[0].stop().await;
+    let files = std::fs::read_dir(world.nodes[0].folder().join("shards/000000")).unwrap();
+    let database = files.map(|file| file.unwrap().path()).min().unwrap();
+    let mut bytes = std::fs::read(&database).unwrap();
+    while let Some(at) = bytes.windows(4).position(|window| window == MARK.to_le_bytes()) {
+        bytes[at] ^= 1;
+    }
+    std::fs::write(&database, bytes).unwrap();
+    world.nodes[0].spawn();
+    world.nodes.push(DataNode::start(&world.cluster, "d3", None));
+    world.until("rebalance policy set down_grace_ms=1s", 0, &[]).await;
+    world.reason("rows_lost", true).await;
+    world.assert_has_vectors(9).await;
+
+    world.until("shards split 0 --wait", 0, &[]).await;
+    world.cluster.kill(0);
+    world.cluster.spawn(0);
+    world.nodes[1].spawn();
+    for n in 0..16 {
+        let read =
+            wait_for("a lost row", DEADLINE, async || world.nodes[0].read(&format!("marked{n}")).await).await;
+        assert_eq!(read[0], MARK);
+    }
+    world.reason("rows_lost", false).await;
+    world.assert_has_vectors(25).await;
+}

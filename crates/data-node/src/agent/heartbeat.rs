@@ -222,9 +222,7 @@ impl Session<'_> {
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         self.agent.host.on_verify(&verify);
         self.agent.lease.set_urgent_moves(urgent_moves);
-        if self.agent.lease.disk().on_response(peer_disk_ms, stalled_disks) {
-            self.agent.lease.renew_soon();
-        }
+        self.agent.lease.compare_disk(peer_disk_ms, stalled_disks);
         if *self.purged.borrow() != purged {
             self.purged.send_replace(purged);
         }

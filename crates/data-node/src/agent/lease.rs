@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::Clock;
-use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::sync::Notify;
 
@@ -121,6 +121,13 @@ impl LeaseWatch {
     /// Returns the state of the node's disk, which heartbeats report and their responses affect.
     pub(crate) fn disk(&self) -> &Arc<DiskHealth> {
         &self.disk
+    }
+
+    /// Takes what a response says about the other nodes' disks. The start of a stall is reported at once.
+    pub(crate) fn compare_disk(&self, peers_ms: Option<u64>, stalled_peers: Vec<NodeId>) {
+        if self.disk.on_response(peers_ms, stalled_peers) {
+            self.renew_soon();
+        }
     }
 
     /// Whether the current session's lease is valid now. A primary checks this right before it responds.

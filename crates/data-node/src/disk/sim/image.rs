@@ -143,7 +143,7 @@ impl Image {
         let (seed, mut tosses) = (if let Loss::Random(seed) = loss { seed } else { 0 }, self.changes << 32);
         let mut coin = || {
             tosses += 1;
-            XxHash64::oneshot(seed, &tosses.to_le_bytes()) % 2 == 0
+            XxHash64::oneshot(seed, &tosses.to_le_bytes()).is_multiple_of(2)
         };
         let inodes = self.inodes.iter().map(|inode| inode.after_power_failure(loss, &mut coin)).collect();
         Self { inodes, changes: self.changes }
