@@ -25,6 +25,8 @@ const MIN_RECOVERY_MS: u64 = 3_000;
 const MAX_RECOVERY_MS: u64 = 60_000;
 /// A stall counts as a relapse for this long after the previous one.
 const RELAPSE_MS: u64 = 300_000;
+/// The limit of [`DiskReport::detail`].
+const MAX_DETAIL_BYTES: usize = 256;
 
 /// What the node has observed at one tick.
 #[derive(Clone, Debug, Default)]
@@ -115,16 +117,13 @@ impl Detector {
         if has_stalled && self.stall.is_none() {
             let relapse = self.last_recovery.filter(|(at_ms, _)| self.now_ms < at_ms + RELAPSE_MS);
             let recovery_ms = relapse.map_or(MIN_RECOVERY_MS, |(_, ms)| (2 * ms).min(MAX_RECOVERY_MS));
-            self.stall =
-                Some(Stall { detail: self.detail(self.latency_ms()), recovery_ms, fast_since_ms: None });
+            let detail = format!("waited {} ms for {}", self.latency_ms(), self.slow_call());
+            self.stall = Some(Stall { detail, recovery_ms, fast_since_ms: None });
         }
     }
 
-    fn detail(&self, ms: u64) -> String {
-        let call = if self.slow_call.is_empty() { "a probe of the disk" } else { &self.slow_call };
-        let mut detail = format!("waited {}.{} s for {call}", ms / 1_000, ms % 1_000 / 100);
-        detail.truncate(detail.floor_char_boundary(256));
-        detail
+    fn slow_call(&self) -> &str {
+        if self.slow_call.is_empty() { "a probe of the disk" } else { &self.slow_call }
     }
 
     /// Returns what has stalled. The text stays the same until the stall ends.
@@ -145,10 +144,10 @@ impl Detector {
     pub(super) fn report(&self) -> Option<DiskReport> {
         let mut report = DiskReport::default();
         (report.slowest_ms, report.stalled) = (self.peaks.front()?.1.max(1), self.stall.is_some());
-        report.detail = match self.stall() {
-            _ if report.slowest_ms >= SLOW_MS => self.detail(report.slowest_ms),
-            stall => stall.unwrap_or_default().to_owned(),
-        };
+        if report.stalled || report.slowest_ms >= SLOW_MS {
+            let call = self.slow_call();
+            call[..call.floor_char_boundary(MAX_DETAIL_BYTES)].clone_into(&mut report.detail);
+        }
         Some(report)
     }
 }
