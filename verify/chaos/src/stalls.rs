@@ -95,7 +95,7 @@ impl Stalls {
 #[cfg(test)]
 mod tests {
     use std::process::Stdio;
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     use super::*;
 
@@ -118,9 +118,9 @@ mod tests {
             stalls.begin("d1", stall).unwrap();
             let mut command = Command::new(program);
             command.arg(file).envs(stalls.environment("d1")).stdout(Stdio::null());
-            let (mut child, began) = (command.spawn().unwrap(), Instant::now());
+            let (mut child, mut polls) = (command.spawn().unwrap(), 0..12_000);
             while !stalls.has_delayed("d1") && child.try_wait().unwrap().is_none() {
-                assert!(began.elapsed() < Duration::from_secs(60), "{case}");
+                assert!(polls.next().is_some(), "{case}");
                 std::thread::sleep(Duration::from_millis(5));
             }
             let is_blocked = stalls.has_delayed("d1") && child.try_wait().unwrap().is_none();

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::NodeId;
 
