@@ -39,15 +39,17 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
     Problem {
         code: "rows_lost",
         what: "rows that are lost, because no copy has them intact",
-        advice: "Reads of these ids fail, and searches skip them. Write them again, or delete them",
+        advice: "Reads of these ids fail, and searches skip them. They return if a node that had an earlier copy \
+                 comes back with them. Otherwise write them again, or delete them",
         blocks_searches: false,
         rows: |copy| (copy.lost_rows, copy.lost_ids.as_slice()),
     },
     Problem {
         code: "rows_damaged",
         what: "damaged rows that wait for a good copy",
-        advice: "These copies serve no searches meanwhile. Bring back the shards' other copies, and the rows \
-                 are repaired automatically. If those are permanently lost, write or delete these ids",
+        advice: "These copies serve no searches meanwhile. The rows are repaired automatically once the \
+                 shards' other copies are back, or the disk's read errors have passed. Write or delete these \
+                 ids only if neither will happen",
         blocks_searches: true,
         rows: |copy| (copy.damaged_rows, copy.damaged_ids.as_slice()),
     },

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use crate::copies::CopySize;
 use crate::replica::{Key, Value};
 use content::{Content, Entry, Held};
-use damage::{Damage, Guarded, system_fault};
+use damage::{Damage, Guarded, is_no_evidence};
 use row::{Row, Space, Stamp, StoreFault};
 use search_fault::SearchFault;
 
@@ -162,7 +162,7 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
         for Stamp { key, position, .. } in store.stamps()? {
             match store.try_get(&key) {
                 Ok(Some(value)) => visit(Row { key, position, value })?,
-                Err(error) if system_fault(&error).is_some() => result = Err(error),
+                Err(error) if is_no_evidence(&error) => result = Err(error),
                 Ok(None) | Err(_) => {}
             }
         }

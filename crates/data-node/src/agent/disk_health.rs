@@ -50,7 +50,7 @@ impl DiskHealth {
         match stall {
             Some(why) if has_changed => tracing::error!(
                 why,
-                "the disk has stalled: check it; other nodes take over meanwhile, and this node returns once the disk is fast again"
+                "the disk has stalled: check it; other in-sync copies take over where there are any, and this node returns once the disk is fast again"
             ),
             None if has_changed => tracing::info!("the disk has recovered"),
             Some(_) | None => {}

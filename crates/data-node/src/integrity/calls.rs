@@ -153,13 +153,20 @@ impl<S: ShardStore> Integrity<S> {
         compared.await?
     }
 
-    /// Holds back a chunk that has a placeholder for a row at a stage below `from`, or any placeholder if
-    /// that is `None`.
-    pub(crate) fn screen(&self, shard: ShardId, answer: Answer, from: Option<Stage>) -> Answer {
+    /// Holds back a chunk that has a placeholder for a row that an in-sync copy may still have, since a move may delete that copy
+    /// next. A released build accepts no placeholders at all.
+    pub(crate) fn screen(&self, shard: ShardId, answer: Answer, accepts_placeholders: bool) -> Answer {
         let Answer::Chunk { epoch, chunk, .. } = &answer else { return answer };
         let stage = |key: &Key| self.copies.store(shard)?.inner().inspect(|content| content.stage(key))?;
-        let mut placeholders = chunk.writes.iter().filter(|write| write.is_placeholder());
-        if placeholders.all(|write| from.is_some() && stage(&write.key) >= from) {
+        // A replica that is out of sync may have the row, so its fill must not wait. If there is none, the row waits for read
+        // errors to pass. The target of a move would know nothing of those, and take it for lost.
+        let needed = || match self.members(shard) {
+            Some(members) if members.is_complete => Stage::Lost,
+            Some(_) | None => Stage::Waiting,
+        };
+        let mut placeholders = chunk.writes.iter().filter(|write| write.is_placeholder()).peekable();
+        let needed = placeholders.peek().filter(|_| accepts_placeholders).map(|_| needed());
+        if placeholders.all(|write| needed.is_some() && stage(&write.key) >= needed) {
             return answer;
         }
         self.copies.node_store().repairs.alarm.notify_one();

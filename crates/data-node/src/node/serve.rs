@@ -17,7 +17,6 @@ use crate::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, SearchCall, WriteCa
 use crate::replica::encoding;
 use crate::replica::input::ClientWrite;
 use crate::store::ShardStore;
-use crate::store::content::Stage;
 
 /// Longer queries are decoded on a blocking thread, so that they don't delay replication.
 const SHORT_QUERY_BYTES: usize = 64 << 10;
@@ -80,9 +79,7 @@ impl<S: ShardStore> Inner<S> {
                         check_sender(sender, &from)?;
                         self.check_layout(Some(shard), layout)?;
                         let answer = self.copies.message_for(to, shard, from, request).await;
-                        // A fill waits while another in-sync copy may have the row, since a move may delete
-                        // that copy next.
-                        to_json(&integrity.screen(shard, answer, placeholders.then_some(Stage::Waiting)))
+                        to_json(&integrity.screen(shard, answer, placeholders))
                     }
                     "rows" => to_json(&integrity.answer_rows(shard, read(body)?).await),
                     "missing" => to_json(&integrity.answer_missing(shard, &read(body)?)),

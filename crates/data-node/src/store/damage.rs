@@ -69,6 +69,11 @@ pub(crate) fn system_fault(error: &StoreFault) -> Option<Failing> {
     if is_damage(error) { None } else { Failing::told_by(&error.to_string()) }
 }
 
+/// Whether a failed read says nothing about the data, so that a later one may succeed.
+pub(crate) fn is_no_evidence(error: &StoreFault) -> bool {
+    error.downcast_ref().is_some_and(Damage::is_unreadable) || system_fault(error).is_some()
+}
+
 const PANICKED: &str = "the database panicked";
 
 /// Runs a call of a database, and takes a panic for a damaged file.

@@ -17,7 +17,7 @@ use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 use crate::store::ShardStore;
 use crate::store::content::{Record, Version};
-use crate::store::damage::{Damage, guard_file, system_fault};
+use crate::store::damage::{guard_file, is_no_evidence};
 use crate::store::row::Row;
 
 /// How long read errors have to last before their rows count as lost. Outages of network volumes are shorter. Searches fail
@@ -163,8 +163,7 @@ impl<S: ShardStore> Kept<S> {
                 Err(error) => error,
             };
             tracing::debug!(file = %database.display(), %error, "cannot read all of a damaged database");
-            is_complete &=
-                !error.downcast_ref().is_some_and(Damage::is_unreadable) && system_fault(&error).is_none();
+            is_complete &= !is_no_evidence(&error);
         }
         Ok(is_complete)
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, File, Mode};
 use crate::replica::{Key, Value};
+use crate::store::damage::Damage;
 use crate::store::row::{Row, Stamp, StoreFault};
 use crate::store::{ShardStore, View};
 
@@ -22,6 +23,8 @@ pub(super) struct Gate {
     pub(super) corrupt: Arc<Mutex<Option<&'static str>>>,
     /// Reading such a row panics.
     pub(super) panics: bool,
+    /// The disk fails to read the row of this key.
+    pub(super) unreadable: Arc<Mutex<Option<&'static str>>>,
 }
 
 impl Gate {
@@ -106,6 +109,9 @@ impl ShardStore for Plain {
         if self.gate.corrupt.lock().unwrap().is_some_and(|prefix| key.starts_with(prefix)) {
             assert!(!self.gate.panics, "invalid page");
             return Err("checksum mismatch".into());
+        }
+        if *self.gate.unreadable.lock().unwrap() == Some(key) {
+            return Err(Damage::Unreadable { key: Some(key.into()), why: "read error".to_owned() }.into());
         }
         Ok(self.rows.lock().unwrap().get(key).map(|(_, value)| value.clone().into()))
     }

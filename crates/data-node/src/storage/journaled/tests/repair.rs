@@ -109,6 +109,13 @@ impl Node {
             .unwrap();
     }
 
+    /// Whether a copy that is being filled would get all rows now.
+    fn sends_chunk(&self, accepts_placeholders: bool) -> bool {
+        let chunk = self.store().read_chunk(None, None, u64::MAX).unwrap();
+        let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
+        self.node.inner.for_agent.integrity.screen(SHARD, answer.clone(), accepts_placeholders) == answer
+    }
+
     async fn verify(&self) -> IntegrityReport {
         let host = &self.node.inner.for_agent;
         let is_done = || {
@@ -176,17 +183,31 @@ async fn row_waits_for_the_only_good_copy_and_survives_its_fill() {
     }
     let store = nodes[0].store();
     corrupt(&store, "b");
-    let chunk = store.read_chunk(None, None, u64::MAX).unwrap();
-    let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
-    let is_sent =
-        |from| nodes[0].node.inner.for_agent.integrity.screen(SHARD, answer.clone(), from) == answer;
-    assert!(!is_sent(Some(Stage::Waiting)), "no other copy was asked yet");
-    until("the first attempt", || is_sent(Some(Stage::Waiting))).await;
-    assert!(!is_sent(None), "a released build would delete the row");
+    assert!(!nodes[0].sends_chunk(true), "no other copy was asked yet");
+    until("the first attempt", || nodes[0].sends_chunk(true)).await;
+    assert!(!nodes[0].sends_chunk(false), "a released build would delete the row");
     assert!(store.get("b").is_err() && store.try_search(&()).is_err() && store.integrity().lost_rows == 0);
     nodes[1].is_cut_off.store(false, Ordering::SeqCst);
     until("the repair", || store.get("b").is_ok()).await;
     assert!(nodes.iter().all(|node| node.store().get("b").unwrap() == Some("b".into())));
+}
+
+#[tokio::test]
+async fn move_waits_for_read_errors_to_pass() {
+    let node = cluster(1).await.remove(0);
+    let store = node.store();
+    while store.tend(Idle::Yes).unwrap() {}
+    *store.options.unreadable.lock().unwrap() = Some("b");
+    assert!(store.get("b").is_err());
+    // Only the kept file has the row now.
+    while store.tend(Idle::Yes).unwrap() {}
+    let is_waiting = || store.inspect(|content| content.count_at(Stage::Waiting)) == Some(1);
+    until("the first attempt", is_waiting).await;
+    assert!(!node.sends_chunk(true), "the target would take the row for lost");
+
+    *store.options.unreadable.lock().unwrap() = None;
+    until("the repair", || node.sends_chunk(true)).await;
+    assert_eq!(store.get("b").unwrap(), Some("b".into()));
 }
 
 #[tokio::test]
@@ -196,6 +217,7 @@ async fn row_without_a_good_copy_is_lost_alone_until_it_is_written() {
     let error = nodes[0].node.try_read(&"b".into(), None).await.unwrap_err().to_string();
     assert!(error.contains("damaged in every copy"), "{error}");
     assert_eq!(nodes[0].node.try_search(()).await.unwrap()[0].all, ["a", "c"]);
+    assert!(nodes[0].sends_chunk(true), "a lost row delays no move");
     assert_eq!(nodes[1].verify().await.copies[0].lost_ids, ["b"]);
     nodes[0].put(["b"]).await;
     until("the write", || nodes.iter().all(|node| !node.store().integrity().is_unresolved())).await;
