@@ -108,7 +108,7 @@ part "chaos with collections" chaos $chaos_s --vector-nodes --collections
 part "chaos with sidecars" chaos $chaos_s --sidecars --collections
 part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
 part "chaos, stalled disks" chaos $chaos_s --vector-nodes --only disk-hang,disks-slow
-part "damaged files" chaos $chaos_s --sweep 312
+part "damaged files" chaos $chaos_s --sweep 324
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"
 if [ "$minutes" -ge $mutants_from_minutes ]; then

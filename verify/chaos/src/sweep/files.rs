@@ -88,6 +88,7 @@ pub(super) const KINDS: &[FileKind] = &[
     control("promise", &["promise-#.slot"], Repair::Present),
     control("log-end", &["log-end-#.slot"], Repair::Replaced),
     data("seen", &["seen.json"], Repair::Deferred),
+    data("probe", &["probe"], Repair::Deferred),
     LOG_PROGRESS,
     ROWS_SEAL,
     ENFORCED,
