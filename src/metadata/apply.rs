@@ -71,7 +71,8 @@ pub const MAX_BATCH: usize = 1_000;
 ///   verifications and damage are events. Tables have their own rows.
 /// - Version 9: the state has named collections. An initializing shard starts another epoch if its primary can't
 ///   create its copy.
-pub const COMMAND_VERSION: u32 = 9;
+/// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection.
+pub const COMMAND_VERSION: u32 = 10;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_log_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &LogEntry) -> Effects {
