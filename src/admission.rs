@@ -18,6 +18,7 @@ pub(crate) mod rollback;
 pub(crate) mod security;
 pub(crate) mod settings;
 pub(crate) mod shards;
+pub(crate) mod starts;
 #[cfg(test)]
 mod tests;
 

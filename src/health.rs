@@ -35,6 +35,7 @@ pub(crate) mod safe_to_stop;
 pub(crate) mod security;
 mod shards;
 pub(crate) mod splits;
+mod starts;
 pub(crate) mod state;
 mod targets;
 #[cfg(test)]

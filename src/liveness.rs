@@ -467,6 +467,11 @@ impl Liveness {
             || self.suspicions.is_suspected(node)
     }
 
+    /// Returns the time since the node's last heartbeat or registration, or else since this leadership began.
+    pub(crate) fn silence_ms(&self, node: &NodeId, now_ms: u64) -> Option<u64> {
+        Some(now_ms.saturating_sub(self.nodes.get(node)?.heard_ms))
+    }
+
     /// Returns when the next lease timer expires, if any is running. Decisions can change at that time without any event.
     pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
         let leader_lease_ms = self.leader_lease_ms();

@@ -5,6 +5,8 @@ mod stored;
 
 use std::fmt::Display;
 
+use ruvector_cluster_protocol::wire::StartProgress;
+
 pub(crate) use stored::reword_stored;
 
 /// The maximum number of items that a list names. The rest are only counted.
@@ -83,6 +85,14 @@ pub(crate) fn quoted(word: &str) -> String {
     let is_plain =
         !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Says how far a starting data node is.
+pub(crate) fn start_progress(progress: &StartProgress) -> String {
+    let StartProgress { copies_opened, copies_total, bytes_processed, attempts, .. } = *progress;
+    let copies = if copies_total == 1 { "copy" } else { "copies" };
+    let attempt = if attempts > 1 { format!(", attempt {attempts}") } else { String::new() };
+    format!("{copies_opened} of {copies_total} {copies} open, {} processed{attempt}", bytes(bytes_processed))
 }
 
 #[cfg(test)]

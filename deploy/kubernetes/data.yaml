@@ -84,6 +84,7 @@ spec:
             - {name: client, containerPort: 7100}
             - {name: gossip, containerPort: 7100, protocol: UDP}
           # The probes need neither TLS nor a token. /livez ignores the quorum, since a restart would not restore it.
+          # A node answers /livez while it opens its copies, so these two probes don't limit how long that takes.
           startupProbe:
             httpGet: {path: /livez, port: client}
             periodSeconds: 2

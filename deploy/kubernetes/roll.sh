@@ -4,7 +4,8 @@
 # A pod is evicted only after all others in its StatefulSet have been ready for minReadySeconds. An eviction
 # respects the disruption budget, so a concurrent `kubectl drain` can't take a second pod down.
 # A ready data node is evicted only while the cluster is healthy, unless IGNORE_HEALTH=1.
-# Fails after TIMEOUT_S (1800) seconds without an eviction. It is safe to interrupt, and to run again.
+# Fails after TIMEOUT_S (1800) seconds without an eviction, counted from the end of a data node's start.
+# It is safe to interrupt, and to run again.
 set -euo pipefail
 case ${1:--} in -*) echo "usage: $0 NAMESPACE [STATEFULSET...]" >&2 && exit 2 ;; esac
 namespace=$1
@@ -57,10 +58,12 @@ observe() {
     fi
 }
 
-is_healthy() {
-    [ "${IGNORE_HEALTH:-}" = 1 ] ||
-        kube exec "$control_set-0" -- ruvector-cluster health --security-dir /run/secrets/ruvector-cluster >/dev/null
-}
+health() { kube exec "$control_set-0" -- ruvector-cluster health --security-dir /run/secrets/ruvector-cluster "$@"; }
+
+is_healthy() { [ "${IGNORE_HEALTH:-}" = 1 ] || health >/dev/null; }
+
+# The cluster stops reporting this once a start stalls, fails repeatedly, or exceeds start_limit_ms.
+is_starting() { [[ $(health -o json 2>/dev/null) == *'"nodes_starting"'* ]]; }
 
 evict() {
     printf '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "%s"}}' "$1" |
@@ -78,6 +81,8 @@ roll() {
         fi
         if [ -z "$awaited" ] && ((SECONDS - stable_since_s >= ${settle_s:-0})) && evict "$next"; then
             echo "evicted $next"
+            deadline_s=$((SECONDS + timeout_s))
+        elif [ -n "$awaited" ] && [ "$1" != "$control_set" ] && is_starting; then
             deadline_s=$((SECONDS + timeout_s))
         elif ((SECONDS >= deadline_s)); then
             echo "error: still waiting for${awaited:- the eviction of $next} after $timeout_s s:" \

@@ -156,14 +156,17 @@ impl Fields {
 }
 
 pub(super) fn view(nodes: &[NodeDetails]) -> View {
-    let row = |NodeDetails { node, usage, maintenance_until, .. }: &NodeDetails| {
+    let row = |NodeDetails { node, usage, maintenance_until, starting, .. }: &NodeDetails| {
         let disk = usage.disk_total_bytes.zip(usage.disk_free_bytes);
         let disk = disk.map(|(total, free)| {
             format!("{}% of {}", percent(total.saturating_sub(free), total), bytes(total))
         });
         vec![
             node.id.to_string(),
-            word(&node.status),
+            starting.map_or(word(&node.status), |start| {
+                let stalled = if start.stalled { ", stalled" } else { "" };
+                format!("starting {}/{}{stalled}", start.copies_opened, start.copies_total)
+            }),
             maintenance_until
                 .map_or(word(&node.intent), |until| format!("maintenance until {}", time(until))),
             maybe(node.zone.as_ref()),

@@ -23,7 +23,10 @@ const MEMORY_WATERMARK: &str = "memory_watermark";
 const SPLIT_BYTES: &str = "split_bytes";
 const SPLIT_HOT: &str = "split_hot";
 const SPLIT_INTERVAL_MS: &str = "split_interval_ms";
-const KEYS: [&str; 7] = [
+const STOP_GRACE_MS: &str = "stop_grace_ms";
+const START_LIMIT_MS: &str = "start_limit_ms";
+const START_STALL_MS: &str = "start_stall_ms";
+const KEYS: [&str; 10] = [
     WITHOUT_QUORUM,
     REPLICATION_FACTOR,
     SPLIT_BYTES,
@@ -31,6 +34,9 @@ const KEYS: [&str; 7] = [
     SPLIT_INTERVAL_MS,
     MIN_IN_SYNC,
     MEMORY_WATERMARK,
+    STOP_GRACE_MS,
+    START_LIMIT_MS,
+    START_STALL_MS,
 ];
 
 #[derive(clap::Subcommand)]
@@ -46,6 +52,9 @@ Settings:
   split_bytes=1GiB|off       split the shards that are larger; a split can't be undone
   split_hot=on|off           split the shards that have more load than any node's share
   split_interval_ms=10m      wait this long before splitting a shard again automatically
+  start_limit_ms=1h          wait at most this long for a starting data node before rebuilding its copies
+  start_stall_ms=2m          stop waiting for a start that makes no progress for this long
+  stop_grace_ms=5m           wait this long for a data node that has stopped gracefully
   without_quorum=serve|stop  what data nodes do while the control cluster has no quorum
 
 The settings for copies and splits are those of the collection `default`, and the defaults for new collections.
@@ -64,6 +73,7 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
     let (key, value) = pair(&text.to_lowercase())?;
     let value = value.trim();
     let copies = || value.parse::<u32>().map_err(|_| format!("{value:?} is not a number of copies"));
+    let millis = || value.parse::<u64>().or_else(|_| duration_ms(value));
     Ok(match key.trim().replace('-', "_").as_str() {
         WITHOUT_QUORUM => {
             let parsed = serde_json::from_value::<WithoutQuorum>(value.into());
@@ -76,9 +86,10 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
         SPLIT_BYTES if size_bytes(value) == Ok(0) => return Err("must be above 0, or off".to_owned()),
         SPLIT_BYTES => (SPLIT_BYTES, size_bytes(value).map_err(|why| format!("{why}, or off"))?.into()),
         SPLIT_HOT => (SPLIT_HOT, switch(value)?.into()),
-        SPLIT_INTERVAL_MS | "split_interval" => {
-            (SPLIT_INTERVAL_MS, value.parse().or_else(|_| duration_ms(value))?.into())
-        }
+        SPLIT_INTERVAL_MS | "split_interval" => (SPLIT_INTERVAL_MS, millis()?.into()),
+        STOP_GRACE_MS | "stop_grace" => (STOP_GRACE_MS, millis()?.into()),
+        START_LIMIT_MS | "start_limit" => (START_LIMIT_MS, millis()?.into()),
+        START_STALL_MS | "start_stall" => (START_STALL_MS, millis()?.into()),
         _ => return Err(format!("unknown key; the keys are {}", KEYS.join(", "))),
     })
 }
@@ -148,6 +159,13 @@ fn rows(settings: &RuntimeSettings) -> Vec<Vec<String>> {
             ),
             row(SPLIT_INTERVAL_MS, interval_ms.to_string(), &interval),
         ]);
+    }
+    for (key, value_ms, meaning) in [
+        (STOP_GRACE_MS, settings.stop_grace_ms, "a gracefully stopped data node keeps its copies for"),
+        (START_LIMIT_MS, settings.start_limit_ms, "a starting data node keeps its copies for at most"),
+        (START_STALL_MS, settings.start_stall_ms, "a start has stalled if it makes no progress for"),
+    ] {
+        rows.extend(value_ms.map(|ms| row(key, ms.to_string(), &format!("{meaning} {}", duration(ms)))));
     }
     rows
 }

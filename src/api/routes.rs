@@ -23,7 +23,8 @@ use ruvector_cluster_protocol::wire::{
     FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member, MigrateRequest, MigrationDetails,
     NodeHistory, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
     RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings, ShardDetails,
-    SplitRequest, TransferRequest, UndropRequest, Verification, VerificationRequest, WatchResponse,
+    SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
+    VerificationRequest, WatchResponse,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -131,6 +132,8 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/nodes/{id}/maintenance",    Operator, Leader(Write),        NOTHING, () => NodeDetails, nodes::end_maintenance;
 
     // Called by data nodes.
+    /// Reports the progress of a data node that opens its copies
+    POST   "/v1/nodes/{id}/starting",       OwnNode,  Leader(Registration), NOTHING, StartReport => StartResponse, nodes::starting;
     /// Registers a data node
     PUT    "/v1/nodes/{id}",                OwnNode,  Leader(Registration), NOTHING, FullRegistration => nodes::Registered, nodes::register;
     /// Renews a data node's lease

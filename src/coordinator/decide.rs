@@ -31,6 +31,9 @@ const SETTLED_INTERVALS: u64 = 2;
 /// The initial assignment waits at most this long after the first node joined.
 const MAX_SETTLING_MS: u64 = 10_000;
 
+/// A starting node finds a new leader within this time.
+const FIRST_START_REPORT_MS: u64 = 10_000;
+
 /// A group of decisions.
 #[derive(Clone, Copy, Debug)]
 pub enum Lane<'a> {
@@ -321,7 +324,7 @@ pub(super) fn migrations(
             && (too_early
                 || is_dividing(metadata, step.shard)
                 || cooling.is_cooling(step.shard, step.kind, now_ms));
-        if is_first && !waits && !is_held {
+        if is_first && !waits && !is_held && !awaits_start_report(metadata, leader_view, step, now) {
             let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
             changes.extend(migrate(metadata, step, turn, &mut free));
         }
@@ -332,6 +335,19 @@ pub(super) fn migrations(
     };
     changes.extend(for_load_migrations(metadata, for_load, free, is_free));
     changes
+}
+
+/// Returns whether the move's source was restarting, and has had no time to report to this leader. Its last record may be old
+/// only because the cluster had no leader.
+fn awaits_start_report(metadata: &Metadata, leader_view: &LeaderView, step: &Move, now: Now) -> bool {
+    let Some(source) = step.from.as_ref().and_then(|node| metadata.node(node)) else { return false };
+    metadata.awaited_until_ms(source, metadata.policy()).is_some()
+        && !leader_view.nodes.contains_key(&source.id)
+        && leader_view
+            .liveness
+            .silence_ms(&source.id, now.boot_ms)
+            .is_some_and(|ms| ms < FIRST_START_REPORT_MS)
+        && metadata.shard(step.shard).is_some_and(|shard| metadata.can_await_restart(shard))
 }
 
 /// Returns whether `second` is the opposite half of an exchange with `first`.

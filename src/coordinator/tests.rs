@@ -13,6 +13,7 @@ mod load;
 mod mass_failover;
 mod only_copy;
 mod replication_factor;
+mod restarts;
 mod restored_collections;
 mod resume;
 mod splits;

@@ -230,6 +230,9 @@ fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
 
 fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let mut nodes = stopped(state, leader_view);
+    nodes.retain(|node| {
+        state.node(node).is_some_and(|row| state.starting(row, state.log_time_ms()).is_none())
+    });
     // A drained node is not expected to return.
     nodes.retain(|node| state.node(node).is_some_and(|row| row.intent != Intent::Drained));
     nodes.first()?;

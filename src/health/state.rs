@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::{Intent, Member};
 
 use super::control_links::ControlLinks;
 use super::remedy::Blockers;
+use super::starts::Starts;
 use super::targets::Targets;
 use super::{Remedy, collections, control_nodes, min_in_sync, shards};
 use crate::leader_view::HeardOf;
@@ -30,7 +31,8 @@ pub(crate) fn assess(
     now_ms: u64,
 ) -> HealthReport {
     // A suspended cluster's verdicts date from its backup.
-    let down: Vec<&NodeRow> = state.nodes().filter(|row| row.is_down() && !state.is_suspended()).collect();
+    let mut down: Vec<&NodeRow> =
+        state.nodes().filter(|row| row.is_down() && !state.is_suspended()).collect();
     let gone = control_nodes::out_of_contact(leader.as_ref(), members);
     let mut health = HealthReport::default();
     health.total_nodes = state.num_nodes() as u64;
@@ -43,11 +45,13 @@ pub(crate) fn assess(
     health.leader = leader;
     health.extend(not_serving(state));
     let blockers = &Blockers::new(state, &targets, &findings);
+    let starts = Starts::take_from(&mut down, state, now_ms);
     health.extend(nodes_down(state, &down, blockers));
+    health.extend(starts.findings(state, blockers));
     health.extend(alive_by_gossip(&down, heard_of, blockers));
     health.extend(findings);
-    health.extend(min_in_sync::below(state));
-    health.extend(shards::findings(state, &targets, blockers));
+    let of_shards = min_in_sync::below(state).into_iter().chain(shards::findings(state, &targets, blockers));
+    health.extend(of_shards.map(|finding| starts.qualify(finding)));
     health.extend(collections::findings::from_state(state));
     health.extend(control_nodes::gone(&gone, links));
     health.extend(links.slow());

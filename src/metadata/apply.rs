@@ -25,6 +25,7 @@ mod nodes;
 mod recovery;
 mod registration;
 mod reports;
+mod restarts;
 mod resume;
 mod roles;
 mod runtime_settings;
@@ -213,6 +214,10 @@ impl Tx<'_> {
             Op::CoordinateStops(command) => self.coordinate_stops(command),
             Op::Settings(command) => self.change_settings(command),
             Op::Split(command) => self.run_split(command),
+            Op::RecordStart(command) => {
+                self.record_start(command);
+                Ok(Answer::Done)
+            }
             Op::Integrity(change) => self.change_integrity(change).map(done),
             Op::Collection(command) => self.change_collections(command),
         }

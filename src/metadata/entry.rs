@@ -14,6 +14,7 @@ use super::command::{Change, Command, RequestKey};
 use super::integrity::IntegrityChange;
 use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
+use super::restarts::RecordStart;
 use super::runtime_settings::SettingsCommand;
 use super::splits::SplitCommand;
 use super::stops::CoordinateStops;
@@ -35,6 +36,8 @@ pub enum Op {
     RaiseCheckpoints(RaiseCheckpoints),
     /// The leader's decisions after graceful stops of data nodes.
     CoordinateStops(CoordinateStops),
+    /// Records the progress of a data node that opens its copies.
+    RecordStart(RecordStart),
     /// Changes the run-time settings.
     Settings(SettingsCommand),
     /// Splits a shard.

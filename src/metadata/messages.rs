@@ -71,6 +71,7 @@ pub(super) enum Reason {
     MinInSyncAboveFactor { min_in_sync: u32, factor: u32 },
     MemoryWatermarkOutOfRange { value: Thousandths },
     TooManyVerifications { limit: usize },
+    DurationOutOfRange { name: String, value_ms: u64, min_ms: u64, max_ms: u64 },
     Collection(CollectionReason),
 }
 
@@ -91,6 +92,9 @@ impl Reason {
             }
             Self::MemoryWatermarkOutOfRange { value } => {
                 (Invalid, format!("memory_watermark must be above 0 and at most 1, not {value}"))
+            }
+            Self::DurationOutOfRange { name, value_ms, min_ms, max_ms } => {
+                (Invalid, format!("{name} must be from {min_ms} to {max_ms}, not {value_ms}"))
             }
             Self::TooManyVerifications { limit } => {
                 (Conflict, format!("{limit} verifications are running, which is the limit"))

@@ -208,6 +208,10 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         last_shard: backup.last_shard.clone(),
         splits: backup.splits.map(|row| Arc::new(SplitRow { active: None, ..SplitRow::clone(row) })),
         checkpoints: backup.checkpoints.clone(),
+        restarts: backup.restarts.emptied(),
+        restart_settings: backup
+            .restart_settings
+            .map(|(settings, revision)| (*settings, raise.revision(*revision))),
         // These name incarnations, which the restore raises.
         stores: backup.stores.emptied(),
         fenced: backup.fenced.emptied(),

@@ -47,6 +47,9 @@ pub enum SettingsCommand {
     Set {
         /// The new value, if any.
         without_quorum: Option<WithoutQuorum>,
+        /// The new settings for restarts of data nodes.
+        #[serde(default, skip_serializing_if = "super::RestartSettings::is_empty")]
+        restarts: super::RestartSettings,
         /// The new number of copies per shard, if any.
         replication_factor: Option<u32>,
         /// The new minimum of in-sync copies for a write, if any.
@@ -132,6 +135,7 @@ impl Metadata {
         let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
         let RuntimeSettingsRow { quorum, replication, splits, limits } = self.runtime_settings();
         (quorum.map(|row| row.revision))
+            .max(self.restart_settings_revision())
             .max(replication.map(|row| row.revision))
             .max(splits.map(|row| row.revision))
             .max(limits.map(|row| row.revision))

@@ -16,6 +16,7 @@ use super::entry::Op;
 use super::integrity::{IntegrityChange, KNOWS_INTEGRITY};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
+use super::restarts::{KNOWS_RESTARTS, RecordStart};
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use super::splits::{KNOWS_SPLITS, SplitCommand};
@@ -32,9 +33,12 @@ impl Op {
             Self::RaiseCheckpoints(RaiseCheckpoints { shards: _, stores: _, fenced }) => {
                 if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
             }
+            Self::RecordStart(RecordStart { node: _, store_id: _, attempt: _ }) => KNOWS_RESTARTS,
+            Self::Settings(SettingsCommand::Set { restarts, .. }) if !restarts.is_empty() => KNOWS_RESTARTS,
             Self::Settings(SettingsCommand::SetWithoutQuorum { value: _, if_match: _ }) => KNOWS_SETTINGS,
             Self::Settings(SettingsCommand::Set {
                 without_quorum: _,
+                restarts: _,
                 replication_factor: _,
                 min_in_sync,
                 memory_watermark,

@@ -10,7 +10,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Position, Revision, ShardId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -18,6 +18,7 @@ use super::collections::{CollectionRow, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
 use super::members::MembersRow;
+use super::restarts::{RestartRow, RestartSettings};
 use super::rows::{Row, RowId, value};
 use super::runtime_settings::RuntimeSettingsRow;
 use super::splits::SplitRow;
@@ -70,6 +71,10 @@ tables! {
     stores: NodeId => (String, Incarnation) = "store";
     /// The incarnation of a node that has declared itself fenced by copies.
     fenced: NodeId => Incarnation = "fenced";
+    /// The recent restarts of each node that has stopped gracefully or reported a start.
+    restarts: NodeId => RestartRow = "restart";
+    /// The settings for restarts, and the revision of their last change.
+    restart_settings: () => (RestartSettings, Revision) = "restart_settings";
     /// The named collections, and `default` once it has had an alias or placement rules.
     collections: CollectionId => Arc<CollectionRow> = "collection";
     /// The highest shard id that a named collection has used. `last_shard` would lock out nodes that can't split.

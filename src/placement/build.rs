@@ -2,6 +2,7 @@
 //! shards are identified by plain integers.
 
 mod classes;
+mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -128,19 +129,22 @@ impl Built {
             let rack = racks.get(&(node.zone.as_deref(), node.rack.as_deref())).copied().unwrap_or(0);
             source.node_spec(node, rack, is_measured(&node.id).then_some(&room), is_held_back)
         });
-        let specs: Vec<NodeSpec> = specs.collect();
+        let mut specs: Vec<NodeSpec> = specs.collect();
+        let awaited = source.await_restarts(&mut specs);
         for shard in &mut specs_of_shards {
             shard.memory_bytes = room.ratios().memory_bytes(collections[shard.collection].id, shard.bytes);
         }
         let (collections, classes) = source.classes(collections, &specs, &specs_of_shards);
-        let problem = Problem {
+        let mut problem = Problem {
             nodes: specs,
             zone_of_rack,
             zones: zone_names.len(),
             shards: specs_of_shards,
             collections,
             classes,
+            urgent: BTreeMap::new(),
         };
+        source.exempt_urgent(&mut problem, &shards, &awaited);
         Self { problem, nodes, shards, are_sizes_known }
     }
 }

@@ -20,7 +20,7 @@ use super::solve::Solution;
 use crate::leader_view::{Fault, LeaderView};
 use crate::metadata::view::time;
 use crate::metadata::{Metadata, NodeRow, Verdict};
-use crate::text::{bytes, bytes_needed, share};
+use crate::text::{bytes, bytes_needed, share, start_progress};
 
 /// The maximum number of nodes that a sentence names. The rest are only counted.
 const MAX_NAMED: usize = 4;
@@ -141,7 +141,14 @@ impl<'a> Describer<'a> {
         let row = self.row(node)?;
         let down = match row.verdict {
             Verdict::Down { since_ms } => {
-                format!("has been down since {}", at(self.metadata.day_ms(since_ms)))
+                let start = self.metadata.starting(row, self.now_ms);
+                let start =
+                    start.map(|start| format!("is starting ({}), and ", start_progress(&start.progress)));
+                format!(
+                    "{}has been down since {}",
+                    start.unwrap_or_default(),
+                    at(self.metadata.day_ms(since_ms))
+                )
             }
             Verdict::Alive => String::new(),
         };
@@ -158,9 +165,12 @@ impl<'a> Describer<'a> {
         };
         let until_day = |until_ms| format!(" until {}", at(self.metadata.day_ms(until_ms)));
         let until = row.maintenance_until_ms.map_or(String::new(), until_day);
+        let awaited_until_ms = self.metadata.awaited_until_ms(row, self.policy);
         Some(match spec.usage {
             // This occurs only in a plan for a later time.
-            NodeUse::Dead if self.replaced_from_ms(row) > Some(self.now_ms) => ("down", down),
+            NodeUse::Dead if self.replaced_from_ms(row).max(awaited_until_ms) > Some(self.now_ms) => {
+                ("down", down)
+            }
             NodeUse::Dead => ("down", format!("{down}, which is longer than the grace period")),
             NodeUse::Away
                 if row.intent != Intent::Maintenance && self.leader_view.is_heard_by_others(row) =>

@@ -278,6 +278,11 @@ impl Force<'_, '_> {
     /// another copy.
     fn replace_bad(&mut self) -> Option<Blocked> {
         let mut bad: Vec<NodeIndex> = self.copies().filter(|node| !self.usage(*node).keeps()).collect();
+        // If targets are scarce, the copy on a restarting node is the one to keep.
+        bad.sort_by_key(|node| {
+            self.layout.problem.nodes[*node].usage == NodeUse::Away
+                && !self.layout.problem.excludes(self.shard, *node)
+        });
         let next = |this: &Self, bad: &[NodeIndex]| {
             [Counting::All, Counting::Staying].into_iter().find_map(|counting| {
                 let to = |from: &NodeIndex| {

@@ -368,6 +368,7 @@ impl Why {
             Self::Replace => "its node has been down for longer than the grace period",
             Self::CutOff => "other data nodes can't reach its node",
             Self::Stalled => "its node's disk has been stalled for longer than the grace period",
+            Self::Urgent => "its node is restarting, and the shard has too few in-sync copies to wait",
             Self::Missing => "copies are missing",
             Self::Readmit => "a stale copy on this node must be refilled",
             Self::Spread => "copies share a zone or rack although another is available",

@@ -5,6 +5,8 @@
 //! One problem has the shards of all collections. Collections with the same replication factor and the same eligible nodes share
 //! a [`Class`].
 
+use std::collections::BTreeMap;
+
 use smallvec::SmallVec;
 
 use super::space::{Size, Space};
@@ -120,6 +122,8 @@ pub(crate) enum Access {
     Excluded,
     /// The node takes copies although it is over a watermark, because a new collection could not start otherwise.
     Waived,
+    /// The node is restarting, and counts as dead because the class's shards can't wait for it.
+    NotAwaited,
 }
 
 /// The requirements that some collections have in common.
@@ -208,15 +212,20 @@ pub(crate) struct Problem {
     pub(crate) shards: Vec<ShardSpec>,
     /// The class of each collection, ascending by the collection's id. Never empty.
     pub(crate) collections: Vec<usize>,
-    /// Each has at least one collection.
+    /// Each has at least one collection or urgent shard.
     pub(crate) classes: Vec<Class>,
+    /// The shards that can't wait for a restarting node, each with the class that replaces its collection's.
+    pub(crate) urgent: BTreeMap<usize, usize>,
 }
 
 impl Problem {
     /// Returns the index of the shard's class.
     pub(crate) fn class_of(&self, shard: usize) -> usize {
         // Reading the shard is a cache miss that most clusters can do without.
-        if self.classes.len() == 1 { 0 } else { self.collections[self.shards[shard].collection] }
+        if self.classes.len() == 1 {
+            return 0;
+        }
+        self.urgent.get(&shard).copied().unwrap_or_else(|| self.collections[self.shards[shard].collection])
     }
 
     /// Returns the wanted number of copies of the shard.
@@ -241,6 +250,7 @@ impl Problem {
             None | Some(Access::Usual) => usage,
             Some(Access::Excluded) => usage.excluded(),
             Some(Access::Waived) => NodeUse::Open,
+            Some(Access::NotAwaited) => NodeUse::Dead,
         }
     }
 
@@ -332,6 +342,8 @@ pub(crate) enum Why {
     CutOff,
     /// The source's disk is stalled.
     Stalled,
+    /// The source is restarting, but the shard can't wait for it.
+    Urgent,
     /// Copies are missing.
     Missing,
     /// A copy was dropped from its shard, and its node is back.

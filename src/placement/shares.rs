@@ -228,6 +228,7 @@ mod tests {
             zones: 1,
             shards: vec![shard; shards],
             collections: vec![0],
+            urgent: [].into(),
             classes: vec![Class::unrestricted(3)],
         }
     }

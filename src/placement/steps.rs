@@ -292,6 +292,7 @@ fn why_moved(layout: &Layout<'_>, shard: usize, from: NodeIndex) -> Why {
         NodeUse::Stalled => return Why::Stalled,
         NodeUse::Draining => return Why::Drain,
         _ if problem.excludes(shard, from) => return Why::Excluded,
+        NodeUse::Away if problem.usage(shard, from) == NodeUse::Dead => return Why::Urgent,
         NodeUse::Open | NodeUse::Full | NodeUse::Maintenance | NodeUse::Away => {}
     }
     let rack = problem.nodes[from].rack;

@@ -8,7 +8,7 @@ import { watch } from "./watch.js";
 
 const TICK_MS = 200;
 const MIN_PERIOD_MS = 2_000;
-/** Rows of draining or suspect nodes that one round reads between two full lists. */
+/** Rows of draining, starting or suspect nodes that one round reads between two full lists. */
 const SINGLE_ROWS = 8;
 const MIGRATIONS = 200;
 const SPLITS = 200;
@@ -106,7 +106,7 @@ export class Follower {
   }
 
   async #singleRows() {
-    const nodes = [...this.model.nodes.values()].filter((node) => node.intent === "draining" || node.status === "suspect");
+    const nodes = [...this.model.nodes.values()].filter((node) => node.intent === "draining" || node.starting || node.status === "suspect");
     const first = (this.#round++ % Math.max(1, Math.ceil(nodes.length / SINGLE_ROWS))) * SINGLE_ROWS;
     for (const { id } of nodes.slice(first, first + SINGLE_ROWS)) {
       this.model.refreshNode(await this.#get(`nodes/${encodeURIComponent(id)}`));

@@ -1,4 +1,4 @@
-// Drains, migrations and splits, with their progress.
+// Starts, drains, migrations and splits, with their progress.
 
 /** @import {Model} from "./model.js" */
 /** @import {DataNode, Migration, Move, Splitting, Status} from "./types.js" */
@@ -8,6 +8,16 @@ import { badge, bar, command, empty, heading, nodeLink, shardLink } from "./part
 
 const ROWS = 10;
 const BLOCKED_SHARDS = 3;
+
+/** @param {DataNode} node */
+export function startProgress({ id, status, starting }) {
+  // A watch reports the node's return before the next poll removes `starting`.
+  if (!starting || status !== "down") return null;
+  return h("div", "drain",
+    bar(starting.copies_opened, starting.copies_total, `Start of ${id}`),
+    h("p", "muted small", `${number(starting.copies_opened)} of ${count(starting.copies_total, "copy", "copies")} open · `,
+      `${bytes(starting.bytes_processed)} processed`, starting.attempts > 1 && ` · attempt ${number(starting.attempts)}`));
+}
 
 /** @param {DataNode} node */
 export function drainProgress({ id, drain }) {

@@ -6,7 +6,7 @@ import { cellsView, legend } from "./cells.js";
 import { h } from "./dom.js";
 import { ago, bytes, count, nodeCommand, number, option, time } from "./format.js";
 import { finding } from "./health.js";
-import { drainProgress } from "./moving.js";
+import { drainProgress, startProgress } from "./moving.js";
 import { nodeState } from "./nodes.js";
 import { badge, command, facts } from "./parts.js";
 
@@ -42,6 +42,7 @@ export function nodeDetail(model, node) {
       ["Load", node.reads_per_s != null && `${number(node.reads_per_s)} reads/s, ${number(node.writes_per_s ?? 0)} writes/s`],
       ["Labels", Object.entries(node.labels ?? {}).map(([name, value]) => `${name}=${value}`).join(", ")],
     ]),
+    startProgress(node),
     node.intent === "draining" && drainProgress(node),
     model.reasonsOf(node.id).map((reason) => finding(model, reason)),
     h("h3", "", `${count(held.length, "copy", "copies")}, ${count(primaries, "primary", "primaries")}`),

@@ -8,7 +8,7 @@ import { cellsView, legend } from "./cells.js";
 import { h } from "./dom.js";
 import { bytes, count, number, words } from "./format.js";
 import { byName } from "./model.js";
-import { drainProgress } from "./moving.js";
+import { drainProgress, startProgress } from "./moving.js";
 import { badge, empty, nodeHref, nodeLink, shardLink } from "./parts.js";
 
 const MAX_CARDS = 48;
@@ -18,6 +18,10 @@ const WORST_FIRST = ["bad", "warn", "note", "good"];
 /** @param {Model} model @param {DataNode} node @returns {{tone: Tone, text: string}} */
 export function nodeState(model, node) {
   const intent = node.intent === "schedulable" ? undefined : node.intent;
+  if (node.status === "down" && node.starting) {
+    const text = node.starting.stalled ? "start stalled" : "starting";
+    return { tone: node.starting.stalled ? "bad" : "warn", text: intent ? `${text}, ${intent}` : text };
+  }
   if (node.status !== "alive") {
     const expected = intent === "drained" || intent === "maintenance";
     return { tone: expected ? "note" : node.status === "down" ? "bad" : "warn", text: intent ? `${node.status}, ${intent}` : node.status };
@@ -72,6 +76,7 @@ function card(model, node, found) {
         node.size_bytes != null && ` · ${bytes(node.size_bytes)}`),
       total && free != null ? h("span", "", `disk ${number(100 * (1 - free / total))}% full`) : null),
     node.vectors != null && h("div", "muted small", count(node.vectors, "vector")),
+    startProgress(node),
     node.intent === "draining" && drainProgress(node));
 }
 

@@ -17,12 +17,14 @@
  * @typedef {{copies_total: number, copies_left: number, bytes_total: number, bytes_left: number, eta_ms: number | null,
  *   stalled: boolean, blocked: {shard: number, detail: string}[]}} Drain
  *
+ * @typedef {{attempts: number, copies_opened: number, copies_total: number, bytes_processed: number, stalled: boolean}} Start
+ *
  * @typedef {{addr: string, zone: string | null, rack: string | null, status: string}} MapNode
  *
  * @typedef {MapNode & {id: string, revision: number} & Partial<{intent: string, labels: Record<string, string>,
  *   capacity: number, size_bytes: number | null, last_heartbeat: string | null, disk_total_bytes: number | null,
  *   disk_free_bytes: number | null, reads_per_s: number | null, writes_per_s: number | null, vectors: number | null,
- *   capacity_bytes: number | null, maintenance_until: string | null, drain: Drain | null}>} DataNode
+ *   capacity_bytes: number | null, maintenance_until: string | null, drain: Drain | null, starting: Start}>} DataNode
  *
  * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard
  *

@@ -2,6 +2,7 @@
 
 mod damage;
 mod splits;
+mod starts;
 
 use serde_json::{Value, json};
 

@@ -13,7 +13,9 @@ kubectl() {
         "get statefulset") echo "2,$OBSERVED,$WANTED,3,30" ;;
         "get pods") for ((s = SECONDS; ; s--)); do [ ! -e pods-$s ] || break; done; cat pods-$s ;;
         "create --raw") cat >/dev/null; ((SECONDS >= BUDGET_FROM_S)) && echo "$SECONDS $5" >>evictions ;;
-        "exec ruvector-cluster-0") ((SECONDS >= HEALTHY_FROM_S)) ;;
+        "exec ruvector-cluster-0")
+            if ((SECONDS < ${STARTING_UNTIL_S:-0})); then echo '{"code": "nodes_starting"}' && return 1; fi
+            ((SECONDS >= HEALTHY_FROM_S)) ;;
         *) return 1 ;;
     esac
 }
@@ -66,6 +68,11 @@ class Roll(Case):
         for exception in [{"IGNORE_HEALTH": "1"}, {"CONTROL_SET": "set"}]:
             self.assertEqual(self.roll({0: [OLD, NEW, NEW], 32: [NEW] * 3}, HEALTHY_FROM_S="99", **exception), (0, {30: 0}))
         self.assertEqual(self.roll({0: [OLD_DOWN, NEW, NEW], 32: [NEW] * 3}, HEALTHY_FROM_S="99"), (0, {30: 0}))
+
+    def test_the_timeout_counts_from_the_end_of_a_slow_start(self):
+        timeline = {0: [OLD, NEW, NEW_DOWN], 140: [OLD, NEW, NEW], 172: [NEW] * 3}
+        self.assertEqual(self.roll(timeline, STARTING_UNTIL_S="120"), (0, {170: 0}))
+        self.assertEqual(self.roll(timeline, STARTING_UNTIL_S="20"), (1, {}))
 
     def test_a_refused_eviction_is_retried(self):
         self.assertEqual(self.roll({0: [OLD, NEW, NEW], 52: [NEW] * 3}, BUDGET_FROM_S="50"), (0, {50: 0}))

@@ -49,6 +49,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/nodes/{id}/heartbeat       own admin control
     GET    /v1/nodes/{id}/assignments     own admin control
     POST   /v1/nodes/{id}/reports         own admin control
+    POST   /v1/nodes/{id}/starting        own admin control
     POST   /v1/nodes/{id}/history         own admin control
     POST   /v1/nodes/{id}/roster          own admin control
     POST   /v1/nodes/{id}/certificate     join own admin control

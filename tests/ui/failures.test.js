@@ -62,6 +62,15 @@ test("two dead nodes and the remedy are on the first screen", async (t) => {
   for (const line of await page.locator("dialog code").allTextContents()) cluster.shell(`${line} --help`);
 });
 
+test("a starting node shows its progress", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  const { store_id } = await cluster.ask("GET", "nodes/d6");
+  await cluster.ask("POST", "nodes/d6/starting", { store_id, start_id: 1, copies_opened: 1, copies_total: 4, bytes_processed: 2048 });
+  await shows(page, card("d6"), /starting.*1 of 4 copies open · 2.* processed/);
+  await shows(page, "#health", /nodes starting d6 /);
+  await fits(page, "starting");
+});
+
 test("the leader is killed, then the quorum is lost, then both come back", async (t) => {
   const leader = await until(async () => (await cluster.ask("GET", "health")).leader ?? false);
   const [survivor, third] = cluster.controls.filter((id) => id !== leader);

@@ -7,7 +7,18 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from ruvector_cluster import AwaitedReport, BadAnswer, BlockedCopy, Client, ConfigError, Drain, FieldChange, HealthReason, Settings
+from ruvector_cluster import (
+    AwaitedReport,
+    BadAnswer,
+    BlockedCopy,
+    Client,
+    ConfigError,
+    Drain,
+    FieldChange,
+    HealthReason,
+    Settings,
+    StartProgress,
+)
 from support.scripted import Reply
 from test_map import shard
 from test_parts import MIGRATION
@@ -41,6 +52,11 @@ class Fields(Scripted):
         node = self.told({**NODE, **more}).node("d1")
         self.assertEqual((node.disk_total_bytes, node.disk_free_bytes, node.maintenance_until), (9, 8, NOON))
         self.assertEqual(node.drain, Drain(NOON, 4, 3, 2, 1, None, True, (BlockedCopy(7, "no room"),)))
+
+    def test_starting_node(self) -> None:
+        start = {"started_at": NOON_TEXT, "attempts": 2, "copies_opened": 3, "copies_total": 4, "bytes_processed": 5, "stalled": True}
+        self.assertEqual(self.told({**NODE, "starting": start}).node("d1").starting, StartProgress(NOON, 2, 3, 4, 5, True))
+        self.assertIsNone(self.told(NODE).node("d1").starting)
 
     def test_awaited_reports(self) -> None:
         waiting = {**MIGRATION, "waiting_for": [{"node": "d2", "report": "done", "detail": "d"}]}

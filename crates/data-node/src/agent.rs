@@ -71,6 +71,7 @@ pub use reports::{Outbox, Reporter};
 use collections::AssignedCollections;
 use install::Installer;
 use memory::Memory;
+pub(crate) use memory::recall_control_nodes;
 use seen::Seen;
 
 /// New assignments for a host to install.

@@ -118,6 +118,15 @@ impl<N: NodeStore> Copies<N> {
     /// # Errors
     /// If the copies can't be listed or opened.
     pub async fn open(parts: Parts, store: N) -> Result<Arc<Self>, HostError> {
+        Self::open_counting(parts, store, &AtomicU64::new(0)).await
+    }
+
+    /// Like [`Copies::open`], and counts each copy in `opened` once it is open.
+    pub(crate) async fn open_counting(
+        parts: Parts,
+        store: N,
+        opened: &AtomicU64,
+    ) -> Result<Arc<Self>, HostError> {
         let found = store.shards().await?;
         if !parts.messenger.delivers_addressee() {
             parts.lease.require_always();
@@ -136,6 +145,7 @@ impl<N: NodeStore> Copies<N> {
         });
         for shard in found {
             copies.start(shard).await?;
+            opened.fetch_add(1, Ordering::Relaxed);
         }
         copies.start_splitter();
         Ok(copies)

@@ -40,6 +40,7 @@ mod opening;
 mod readiness;
 mod serve;
 mod shutdown;
+mod starting;
 mod task;
 
 use std::collections::BTreeMap;

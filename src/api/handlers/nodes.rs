@@ -2,6 +2,7 @@
 
 mod heartbeat;
 mod registration;
+mod starting;
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::metadata::{Answer, Command, RejectionCode, RequestKey, Wish};
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
 pub(crate) use registration::{Registered, register};
+pub(crate) use starting::starting;
 
 /// `GET /v1/nodes`.
 pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
@@ -39,7 +41,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     let rows = state.nodes().filter(|row| after.as_ref().is_none_or(|after| row.id > *after));
     let nodes = rows.filter(|row| rows::is_in_location(row, &params)).map(|row| {
         let view = leader_view.as_ref().map(|leader_view| rows::of_node(&state, row, leader_view, boot_ms));
-        let mut node = rows::node(&state, row, view.unwrap_or_default());
+        let mut node = rows::node(&state, row, view.unwrap_or_default(), app.clock.wall_ms());
         node.drain = drains.remove(&row.id);
         node
     });
@@ -60,7 +62,7 @@ pub(crate) async fn get(
         let row = state.node(&id).ok_or_else(unknown)?;
         return response::tagged(
             row.revision,
-            response::ok(state.revision(), &rows::node(&state, row, view)),
+            response::ok(state.revision(), &rows::node(&state, row, view, app.clock.wall_ms())),
         );
     }
     let state = app.read(&params).await?;

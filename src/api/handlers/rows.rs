@@ -21,6 +21,7 @@ pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetail
         state,
         row,
         app.with_leader_view(|leader_view| of_node(state, row, leader_view, boot_ms)).unwrap_or_default(),
+        app.clock.wall_ms(),
     )
 }
 
@@ -60,9 +61,10 @@ pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
 }
 
 /// Returns a data node with the given soft fields, but without drain progress.
-pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView) -> NodeDetails {
+pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView, now_ms: u64) -> NodeDetails {
     let mut node = NodeDetails::from(view::node(state, row, soft_fields.soft));
     node.usage = soft_fields.usage;
+    node.starting = state.starting(row, now_ms).map(|start| start.progress);
     node.maintenance_until = row.maintenance_until_ms.map(|until_ms| view::time(state.day_ms(until_ms)));
     node
 }

@@ -131,6 +131,9 @@ fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
     each("data_node_disk_stalled", "Whether a live data node reports that its disk is stalled", &|row| {
         Some(f64::from(u8::from(!row.is_down() && leader_view.is_stalled(&row.id))))
     });
+    each("data_node_starting", "Whether a data node is down and reports that it opens its copies", &|row| {
+        Some(f64::from(u8::from(state.starting(row, now_ms).is_some())))
+    });
     each("data_node_copies", "Copies that are assigned to a data node", &|row| {
         Some(state.copies_of(&row.id) as f64)
     });

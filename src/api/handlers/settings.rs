@@ -31,6 +31,9 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
     let mut settings = settings_of(&app.published());
     settings.without_quorum = request.without_quorum.unwrap_or(settings.without_quorum);
     settings.replication_factor = request.replication_factor.or(settings.replication_factor);
+    settings.stop_grace_ms = request.stop_grace_ms.or(settings.stop_grace_ms);
+    settings.start_limit_ms = request.start_limit_ms.or(settings.start_limit_ms);
+    settings.start_stall_ms = request.start_stall_ms.or(settings.start_stall_ms);
     settings.min_in_sync = request.min_in_sync.or(settings.min_in_sync);
     settings.memory_watermark = request.memory_watermark.or(settings.memory_watermark);
     settings.split_bytes = request.split_bytes.unwrap_or(settings.split_bytes);
@@ -43,6 +46,10 @@ pub(crate) async fn patch(State(app): State<Arc<App>>, write: Write<PatchSetting
 fn settings_of(state: &Metadata) -> RuntimeSettings {
     let mut settings = RuntimeSettings::new(state.without_quorum(), state.settings_revision());
     settings.replication_factor = Some(state.replication_setting());
+    let restarts = state.restart_settings();
+    settings.stop_grace_ms = Some(restarts.stop_grace_ms(state.policy()));
+    settings.start_limit_ms = Some(restarts.start_limit_ms());
+    settings.start_stall_ms = Some(restarts.start_stall_ms());
     settings.min_in_sync = Some(state.min_in_sync());
     settings.memory_watermark = Some(state.memory_watermark());
     let splits = state.split_policy();

@@ -147,6 +147,7 @@ impl World {
 
     pub(crate) fn set_replication_factor(&mut self, factor: u32) {
         let set = SettingsCommand::Set {
+            restarts: Default::default(),
             without_quorum: None,
             min_in_sync: None,
             memory_watermark: None,

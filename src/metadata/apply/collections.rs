@@ -182,6 +182,7 @@ impl Tx<'_> {
         let SettingsChange { replication_factor, min_in_sync, splits } = change;
         let (without_quorum, memory_watermark, if_match) = (None, None, None);
         let command = SettingsCommand::Set {
+            restarts: Default::default(),
             without_quorum,
             replication_factor,
             min_in_sync,

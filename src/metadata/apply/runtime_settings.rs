@@ -3,6 +3,7 @@
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{MigrationKind, WithoutQuorum};
 
+use super::restarts::check_restart_settings;
 use super::tx::{About, Tx};
 use super::{check_match, reject};
 use crate::metadata::events::Edit;
@@ -24,6 +25,7 @@ impl Tx<'_> {
             }
             SettingsCommand::Set {
                 without_quorum,
+                restarts,
                 replication_factor,
                 min_in_sync,
                 memory_watermark,
@@ -31,6 +33,7 @@ impl Tx<'_> {
                 if_match,
             } => {
                 check_match(if_match, self.state.settings_revision())?;
+                check_restart_settings(restarts)?;
                 let factor = replication_factor.filter(|factor| *factor != self.state.replication_setting());
                 let limits = LimitsRow {
                     min_in_sync: min_in_sync.unwrap_or(self.state.min_in_sync()),
@@ -47,6 +50,7 @@ impl Tx<'_> {
                 }
                 self.set_split_policy(splits);
                 self.set_limits(limits);
+                self.set_restart_settings(restarts);
                 self.mirror_default_settings();
             }
         }

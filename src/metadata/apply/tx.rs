@@ -138,6 +138,7 @@ impl<'a> Tx<'a> {
         let before = self.state.nodes.remove(id);
         self.unversioned.extend(self.state.tables.stores.delete(id));
         self.unversioned.extend(self.state.tables.fenced.delete(id));
+        self.unversioned.extend(self.state.tables.restarts.delete(id));
         self.forget_support(id);
         self.before.nodes.entry(id.clone()).or_insert(before);
     }

@@ -29,7 +29,25 @@ impl Case<'_> {
             self.row.primary.as_ref() == Some(name) && self.describer.leader_view.is_stalled(name)
         };
         let away = away.filter(move |node| !is_stalled_primary(self.describer.name(*node)));
-        away.filter_map(|node| Some((node, self.describer.replaced_from_ms(self.describer.row(node)?)?)))
+        away.filter_map(|node| {
+            let from_ms = self.describer.replaced_from_ms(self.describer.row(node)?)?;
+            Some((node, from_ms.max(self.awaited_until_ms(node).unwrap_or(0))))
+        })
+    }
+
+    /// Returns the log time until which this shard waits for the restart of `node`.
+    fn awaited_until_ms(&self, node: NodeIndex) -> Option<u64> {
+        let Describer { metadata, policy, .. } = self.describer;
+        metadata
+            .awaited_until_ms(self.describer.row(node)?, policy)
+            .filter(|_| metadata.can_await_restart(self.row))
+    }
+
+    /// Returns the log time at which the start of `node` reaches its limit, if this shard waits for that start.
+    fn start_limit_ms(&self, node: NodeIndex) -> Option<u64> {
+        self.awaited_until_ms(node)?;
+        let start = self.describer.metadata.starting(self.describer.row(node)?, self.describer.now_ms)?;
+        start.stall.is_none().then_some(start.limit_ms)
     }
 
     /// Finds the absent copies that can't be rebuilt. Costs one plan if a copy is absent.
@@ -70,6 +88,9 @@ impl Case<'_> {
             format!("; its copy is not rebuilt while rebalancing is paused, nor before {from}")
         } else if metadata.is_suspended() || is_mass_cut_off(metadata, leader_view, policy) {
             "; its copy is not rebuilt for now".to_owned()
+        } else if let Some(limit_ms) = self.start_limit_ms(node).filter(|limit_ms| *limit_ms >= from_ms) {
+            let limit = at(metadata.day_ms(limit_ms));
+            format!("; its copy is not rebuilt while the start advances, until {limit} (start_limit_ms)")
         } else {
             format!("; its copies will be rebuilt after {from}")
         }

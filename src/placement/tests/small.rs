@@ -215,6 +215,7 @@ fn missing_copy_does_not_wait_for_balancing() {
             shard(&[2, 3, 1], &[]),
         ],
         collections: vec![0],
+        urgent: [].into(),
         classes: vec![Class::unrestricted(3)],
     };
     let steps = solve(&problem, Some(Balancing::FULL)).steps;

@@ -96,6 +96,9 @@ class Writes:
         replication_factor: Optional[int] = None,
         min_in_sync: Optional[int] = None,
         memory_watermark: Optional[float] = None,
+        stop_grace_ms: Optional[int] = None,
+        start_limit_ms: Optional[int] = None,
+        start_stall_ms: Optional[int] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
         split_hot: Optional[bool] = None,
         split_interval_ms: Optional[int] = None,
@@ -109,6 +112,9 @@ class Writes:
         A shard with fewer than `min_in_sync` in-sync copies refuses writes. A data node takes no new copies
         once it uses the fraction `memory_watermark` of its memory.
 
+        A data node's copies are not rebuilt for `stop_grace_ms` after a graceful stop, nor while it starts. A start may take
+        `start_limit_ms`, and make no progress for `start_stall_ms`.
+
         Shards with more than `split_bytes` are split, and `split_bytes=None` turns that off. With `split_hot`, a shard is split if it
         has more load than any node's share. Neither applies within `split_interval_ms` of a shard's last split.
         """
@@ -117,6 +123,9 @@ class Writes:
             "replication_factor": replication_factor,
             "min_in_sync": min_in_sync,
             "memory_watermark": memory_watermark,
+            "stop_grace_ms": stop_grace_ms,
+            "start_limit_ms": start_limit_ms,
+            "start_stall_ms": start_stall_ms,
             "split_hot": split_hot,
             "split_interval_ms": split_interval_ms,
         }

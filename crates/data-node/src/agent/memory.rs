@@ -68,6 +68,19 @@ struct State {
     is_failing: bool,
 }
 
+/// Passes the control nodes that are stored in `dir` to `control`, for requests that precede the agent. Blocks.
+pub(crate) fn recall_control_nodes(dir: &Path, control: &ControlClient) {
+    read_json::<Stored>(&dir.join(FILE)).unwrap_or_default().inform(control);
+}
+
+impl Stored {
+    fn inform(&self, control: &ControlClient) {
+        if self.seeds == control.seeds() && control.members().is_empty() {
+            control.set_members(&self.control_nodes);
+        }
+    }
+}
+
 impl Memory {
     /// Reads the file in `dir`, and passes the control nodes in it to `control`. Blocks.
     pub(super) fn open(dir: &Path, control: &ControlClient) -> Self {
@@ -78,9 +91,7 @@ impl Memory {
             }
             Stored::default()
         });
-        if stored.seeds == control.seeds() && control.members().is_empty() {
-            control.set_members(&stored.control_nodes);
-        }
+        stored.inform(control);
         Self {
             file: Some(file),
             disk: Arc::default(),

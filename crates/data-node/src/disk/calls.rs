@@ -50,6 +50,8 @@ struct Call {
 struct State {
     next_id: u64,
     running: Vec<Call>,
+    /// The size of all reads and writes that have begun.
+    bytes_processed: u64,
 }
 
 #[derive(Default)]
@@ -80,10 +82,17 @@ impl Calls {
         let mut state = self.lock();
         let (id, allowed_ms) = (state.next_id, bytes / MIN_BYTES_PER_MS);
         state.next_id += 1;
+        if matches!(kind, CallKind::Read | CallKind::Write) {
+            state.bytes_processed = state.bytes_processed.saturating_add(bytes);
+        }
         state.running.push(Call { id, kind, path: path.clone(), allowed_ms, waited_ms: None });
         drop(state);
         let _running = Running(self, id);
         run()
+    }
+
+    pub(super) fn bytes_processed(&self) -> u64 {
+        self.lock().bytes_processed
     }
 
     /// Adds `elapsed_ms` to the calls that were already running at the previous call. Returns the slowest.

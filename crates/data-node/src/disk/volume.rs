@@ -40,6 +40,11 @@ impl Volume {
         containing.find_map(|(_, volume)| volume.upgrade()).unwrap_or_else(|| OTHER.clone())
     }
 
+    /// Returns the size of all reads and writes so far.
+    pub(crate) fn bytes_processed(&self) -> u64 {
+        self.calls.bytes_processed()
+    }
+
     /// See [`Calls::advance`].
     pub(crate) fn advance(&self, elapsed_ms: u64) -> Option<Wait> {
         self.calls.advance(elapsed_ms)

@@ -11,10 +11,11 @@ use ruvector_cluster_security::SecurityError;
 use tokio_util::sync::CancellationToken;
 
 use super::host::NodeHost;
+use super::starting::open_copies;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
 use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox, Reporter};
 use crate::control_thread::ControlThread;
-use crate::copies::{Copies, Parts, TokioSpawn};
+use crate::copies::{Parts, TokioSpawn};
 use crate::gateway::Gateway;
 use crate::gateway::fence::Scope;
 use crate::gateway::server_state::ServerState;
@@ -106,7 +107,7 @@ impl<S: ShardStore> DataNode<S> {
         let peers = bind_clients(&dir, &control, &S::layout(&options), security.as_deref())?;
         let parts = parts_of(&config, &clock, &lease, reporter, &peers);
         let directory = Directory::load(dir.clone(), options.clone()).await.map_err(NodeError::Copies)?;
-        let copies = Copies::open(parts, directory).await.map_err(NodeError::Copies)?;
+        let copies = open_copies(parts, directory, &control).await.map_err(NodeError::Copies)?;
         let stop = CancellationToken::new();
         let router = Router::start(control.clone(), stop.clone());
         peers.follow(control.clone(), router.cache().clone());

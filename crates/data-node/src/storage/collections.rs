@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
-use ruvector_cluster_protocol::wire::CollectionRecord;
+use ruvector_cluster_protocol::wire::{CollectionRecord, StoredCollection};
 
 use crate::store::{NAMED_ONLY_LAYOUT, ShardStore};
 use files::{CollectionFiles, Found};
@@ -80,8 +80,27 @@ impl<S: ShardStore> Collections<S> {
     /// Returns the known shards of the named collections that can be opened.
     pub(crate) fn usable_shards(&self) -> Vec<ShardId> {
         let state = self.read();
-        let is_usable = |id| state.by_id.get(id).is_some_and(|entry| entry.options.is_ok());
+        let is_usable = |id| state.by_id.get(id).is_some_and(|entry| entry.has_dir && entry.options.is_ok());
         state.by_shard.iter().filter(|(_, id)| is_usable(id)).map(|(shard, _)| *shard).collect()
+    }
+
+    /// Returns the named collections that the node has files of.
+    pub(crate) fn stored(&self) -> Vec<StoredCollection> {
+        let state = self.read();
+        let named = state.by_id.iter().filter(|(id, _)| !id.is_default());
+        named
+            .map(|(id, entry)| StoredCollection::new(*id, entry.record.as_ref().map(|record| record.created)))
+            .collect()
+    }
+
+    /// Deletes purged collections before any copy is open. After a failure, the copies stay closed and the agent retries. Blocks.
+    pub(crate) fn delete_unopened(&self, purged: &[CollectionId]) {
+        for collection in purged.iter().filter(|id| !id.is_default()) {
+            match self.delete(*collection) {
+                Ok(()) => tracing::info!(%collection, "deleted this node's files of a collection"),
+                Err(error) => tracing::error!(%collection, %error, "cannot delete the files of a collection"),
+            }
+        }
     }
 
     /// Returns the directory and the options of a shard's copy. An unknown shard belongs to `default`.

@@ -69,7 +69,7 @@ pub struct DataDir {
     known_space: Mutex<Option<DiskSpace>>,
     /// Whether there were copies at the last [`DataDir::observe`].
     had_copies: AtomicBool,
-    pub(super) volume: Arc<Volume>,
+    pub(crate) volume: Arc<Volume>,
     _lock: Lock,
 }
 

@@ -16,7 +16,7 @@ use crate::ids::{NodeId, Revision};
 use crate::wire::{
     ClusterView, CollectionEvent, FullAssignments, FullHeartbeat, FullHeartbeatResponse, FullRegistration,
     FullShardMap, PatchSettingsRequest, RebalancePolicy, ReportsRequest, RuntimeSettings, ShardDetails,
-    SplitRequest, WatchEvent, WatchResponse,
+    SplitRequest, StartReport, StartResponse, WatchEvent, WatchResponse,
 };
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
@@ -24,6 +24,21 @@ const MEMBERS_EVERY_MS: u64 = 60_000;
 
 /// The calls of a data node.
 impl ControlClient {
+    /// Sends `POST /v1/nodes/{id}/starting`. The timeouts are as for [`ControlClient::send_heartbeat`].
+    ///
+    /// # Errors
+    /// [`ControlError`]. Control nodes before 0.1.15 respond with 404.
+    pub async fn send_start_report(
+        &self,
+        node: &NodeId,
+        report: &StartReport,
+        attempt_timeout_ms: u64,
+        deadline_ms: u64,
+    ) -> Result<StartResponse, ControlError> {
+        let call = Call::write(Method::POST, format!("/v1/nodes/{node}/starting"), report)?;
+        Ok(self.send(&call.unkeyed().urgent().hedged().within(attempt_timeout_ms, deadline_ms)).await?.body)
+    }
+
     /// Builds `PUT /v1/nodes/{id}`, to be sent by [`ControlClient::send`]. Resending the same call takes effect once and returns
     /// the original response. 409 `node_alive` and 409 `last_copy` are not retried.
     ///

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::security::CertificateEnd;
-use super::{Event, HealthStatus, Member, Node, ShardCounts, Time, WithoutQuorum};
+use super::{Event, HealthStatus, Member, Node, ShardCounts, StartProgress, Time, WithoutQuorum};
 use crate::ids::{NodeId, Revision, ShardId};
 
 /// A health problem and its remedy.
@@ -203,11 +203,14 @@ pub struct NodeDetails {
     pub maintenance_until: Option<Time>,
     /// The progress of the drain, while the node's intent is `draining`. Not replicated.
     pub drain: Option<DrainProgress>,
+    /// The progress of the node's start. Present only while a node with the status `down` opens its copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starting: Option<StartProgress>,
 }
 
 impl From<Node> for NodeDetails {
     fn from(node: Node) -> Self {
-        Self { node, usage: Usage::default(), maintenance_until: None, drain: None }
+        Self { node, usage: Usage::default(), maintenance_until: None, drain: None, starting: None }
     }
 }
 

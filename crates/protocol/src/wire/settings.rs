@@ -41,6 +41,15 @@ pub struct RuntimeSettings {
     /// A shard with fewer in-sync copies refuses writes. Older control nodes omit it, which means 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
+    /// How long the copies of a gracefully stopped data node are not rebuilt. Older control nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_grace_ms: Option<u64>,
+    /// How long a starting data node delays the rebuilding of its copies at most. Older control nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_limit_ms: Option<u64>,
+    /// How long a start may make no progress before that delay ends. Older control nodes omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_stall_ms: Option<u64>,
     /// The fraction of its memory at which a data node takes no new copies. Older control nodes omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_watermark: Option<Thousandths>,
@@ -63,6 +72,9 @@ impl RuntimeSettings {
             without_quorum,
             replication_factor: None,
             min_in_sync: None,
+            stop_grace_ms: None,
+            start_limit_ms: None,
+            start_stall_ms: None,
             memory_watermark: None,
             split_bytes: None,
             split_hot: false,
@@ -87,6 +99,15 @@ pub struct PatchSettingsRequest {
     /// A shard with fewer in-sync copies refuses writes. From 1 to the replication factor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u32>,
+    /// How long the copies of a gracefully stopped data node are not rebuilt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_grace_ms: Option<u64>,
+    /// How long a starting data node delays the rebuilding of its copies at most.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_limit_ms: Option<u64>,
+    /// How long a start may make no progress before that delay ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_stall_ms: Option<u64>,
     /// The fraction of its memory at which a data node takes no new copies. Above 0, and at most 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_watermark: Option<Thousandths>,

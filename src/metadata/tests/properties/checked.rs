@@ -53,8 +53,8 @@ impl Checked {
         assert_eq!(effects.outcome.revision, self.state.revision(), "{at}");
         assert_eq!(has_new_revision, !effects.changes.is_empty(), "{at}");
         let is_upgrade = self.state.command_version() > before.command_version();
-        // Checkpoints have no revision, so that they wake no watcher.
-        let is_versioned = is_upgrade || !matches!(entry.op, Op::RaiseCheckpoints(_));
+        // Checkpoints and start reports have no revision, so that they wake no watcher.
+        let is_versioned = is_upgrade || !matches!(entry.op, Op::RaiseCheckpoints(_) | Op::RecordStart(_));
         assert_eq!(has_new_revision, has_changed && is_versioned, "{at}");
         assert!(effects.outcome.result.is_ok() || is_upgrade || !has_changed, "rejected with an effect {at}");
 

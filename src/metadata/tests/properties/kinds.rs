@@ -39,6 +39,7 @@ kinds! { Kind of Op:
     CoordinateStops, 8 = Op::CoordinateStops(_),
     Integrity, 8 = Op::Integrity(_),
     Collection, 9 = Op::Collection(_),
+    RecordStart, 10 = Op::RecordStart(_),
 }
 
 kinds! { CommandKind of Command:
@@ -157,6 +158,7 @@ fn names_of(op: &Op) -> Vec<String> {
         Op::Collection(command) => names.push(name(CollectionKind::of(command))),
         Op::Command(_)
         | Op::RecordMembers(_)
+        | Op::RecordStart(_)
         | Op::RaiseCheckpoints(_)
         | Op::CoordinateStops(_)
         | Op::Settings(_) => {}

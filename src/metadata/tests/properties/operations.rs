@@ -13,6 +13,7 @@ use super::dice::Dice;
 use super::kinds::*;
 use crate::metadata::integrity::{DamageCounts, DamageRecord, IntegrityChange, VerificationResult};
 use crate::metadata::members::{MemberChange, SeenMember, SeenMembers};
+use crate::metadata::restarts::{Attempt, KNOWS_RESTARTS, RecordStart};
 use crate::metadata::*;
 
 const WITHOUT_QUORUM: [WithoutQuorum; 2] = [WithoutQuorum::Serve, WithoutQuorum::Stop];
@@ -55,6 +56,7 @@ impl Generator<'_> {
             Kind::SetSettings => {
                 let change = self.settings_change();
                 Op::Settings(SettingsCommand::Set {
+                    restarts: self.restart_settings(),
                     without_quorum: self.dice.maybe(WITHOUT_QUORUM),
                     replication_factor: change.replication_factor,
                     min_in_sync: change.min_in_sync,
@@ -71,6 +73,7 @@ impl Generator<'_> {
                 changes.extend(self.dice.one_in(2).then(|| commands::change(self.state, self.dice)));
                 Op::CoordinateStops(CoordinateStops { changes, stopped: [node].into() })
             }
+            Kind::RecordStart => Op::RecordStart(self.start()),
             Kind::Integrity => Op::Integrity(self.any(IntegrityKind::up_to, Self::integrity)),
             Kind::Collection => Op::Collection(self.any(CollectionKind::up_to, Self::collection)),
         }
@@ -280,6 +283,26 @@ impl Generator<'_> {
             MemberChange::Remove(name(3)),
         ]);
         RecordMembers { seen, requested: Vec::from_iter(requested) }
+    }
+
+    fn restart_settings(&mut self) -> RestartSettings {
+        if self.version < KNOWS_RESTARTS || self.dice.one_in(2) {
+            return RestartSettings::default();
+        }
+        let [stop_grace_ms, start_limit_ms, start_stall_ms] =
+            std::array::from_fn(|_| self.dice.maybe([0, 60_000]));
+        RestartSettings { stop_grace_ms, start_limit_ms, start_stall_ms }
+    }
+
+    fn start(&mut self) -> RecordStart {
+        let node = self.node_where(NodeRow::is_down);
+        let store_id = self.state.node(&node).map(|row| row.store_id.clone()).unwrap_or_default();
+        let [id, copies_opened, bytes_processed] = std::array::from_fn(|_| self.dice.number(3));
+        RecordStart {
+            node,
+            store_id,
+            attempt: Attempt { id, copies_opened, copies_total: 3, bytes_processed },
+        }
     }
 
     fn checkpoints(&mut self) -> RaiseCheckpoints {

@@ -156,7 +156,7 @@ fn weight(kind: Kind) -> usize {
     match kind {
         Kind::Command | Kind::Collection => 12,
         Kind::Split => 6,
-        Kind::Integrity | Kind::RaiseCheckpoints | Kind::SetSettings => 2,
+        Kind::Integrity | Kind::RaiseCheckpoints | Kind::SetSettings | Kind::RecordStart => 2,
         Kind::RecordMembers | Kind::Recovery | Kind::SetWithoutQuorum | Kind::CoordinateStops => 1,
     }
 }

@@ -24,7 +24,7 @@ from .enums import (
     WithoutQuorum,
 )
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
-from .nodes import BlockedCopy, Drain, Node
+from .nodes import BlockedCopy, Drain, Node, StartProgress
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult, UpdateResult
 from .shards import (
@@ -106,6 +106,7 @@ __all__ = [
     "Split",
     "SplitOffShard",
     "SplitPhase",
+    "StartProgress",
     "Strategy",
     "UpdateResult",
     "Verification",

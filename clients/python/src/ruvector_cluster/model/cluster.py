@@ -177,3 +177,9 @@ class Settings:
     min_in_sync: Optional[int] = None
     #: The fraction of its memory at which a data node takes no new copies. None from older control nodes.
     memory_watermark: Optional[float] = None
+    #: How long the copies of a gracefully stopped data node are not rebuilt. None from older control nodes.
+    stop_grace_ms: Optional[int] = None
+    #: How long a starting data node delays the rebuilding of its copies at most. None from older control nodes.
+    start_limit_ms: Optional[int] = None
+    #: How long a start may make no progress before that delay ends. None from older control nodes.
+    start_stall_ms: Optional[int] = None

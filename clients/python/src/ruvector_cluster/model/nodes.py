@@ -19,6 +19,21 @@ class BlockedCopy:
 
 
 @dataclass(frozen=True)
+class StartProgress:
+    """The progress of a data node that is opening its copies."""
+
+    started_at: Optional[datetime] = None
+    #: Number of starts since the node last served.
+    attempts: int = 1
+    copies_opened: int = 0
+    copies_total: int = 0
+    #: The bytes that this attempt has read and written.
+    bytes_processed: int = 0
+    #: Whether the start no longer delays the rebuilding of the node's copies.
+    stalled: bool = False
+
+
+@dataclass(frozen=True)
 class Drain:
     """The progress of a drain."""
 
@@ -68,3 +83,5 @@ class Node:
     #: When its maintenance ends.
     maintenance_until: Optional[datetime] = None
     drain: Optional[Drain] = None
+    #: Set while a node with the status `down` opens its copies.
+    starting: Optional[StartProgress] = None

@@ -10,9 +10,7 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::wire::{
-    CollectionError, CollectionRecord, CollectionsReport, StoredCollection,
-};
+use ruvector_cluster_protocol::wire::{CollectionError, CollectionRecord, CollectionsReport};
 use tokio::task::spawn_blocking;
 
 use super::Collections;
@@ -158,12 +156,9 @@ impl<S: ShardStore> CollectionHost for Host<S> {
     }
 
     fn report(&self) -> CollectionsReport {
-        let (state, mut report) = (self.collections.read(), CollectionsReport::default());
-        for (id, entry) in state.by_id.iter().filter(|(id, _)| !id.is_default()) {
-            report
-                .stored
-                .push(StoredCollection::new(*id, entry.record.as_ref().map(|record| record.created)));
-        }
+        let mut report = CollectionsReport::default();
+        report.stored = self.collections.stored();
+        let state = self.collections.read();
         report.errors = state.errors.iter().map(|(id, why)| CollectionError::new(*id, why.clone())).collect();
         report
     }

@@ -1,5 +1,7 @@
 //! Tests of a whole data node. Its mock control plane has two shards, and a wrapper presents the second one as a collection.
 
+mod starts;
+
 use std::fs;
 use std::time::Duration;
 
@@ -45,6 +47,7 @@ impl ShardStore for Rows {
         options.clone()
     }
     fn open(path: &Path, _: &String) -> Result<Self, StoreFault> {
+        starts::read_while_slow(path);
         fs::write(path, "")?;
         Ok(Self(Mutex::default()))
     }
