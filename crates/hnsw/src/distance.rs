@@ -1,4 +1,4 @@
-//! Gives usearch a distance function that borrows the caller's data. This is the project's only `unsafe` code.
+//! Gives usearch a distance function that borrows the caller's data.
 //!
 //! usearch takes one `'static` function for the life of an index, and calls it with pointers to two of its vectors. Here, such a
 //! vector has one component, whose bits are a [`Label`]. The function reads both labels, and passes them to the closure that the

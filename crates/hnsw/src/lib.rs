@@ -5,7 +5,10 @@
 //!
 //! usearch's methods take `&self`, but a search is not safe during an insertion. Here, insertions take `&mut self`.
 
+mod derivation;
 mod distance;
+mod image;
+mod prefetch;
 mod search;
 #[cfg(test)]
 mod tests;
@@ -21,6 +24,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
+pub use derivation::{Derivation, Space};
+pub use image::Image;
+pub use prefetch::prefetch;
 pub use search::Query;
 
 /// The number of links per node on the upper levels, called M in the HNSW paper. The lowest level has twice as many.
@@ -96,7 +102,7 @@ impl Links {
         for label in labels {
             let entry = Some((self.index.level_of_key(label.into()), Reverse(label)));
             // The level of a label whose insertion has failed is 0.
-            if entry > self.entry && self.index.contains(label.into()) {
+            if entry > self.entry && self.contains(label) {
                 self.entry = entry;
             }
         }
@@ -194,6 +200,32 @@ impl Links {
             return Err("the file was not written completely".into());
         }
         Ok(())
+    }
+
+    /// Returns what [`Links::save`] would write.
+    ///
+    /// # Errors
+    /// If usearch fails.
+    pub fn to_bytes(&self) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; self.index.serialized_length()];
+        self.index.save_to_buffer(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Loads a graph that was checked.
+    ///
+    /// # Errors
+    /// If memory has run out.
+    pub fn from_image(image: &Image) -> Result<Self, Error> {
+        let index = empty_index()?;
+        index.load_from_buffer(&image.bytes)?;
+        Self::of(index)
+    }
+
+    /// Whether the graph has this node.
+    #[must_use]
+    pub fn contains(&self, label: Label) -> bool {
+        self.index.contains(label.into())
     }
 
     /// Loads the graph at the start of a file. usearch trusts the file, so the caller must have verified a checksum.

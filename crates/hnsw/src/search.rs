@@ -37,7 +37,7 @@ impl<F: Fn(Label) -> f32> Query for F {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-struct Candidate(f32, Label);
+pub(crate) struct Candidate(pub(crate) f32, pub(crate) Label);
 
 impl Eq for Candidate {}
 

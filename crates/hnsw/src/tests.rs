@@ -107,3 +107,53 @@ fn index_with_vectors_keeps_its_links() {
     assert!(Links::load(file.path()).is_err());
     assert!(Links::load_with_vectors(save(|label| u64::from(label ^ 1)).path(), |_| Ok(())).is_err());
 }
+
+fn built(nodes: Label) -> Links {
+    let mut links = Links::new().unwrap();
+    links.reserve(nodes as usize).unwrap();
+    assert!(links.insert(0..nodes, 2, &distance).is_empty());
+    links
+}
+
+#[test]
+fn image_with_any_changed_byte_is_refused_or_safe_to_use() {
+    const FEW: Label = 24;
+    let intact = built(FEW).to_bytes().unwrap();
+    assert!(Image::parse(intact.clone(), FEW as usize).is_ok());
+    assert!(Image::parse(intact.clone(), FEW as usize - 1).is_err());
+    let checked = |one, other| {
+        assert!(one <= FEW && other <= FEW);
+        distance(one, other)
+    };
+    for at in 0..intact.len() {
+        assert!(Image::parse(intact[..at].to_vec(), FEW as usize).is_err(), "cut at {at}");
+        let mut changed = intact.clone();
+        changed[at] ^= 1 << (at % 7);
+        let Ok(image) = Image::parse(changed, FEW as usize) else { continue };
+        let mut links = Links::from_image(&image).unwrap();
+        links.reserve(1).unwrap();
+        assert!(links.insert(FEW..FEW + 1, 1, &checked).is_empty());
+        assert!(!links.search(5, &|other| checked(0, other)).is_empty(), "byte {at}");
+    }
+}
+
+#[test]
+fn graph_of_any_subset_is_derived_and_takes_more_nodes() {
+    let parent = built(NODES).to_bytes().unwrap();
+    let two_distant_strips = |label: &Label| !(100.0..900.0).contains(&position(*label)[0]);
+    let subsets: [fn(&Label) -> bool; 5] =
+        [|label| label % 2 == 0, |label| label % 50 == 0, two_distant_strips, |label| *label == 7, |_| false];
+    for is_kept in subsets {
+        let mut kept: Vec<Label> = (0..NODES).filter(is_kept).collect();
+        let mut derivation = Derivation::new(Image::parse(parent.clone(), NODES as usize).unwrap(), &kept);
+        let count = kept.len() as Label;
+        kept.extend(NODES..NODES + 20);
+        let space = |one: Label, other: Label| distance(kept[one as usize], kept[other as usize]);
+        derivation.advance(usize::MAX, &space);
+        let mut links = derivation.to_links().unwrap();
+        links.reserve(20).unwrap();
+        assert!(links.insert(count..count + 20, 1, &space).is_empty());
+        let is_missed = |label: &Label| links.search(16, &|other| space(*label, other))[0].0 != *label;
+        assert_eq!((0..count + 20).filter(is_missed).count(), 0, "of {count}");
+    }
+}
