@@ -47,9 +47,12 @@ pub(crate) struct NodeReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk: Option<DiskReport>,
     pub(crate) limits: ReportedLimits,
-    /// Present once the node has reported that its searches need an index.
+    /// Present once the node has reported that its searches use an index.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) indexes: Option<Backlogs>,
+    /// The size of each index that is transferred with its copy.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_shard::<_, u64, _>")]
+    pub(crate) index_bytes: BTreeMap<ShardId, u64>,
     /// Whether any heartbeat had the field `shards`. `None` before the first one.
     pub(crate) lists_copies: Option<bool>,
     /// Present once the node has reported that it can split its copies.
@@ -92,7 +95,16 @@ impl NodeReport {
                 memory: beat.memory.take().filter(|memory| memory.total_bytes > 0),
                 ignores_min_in_sync: !beat.enforces_min_in_sync,
             },
-            indexes: beat.index_backlogs.as_ref().map(|listed| Backlogs::new(listed, state.shard_id_bound())),
+            indexes: beat
+                .index_backlogs
+                .as_ref()
+                .map(|listed| Backlogs::new(listed, state.shard_id_bound(), received_ms)),
+            index_bytes: beat
+                .index_sizes
+                .iter()
+                .copied()
+                .filter(|(shard, _)| shard.0 < state.shard_id_bound())
+                .collect(),
             lists_copies: Some(beat.lists_copies()),
             splits: beat
                 .splits
@@ -108,7 +120,16 @@ impl NodeReport {
     /// Carries over what outlasts a single heartbeat. `beat` is the heartbeat of this report.
     pub(crate) fn inherit(&mut self, previous: &Self, beat: &FullHeartbeat) {
         // The pattern is exhaustive, so that each new field needs a choice. `_` means that every heartbeat replaces it.
-        let Self { disk_total_bytes, disk: _, limits: _, indexes, lists_copies, splits, details } = self;
+        let Self {
+            disk_total_bytes,
+            disk: _,
+            limits: _,
+            indexes,
+            index_bytes: _,
+            lists_copies,
+            splits,
+            details,
+        } = self;
         let Details { storage, collections } = details;
         *disk_total_bytes = disk_total_bytes.or(previous.disk_total_bytes);
         *lists_copies = previous.lists_copies.max(*lists_copies);
@@ -134,7 +155,7 @@ impl NodeReport {
 
     /// Returns the number of rows that the node's index of `shard` lacks, unless it is ready.
     pub(crate) fn index_backlog(&self, shard: ShardId) -> Option<u64> {
-        self.indexes.as_ref()?.rows(shard)
+        Some(self.indexes.as_ref()?.get(shard)?.rows)
     }
 }
 

@@ -71,7 +71,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("node_report", &["metadata"]),
     ("liveness", &["metadata", "node_report"]),
     ("load", &[]),
-    ("leader_view", &["metadata", "node_report", "liveness", "load"]),
+    ("leader_view", &["metadata", "node_report", "liveness", "load", "text"]),
     ("placement", &["metadata", "leader_view", "load", "text"]),
     ("migration", &["metadata", "leader_view"]),
     (
@@ -145,6 +145,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
     ("store", &["copies", "key_map", "replica"]),
     ("storage", &["agent", "copies", "disk", "files", "replica", "store", "system_memory"]),
     ("peers", &["copies", "replica", "store"]),
+    ("index_transfer", &["copies", "peers", "replica", "storage", "store"]),
     ("integrity", &["copies", "peers", "replica", "storage", "store"]),
     ("gateway", &["agent", "copies", "peers", "replica", "storage", "store"]),
     (
@@ -155,6 +156,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "copies",
             "disk",
             "gateway",
+            "index_transfer",
             "integrity",
             "peers",
             "replica",

@@ -3,7 +3,7 @@
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, Phase};
+use ruvector_cluster_protocol::wire::{MigrateRequest, MigrationDetails, MigrationKind, Phase};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, filtered, typed};
@@ -124,7 +124,21 @@ fn progress_suffix(all: &[MigrationDetails]) -> String {
     };
     let eta = time_left(all.iter().filter_map(|one| one.migration.eta_ms).max());
     let known = sum(|one| one.migration.bytes_done).zip(sum(|one| one.migration.bytes_total));
-    known.map(|(done, total)| format!(", {done} of {total}{eta}")).unwrap_or_default()
+    let copied = known.map(|(done, total)| format!(", {done} of {total}{eta}")).unwrap_or_default();
+    match all.iter().find_map(awaited_index) {
+        Some(index) => format!("{copied}; {index}"),
+        None => copied,
+    }
+}
+
+/// Describes the index that a migration waits for. Before the handover, it needs a heartbeat for nothing else.
+fn awaited_index(one: &MigrationDetails) -> Option<&str> {
+    let may_wait = matches!(
+        (one.migration.kind, one.migration.phase),
+        (MigrationKind::Move, Phase::Copying) | (MigrationKind::Promote, Phase::Queued)
+    );
+    let awaited = one.waiting_for.iter().find(|awaited| may_wait && awaited.report == "heartbeat")?;
+    Some(&awaited.detail)
 }
 
 fn view(migrations: &[MigrationDetails]) -> View {
@@ -151,6 +165,11 @@ fn view(migrations: &[MigrationDetails]) -> View {
         columns: &["MIGRATION", "SHARD", "KIND", "FROM", "TO", "PHASE", "COPIED", "LEFT", "REASON"],
         wide_columns: &["CREATED", "ERROR"],
         rows: migrations.iter().map(row).collect(),
+        below: migrations
+            .iter()
+            .filter_map(awaited_index)
+            .map(|index| format!("Waiting: {index}."))
+            .collect(),
         ..View::default()
     }
 }

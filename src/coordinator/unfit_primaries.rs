@@ -134,8 +134,8 @@ impl Handovers {
     }
 }
 
-/// Picks the new primary among the live, fit in-sync copies. Prefers a fast disk, then a schedulable node, then the highest
-/// reported position, then the fewest primaries.
+/// Picks the new primary among the live, fit in-sync copies. Prefers a fast disk, then a ready index, then a schedulable node,
+/// then the highest reported position, then the fewest primaries.
 fn best_candidate(
     answering: &Answering<'_>,
     leader_view: &LeaderView,
@@ -151,7 +151,8 @@ fn best_candidate(
         let leads = led.get(*node).copied().unwrap_or_else(|| metadata.primaries_of(node));
         let is_slow =
             leader_view.report(node).disk.as_ref().is_some_and(|disk| disk.slowest_ms > SLOW_DISK_MS);
-        (is_slow, !stays, Reverse(position.unwrap_or_default()), leads, (*node).clone())
+        let is_cold = leader_view.is_cold(node, shard.id);
+        (is_slow, is_cold, !stays, Reverse(position.unwrap_or_default()), leads, (*node).clone())
     };
     fit.min_by_key(rank).cloned()
 }

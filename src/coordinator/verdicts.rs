@@ -114,8 +114,8 @@ pub(super) fn led_by(metadata: &Metadata, node: &NodeId) -> impl Iterator<Item =
 }
 
 /// Picks the new primary among the in-sync copies that may take over. Prefers a copy that is not suspected, then a fit one, then
-/// the target of a promotion or hand-over, then the highest reported position, then the target of any other migration, then the
-/// fewest primaries.
+/// one whose index is ready, then the target of a promotion or hand-over, then the highest reported position, then the target of
+/// any other migration, then the fewest primaries.
 ///
 /// Every in-sync copy has all acknowledged writes, so a lower position usually means only an older heartbeat. If the target's disk
 /// was rolled back undetected, the target yields to a copy with a longer log (docs/reference/protocol.md, "Yielding").
@@ -137,7 +137,8 @@ fn failover(
         let fitness =
             (leader_view.liveness.suspicions().is_suspected(node), leader_view.fitness(node, shard.id));
         let preference = (transfers_role && is_target, position.unwrap_or_default(), is_target);
-        (fitness, std::cmp::Reverse(preference), count(node), (*node).clone())
+        let is_cold = leader_view.is_cold(node, shard.id);
+        (fitness, is_cold, std::cmp::Reverse(preference), count(node), (*node).clone())
     };
     let to = shard.heirs(may_take_over).min_by_key(rank)?.clone();
     let led = count(&to) + 1;

@@ -1,14 +1,18 @@
-//! Decides whether a planned migration waits for its target's index, so that no search fails after the handover.
+//! Decides whether a planned migration waits for its target's index, so that no search fails or slows down after the handover.
 //!
 //! The leader keeps a `promote` queued. For a `move`, the target itself withholds its report that it has copied everything. Both
 //! are aborted by `phase_timeout_ms`, and the index's progress counts as that of the migration. Repairs never wait.
+//!
+//! A target that can scan is only slow without its index. Waiting for that must not keep a drain from finishing under heavy
+//! writes. So such a migration goes ahead if the primary is about as cold, or after half of that timeout without progress.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{CopyFault, FullHeartbeat, MigrationKind, Phase};
 
 use super::{Fault, Fitness, LeaderView};
-use crate::metadata::{Metadata, MigrationRow};
+use crate::metadata::{Metadata, MigrationRow, ShardRow};
 use crate::node_report::NodeReport;
+use crate::text;
 
 impl LeaderView {
     /// Counts the progress of the node's indexes between two reports as that of the migrations that wait for them.
@@ -33,7 +37,13 @@ impl LeaderView {
     pub(crate) fn awaited_index(&self, metadata: &Metadata, row: &MigrationRow) -> Option<String> {
         let (to, shard) = (target_that_may_index(row).filter(|_| !self.is_urgent(metadata, row))?, row.shard);
         let is_promotion = row.kind == MigrationKind::Promote;
-        let state = match self.report(to).index_backlog(shard) {
+        let backlog = self.report(to).indexes.as_ref().and_then(|backlogs| backlogs.get(shard));
+        if let Some(received) = backlog.and_then(|backlog| backlog.received_bytes) {
+            let total = self.index_bytes(metadata.shard(shard)?).max(received);
+            let (received, total) = (text::bytes(received), text::bytes(total));
+            return Some(format!("{to} is fetching the index of shard {shard}: {received} of {total}"));
+        }
+        let state = match backlog.map(|backlog| backlog.rows) {
             Some(1) => "it lacks 1 row".to_owned(),
             Some(rows) => format!("it lacks {rows} rows"),
             // A new leader doesn't know yet which nodes have indexes.
@@ -64,11 +74,37 @@ impl LeaderView {
             .collect()
     }
 
+    /// Returns the size of the index that a new copy of the shard fetches.
+    pub(crate) fn index_bytes(&self, shard: &ShardRow) -> u64 {
+        let sizes = shard.full_copies().filter_map(|node| self.report(node).index_bytes.get(&shard.id));
+        sizes.copied().max().unwrap_or(0)
+    }
+
+    /// Returns whether the node's index of the shard is not ready.
+    pub(crate) fn is_cold(&self, node: &NodeId, shard: ShardId) -> bool {
+        self.report(node).index_backlog(shard).is_some()
+    }
+
+    /// Returns whether the target can scan, and a longer wait for its index would gain little.
+    fn may_stay_cold(&self, metadata: &Metadata, row: &MigrationRow, shard: &ShardRow) -> bool {
+        let backlog = |node: &Option<NodeId>| self.report(node.as_ref()?).indexes.as_ref()?.get(shard.id);
+        let Some(target) = backlog(&row.to).filter(|target| target.received_bytes.is_none()) else {
+            return false;
+        };
+        let Some(reported_ms) = target.scans_at_ms else { return false };
+        let idle_ms = self.progress.get(&row.id).map_or(0, |progress| progress.idle_ms(reported_ms));
+        backlog(&shard.primary).is_some_and(|primary| primary.rows >= target.rows / 2)
+            || idle_ms >= metadata.policy().phase_timeout_ms / 2
+    }
+
     /// Returns whether the migration is a repair, or waiting would protect no search.
     fn is_urgent(&self, metadata: &Metadata, row: &MigrationRow) -> bool {
         let (Some(shard), Some(from), Some(to)) = (metadata.shard(row.shard), &row.from, &row.to) else {
             return true;
         };
+        if self.may_stay_cold(metadata, row, shard) {
+            return true;
+        }
         if row.kind == MigrationKind::Promote {
             return self.fitness(from, shard.id) == Fitness::Unfit && self.works(to, shard.id);
         }

@@ -1,5 +1,5 @@
 //! Delays the start of transfers to enforce the cluster's bandwidth *budget*. The budget is the rebalance policy's
-//! `max_bytes_per_s`, and covers all transfers together.
+//! `max_bytes_per_s`, and covers all transfers together. A transfer's size includes that of the copy's index.
 //!
 //! A started transfer occupies the budget for `size / max_bytes_per_s` seconds. The next transfer starts when that time is nearly
 //! over. This spacing limits only the average rate. Each transfer still runs as fast as disks and network allow. A transfer's
@@ -67,15 +67,17 @@ impl Budget {
         let bytes = known.or_else(|| {
             metadata.shard(row.shard).map_or(Some(0), |shard| size_bytes(metadata, leader_view, shard))
         });
+        let index_bytes = metadata.shard(row.shard).map_or(0, |shard| leader_view.index_bytes(shard));
         self.in_doubt |= bytes.is_none();
-        let until_ms = self.taken_until_ms.max(started_ms).saturating_add(self.time_ms(bytes));
+        let until_ms = self.taken_until_ms.max(started_ms).saturating_add(self.time_ms(bytes, index_bytes));
         let is_aborted = row.phase == Phase::Aborted;
         let until_ms = if is_aborted { until_ms.min(row.updated_ms) } else { until_ms };
         self.taken_until_ms = self.taken_until_ms.max(until_ms);
     }
 
-    fn time_ms(&self, bytes: Option<u64>) -> u64 {
-        let ms = u128::from(bytes.unwrap_or(0)) * 1_000 / u128::from(self.bytes_per_s.max(1));
+    fn time_ms(&self, row_bytes: Option<u64>, index_bytes: u64) -> u64 {
+        let bytes = row_bytes.unwrap_or(0).saturating_add(index_bytes);
+        let ms = u128::from(bytes) * 1_000 / u128::from(self.bytes_per_s.max(1));
         u64::try_from(ms).unwrap_or(u64::MAX)
     }
 
@@ -111,7 +113,8 @@ impl Budget {
         turn: Turn,
     ) {
         let from_ms = self.taken_until_ms.max(self.now_ms);
-        self.taken_until_ms = from_ms.saturating_add(self.time_ms(size_bytes(metadata, leader_view, shard)));
+        let time_ms = self.time_ms(size_bytes(metadata, leader_view, shard), leader_view.index_bytes(shard));
+        self.taken_until_ms = from_ms.saturating_add(time_ms);
         self.has_queued |= turn.is_queued();
     }
 }

@@ -49,11 +49,13 @@ export const moveText = ({ kind, from, to }) => [kind, from && `from ${from}`, t
 /** @param {Model} model @param {Migration} migration */
 function migrationRow(model, migration) {
   const { id, bytes_done: done, bytes_total: total } = migration;
+  const awaited = migration.waiting_for?.find(({ report }) => report === "heartbeat");
   return h("div", { key: id, class: "row migration" },
     h("div", "line spread", h("span", "", shardLink(migration.shard), `${model.ofCollection(migration.shard)} ${moveText(migration)}`), words(migration.phase)),
     total ? bar(done ?? 0, total, `Migration ${id}`) : null,
     h("div", "line spread muted small", h("span", "", `#${id}: ${migration.reason}`),
       total ? `${bytes(done ?? 0)} of ${bytes(total)} · ${timeLeft(migration.eta_ms)}` : null),
+    awaited && h("p", "muted small", `Waiting: ${awaited.detail}.`),
     migration.error && badge("warn", migration.error));
 }
 

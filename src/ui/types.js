@@ -48,7 +48,7 @@
  * @typedef {{shard: number, kind: string, from: string | null, to: string | null, reason: string}} Move
  *
  * @typedef {Move & {id: number, phase: string, bytes_done: number | null, bytes_total: number | null,
- *   eta_ms: number | null, error: string | null}} Migration
+ *   eta_ms: number | null, error: string | null, waiting_for?: {report: string, detail: string}[]}} Migration
  *
  * @typedef {{load: number, factor: number, advice: string}} Heat
  * @typedef {{shards: (Heat & {id: number})[], nodes: (Heat & {id: string})[]}} Hotspots

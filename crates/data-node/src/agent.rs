@@ -194,9 +194,14 @@ pub trait ShardHost: Send + Sync + 'static {
         None
     }
 
-    /// If searches need an index, returns the full copies whose index is not ready. Planned promotions of those copies wait.
+    /// If searches use an index, returns the full copies whose index is not ready. Planned promotions of those copies wait.
     fn index_backlogs(&self) -> Option<Vec<IndexBacklog>> {
         None
+    }
+
+    /// Returns the bytes of each index that is transferred with its copy, sorted by shard id.
+    fn index_sizes(&self) -> Vec<(ShardId, u64)> {
+        Vec::new()
     }
 
     /// Whether the host's primaries obey [`LeaseWatch::min_in_sync`]. Health names the nodes that don't.

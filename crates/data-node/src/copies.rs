@@ -33,6 +33,7 @@
 mod blocking;
 mod deletions;
 mod failing;
+mod fills;
 mod handle;
 mod health;
 mod host;
@@ -237,6 +238,14 @@ impl<N: NodeStore> Copies<N> {
     /// Makes each later deletion of a copy wait until the receiver has approved it.
     pub(crate) fn guard_deletions(&self) -> tokio::sync::mpsc::UnboundedReceiver<Deletion> {
         self.links.deletions.subscribe()
+    }
+
+    pub(crate) fn fills(&self) -> &fills::Fills {
+        &self.links.fills
+    }
+
+    pub(crate) fn status(&self, shard: ShardId) -> Option<Status> {
+        Some(self.get(shard)?.published.status())
     }
 
     /// Returns the node's failure detector.

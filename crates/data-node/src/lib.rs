@@ -46,6 +46,7 @@ mod disk;
 mod files;
 mod gateway;
 pub mod handler;
+mod index_transfer;
 mod integrity;
 mod key_map;
 pub mod node;

@@ -17,7 +17,7 @@ pub(crate) mod reachability;
 pub(crate) mod read_outcome;
 pub(crate) mod relay;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -49,6 +49,9 @@ pub const PEER_PATH: &str = "/peer/v1/";
 pub const MAX_PEER_BODY_BYTES: usize = 64 << 20;
 /// The path of a [`ConfirmCall`](crate::copies::ConfirmCall). Released builds respond with 404.
 pub(crate) const CONFIRM_PATH: &str = "confirm";
+/// The ends of the paths for repairs, scrubs and indexes. Released builds may respond with 404.
+pub(crate) const BACKGROUND_CALLS: [&str; 6] =
+    ["/rows", "/versions", "/missing", "/supply", "/index", "/index-part"];
 /// Timeout for connecting, in milliseconds. It usually takes far less.
 const CONNECT_TIMEOUT_MS: u64 = 500;
 /// The timeout for looking up a node in the control cluster, in milliseconds. It is below the 1 s after which a primary drops an
@@ -136,6 +139,9 @@ pub(crate) struct SearchCall<Q> {
     /// Which copies may serve it.
     #[serde(default, skip_serializing_if = "Consistency::is_default")]
     pub(crate) consistency: Consistency,
+    /// The shards that another copy can serve if this node's is cold. Older builds ignore this field.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) if_warm: BTreeSet<ShardId>,
     /// The search doesn't wait long for a copy that can't serve yet. Older builds ignore this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) partial: bool,
@@ -415,7 +421,7 @@ impl Peers {
         // A build that knows named calls may still lack these.
         let is_optional = path == CONFIRM_PATH
             || path.starts_with(relay::RELAY_PATH)
-            || ["/rows", "/versions", "/missing", "/supply"].iter().any(|call| path.ends_with(call));
+            || BACKGROUND_CALLS.iter().any(|call| path.ends_with(call));
         let response = async {
             let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
             let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;

@@ -64,7 +64,7 @@ pub mod memory;
 mod min_in_sync;
 mod ops;
 pub(crate) mod output;
-mod pace;
+pub(crate) mod pace;
 mod payload;
 mod peer;
 mod reporting;

@@ -11,7 +11,7 @@ pub(crate) mod row;
 pub(crate) mod search_fault;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use ruvector_cluster_protocol::ids::Position;
@@ -48,6 +48,7 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
 /// | an index that is built in the background | `backlog`, `search_backlog`, `search_fault`, `admit_forwarded`, `throttles_writes` |
+/// | an index that only speeds searches up | `cold_rows`, `index_bytes`, `defer_index`, `export_index`, `import_index`, `inherit_index` |
 /// | splits and shutdown | `set_half`, `before_cut`, `before_shutdown` |
 pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The options of a collection's databases. The node is opened with those of `default`.
@@ -227,6 +228,45 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     fn search_backlog(&self) -> Option<u64> {
         None
     }
+
+    /// If searches work without the index but take longer, returns the number of rows that it lacks, or 0 once that hardly matters.
+    /// Until then the copy is *cold*: moves and promotions wait while the number falls, and failovers and stale searches prefer
+    /// other copies. This method must not block.
+    ///
+    /// The next five methods are called only if this one returns `Some`. They save building an index that exists elsewhere.
+    fn cold_rows(&self) -> Option<u64> {
+        None
+    }
+
+    /// Estimates the size of the file of [`export_index`](ShardStore::export_index), for the limit on the transfer rate. This method
+    /// must not block.
+    fn index_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Called with true while this database gets rows that another one has indexed, and with false afterwards. It should neither
+    /// index them meanwhile, nor throttle writes because of them. Calls may be repeated. This method must not block.
+    fn defer_index(&self, _is_deferred: bool) {}
+
+    /// Returns a file with a recent state of the index, for another copy. The file may later be replaced or removed, but must not
+    /// be changed in place.
+    fn export_index(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Takes over the index in another copy's file, after the rows were copied. Called if over half of the rows are in the
+    /// [`backlog`](ShardStore::backlog). The file may be outdated or damaged, so check it, and compare it with the rows. The database
+    /// may rename the file to keep it. Writes and searches run concurrently.
+    ///
+    /// # Errors
+    /// If the file is unusable. The node then tries another copy, and finally leaves the indexing to the database.
+    fn import_index(&self, _path: &Path) -> Result<(), StoreFault> {
+        Err("this database cannot import an index".into())
+    }
+
+    /// Called once this database has received some of the rows of `parent`, in a split or a compaction. It may derive its index
+    /// from the parent's. Long work belongs in the background, and counts in the [`backlog`](ShardStore::backlog).
+    fn inherit_index(&self, _parent: &Self) {}
 
     /// Whether clients' writes of values have to wait while this copy is the primary. Unlike
     /// [`admit_forwarded`](ShardStore::admit_forwarded), this applies to one copy, and to the node's own clients too. It must not block.

@@ -92,9 +92,9 @@ for_each_instruction_set! {
 
 // The functions below must be inlined, or they would be compiled only for the oldest processors.
 
-/// Reads a word of each cache line. A search of a graph mostly waits for memory, and this way it waits for all lines at once.
+/// Reads a word of each cache line. An insertion into a graph mostly waits for memory, and this way it waits for all lines at once.
 #[inline(always)]
-pub(crate) fn fetch(words: &[u32]) {
+fn fetch(words: &[u32]) {
     let firsts = words.as_chunks::<LINE_WORDS>().0.iter().map(|line| line[0]);
     std::hint::black_box(firsts.chain(words.last().copied()).fold(0, |bits, word| bits | word));
 }

@@ -158,6 +158,11 @@ impl Matrix {
         (append(words, self.row_words, rows), append(remainders, self.remainder_words, rows))
     }
 
+    /// Appends the zero vector.
+    pub fn push_zeros(&mut self) {
+        self.grow();
+    }
+
     /// Encodes and appends a vector. Panics if it has other dimensions.
     pub fn push(&mut self, vector: &[f32]) {
         assert_eq!(vector.len(), self.dimensions);

@@ -240,17 +240,11 @@ impl<'a> Row<'a> {
         if self.precision == Precision::F32 { 0.0 } else { f32::from_bits(self.words[1]) }
     }
 
-    /// Loads the codes into the processor's cache. The waits for several rows overlap, if no computation comes between them.
+    /// Returns the memory that an [estimate](Measure::estimate) reads, and the rest of the row.
+    #[must_use]
     #[inline]
-    pub fn fetch_codes(self) {
-        kernels::fetch(self.words);
-    }
-
-    /// Likewise, for the whole row.
-    #[inline]
-    pub fn fetch(self) {
-        kernels::fetch(self.words);
-        kernels::fetch(self.remainders);
+    pub fn memory(self) -> [&'a [u32]; 2] {
+        [self.words, self.remainders]
     }
 
     /// Returns the approximate squared distance to another row, for choosing links. Panics if that has other dimensions or

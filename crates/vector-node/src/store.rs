@@ -8,8 +8,9 @@
 //! that are not flushed yet (`content`).
 //!
 //! The HNSW index is built in the background (`indexer`), and saved next to the rows. It is only a cache, so it may differ between
-//! the copies of a shard.
+//! the copies of a shard. A new copy or a half starts from an existing index (`adoption`).
 
+mod adoption;
 mod config;
 mod content;
 mod conversion;
@@ -26,7 +27,7 @@ mod tests;
 mod top;
 mod vector;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -63,6 +64,11 @@ use vector::Encoded;
 const SCANNED_COMPONENTS: usize = 1_000_000;
 /// The fixed cost of scanning a vector, in components.
 const SCAN_OVERHEAD: usize = 32;
+
+/// Returns how many vectors a scan covers in the time of one search of a graph.
+fn quickly_scanned(dimensions: usize) -> usize {
+    SCANNED_COMPONENTS / (dimensions + SCAN_OVERHEAD)
+}
 
 /// The number of a point within its shard's table.
 type Slot = u32;
@@ -123,7 +129,7 @@ impl StoreOptions {
     /// # Errors
     /// If the threads can't be started.
     pub fn with_hnsw(self, threshold: Option<usize>) -> std::io::Result<Self> {
-        let threshold = threshold.unwrap_or(SCANNED_COMPONENTS / (self.dimensions + SCAN_OVERHEAD));
+        let threshold = threshold.unwrap_or(quickly_scanned(self.dimensions));
         let indexer = match &mut *self.shared.lock() {
             Some(indexer) => indexer.clone(),
             unstarted => unstarted.insert(Indexer::start()?).clone(),
@@ -367,6 +373,30 @@ impl ShardStore for Points {
 
     fn backlog(&self) -> u64 {
         self.memory.backlog()
+    }
+
+    fn cold_rows(&self) -> Option<u64> {
+        self.memory.cold_rows(quickly_scanned(self.dimensions))
+    }
+
+    fn index_bytes(&self) -> u64 {
+        self.memory.index_bytes()
+    }
+
+    fn defer_index(&self, is_deferred: bool) {
+        self.memory.defer_index(is_deferred);
+    }
+
+    fn export_index(&self) -> Option<PathBuf> {
+        self.memory.export_index()
+    }
+
+    fn import_index(&self, path: &Path) -> Result<(), StoreFault> {
+        self.memory.import_index(path)
+    }
+
+    fn inherit_index(&self, parent: &Self) {
+        self.memory.inherit_index(&parent.memory);
     }
 
     fn set_half(&self, is_half: bool) {

@@ -139,3 +139,58 @@ fn copy_with_a_failed_index_stays_in_sync() {
     assert_eq!(world.metadata.shard(SHARD).unwrap().in_sync.len(), 2);
     assert!(world.metadata.migrations().all(|row| row.kind != MigrationKind::Promote));
 }
+
+/// Like [`lag`], for a copy that can be searched without its index.
+fn scan(world: &mut World, name: &str, rows: u64, received_bytes: Option<u64>) {
+    let mut backlog = IndexBacklog::new(SHARD, rows);
+    (backlog.scans, backlog.received_bytes) = (true, received_bytes);
+    world.indexes.insert(id(name), vec![backlog]);
+    world.tick();
+}
+
+#[test]
+fn handover_outlasts_a_long_transfer_and_goes_ahead_once_a_scanning_target_stalls() {
+    for (target, phase) in [(1, Phase::Queued), (2, Phase::Copying)] {
+        let (mut world, names) = cluster();
+        scan(&mut world, &names[target], 1_000, Some(2_048));
+        migrate(&mut world, &names[target]);
+        world.run_ms(TIMEOUT_MS * 3 / 2);
+        let awaited = world.leader_view.awaited_index(&world.metadata, migration(&world)).unwrap();
+        assert!(awaited.contains("is fetching the index of shard 0: 2"), "{awaited}");
+        // The transfer has failed, and writes have raised the backlog meanwhile.
+        for rows in [3_000, 2_000] {
+            scan(&mut world, &names[target], rows, None);
+            world.run_ms(TIMEOUT_MS * 2 / 5);
+            assert_eq!(migration(&world).phase, phase);
+        }
+        world.run_ms(TIMEOUT_MS / 5);
+        assert_eq!(migration(&world).phase, Phase::Done);
+    }
+}
+
+#[test]
+fn handover_does_not_wait_for_a_target_that_is_as_cold_as_the_primary() {
+    for target in [1, 2] {
+        let (mut world, names) = cluster();
+        scan(&mut world, &names[0], 90_000, None);
+        scan(&mut world, &names[target], 100_000, None);
+        migrate(&mut world, &names[target]);
+        world.run_ms(5_000);
+        assert_eq!(migration(&world).phase, Phase::Done);
+    }
+}
+
+#[test]
+fn failover_prefers_a_warm_replica() {
+    for (cold, fail) in [0, 1].into_iter().flat_map(|cold| [World::kill, fail_index].map(|fail| (cold, fail)))
+    {
+        let mut world = World::founded(1, 3);
+        ["d1", "d2", "d3"].into_iter().for_each(|name| world.join(name, ""));
+        world.settle();
+        let before = world.metadata.shard(SHARD).unwrap().clone();
+        scan(&mut world, before.replicas[cold].as_str(), 1_000, None);
+        fail(&mut world, before.primary.as_ref().unwrap().as_str());
+        world.tick_until(|world| world.metadata.shard(SHARD).unwrap().primary != before.primary);
+        assert_eq!(world.metadata.shard(SHARD).unwrap().primary.as_ref(), Some(&before.replicas[1 - cold]));
+    }
+}

@@ -55,6 +55,18 @@ fn transfers_start_at_about_the_policy_rate() {
 }
 
 #[test]
+fn indexes_count_against_the_rate() {
+    let mut world = sized(1_000);
+    world.index_sizes = (0..64).map(|shard| (ShardId(shard), 2_000)).collect();
+    world.run_ms(1_000);
+    let began_ms = world.now_ms;
+    world.set_policy(|policy| policy.max_bytes_per_s = 1_000);
+    world.join("d7", "r1");
+    world.tick_until(|world| starts(world, began_ms).len() >= 4);
+    assert_spread(&starts(&world, began_ms), 3_000);
+}
+
+#[test]
 fn small_copies_start_several_at_once() {
     let mut world = sized(1_000);
     let began_ms = world.now_ms;

@@ -64,6 +64,7 @@ pub(crate) struct World {
     pub(crate) memory: BTreeMap<NodeId, MemoryReport>,
     /// The backlogs of the nodes whose searches need an index.
     pub(crate) indexes: BTreeMap<NodeId, Vec<IndexBacklog>>,
+    pub(crate) index_sizes: Vec<(ShardId, u64)>,
     /// The nodes that measure their disks. While a disk is stalled, its node creates, deletes and initializes no copy.
     pub(crate) disks: BTreeMap<NodeId, DiskReport>,
 }
@@ -102,6 +103,7 @@ impl World {
             splits: BTreeMap::new(),
             memory: BTreeMap::new(),
             indexes: BTreeMap::new(),
+            index_sizes: Vec::new(),
             disks: BTreeMap::new(),
         };
         let settings = Settings {
@@ -335,6 +337,7 @@ impl World {
         let mut request = FullHeartbeat::new(data.incarnation, installed, held.collect());
         request.memory = self.memory.get(node).cloned();
         request.index_backlogs = self.indexes.get(node).cloned();
+        request.index_sizes.clone_from(&self.index_sizes);
         request.disk = self.disks.get(node).cloned();
         request.partial = self.reports_no_sizes;
         request.splits = data.can_split.then(|| self.splits.get(node).cloned().unwrap_or_default());

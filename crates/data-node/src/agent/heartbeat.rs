@@ -247,6 +247,7 @@ impl Session<'_> {
         request.collections = self.agent.collections.as_ref().map(|host| host.report());
         request.integrity = self.agent.host.integrity_report();
         request.index_backlogs = self.agent.host.index_backlogs();
+        request.index_sizes = self.agent.host.index_sizes();
         request.disk = self.agent.lease.disk().report();
         request
     }

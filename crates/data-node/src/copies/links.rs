@@ -15,6 +15,7 @@ use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::sync::{Notify, mpsc};
 
 use super::deletions::Deletions;
+use super::fills::Fills;
 use super::outside::{Addressee, ConfirmCall, ConfirmError};
 use super::suspects::Suspects;
 use super::task::TaskInput;
@@ -43,6 +44,7 @@ pub(super) struct Links {
     pub(super) parts: Arc<Parts>,
     pub(super) suspects: Suspects,
     pub(super) deletions: Arc<Deletions>,
+    pub(super) fills: Fills,
     /// The cluster's generation, as persisted.
     pub(super) generation: AtomicU64,
     /// A route has an entry while its task runs.
@@ -52,7 +54,8 @@ pub(super) struct Links {
 impl Links {
     pub(super) fn new(parts: Arc<Parts>, generation: u64) -> Arc<Self> {
         let (suspects, generation) = (Suspects::new(parts.clone()), AtomicU64::new(generation));
-        Arc::new(Self { parts, suspects, deletions: Arc::default(), generation, batches: Mutex::default() })
+        let (deletions, fills, batches) = Default::default();
+        Arc::new(Self { parts, suspects, deletions, fills, generation, batches })
     }
 
     /// Whether the sender of a call has seen the latest restore that this node knows of. A primary from before a restore must not

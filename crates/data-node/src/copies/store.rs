@@ -167,8 +167,8 @@ pub trait CopyStore: Send + Sync + 'static {
         None
     }
 
-    /// Returns the rows that the copy's index lacks, if searches wait for it. A move doesn't report the end of its copying while
-    /// this is positive. Must be fast.
+    /// Returns the rows that the copy's index lacks, if searches wait for it or are slow without it. A move doesn't report the end of
+    /// its copying while this is positive. Must be fast.
     fn search_backlog(&self) -> Option<u64> {
         None
     }

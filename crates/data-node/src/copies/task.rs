@@ -137,6 +137,7 @@ impl CopyTask {
         completions: mpsc::UnboundedSender<TaskInput>,
     ) -> Self {
         let published = Published::new(replica.status(), replica.local());
+        links.fills.observe_start(shard, &published.status());
         Self {
             parts: links.parts.clone(),
             retirement: retiring::Retirement::default(),
@@ -439,6 +440,7 @@ impl CopyTask {
         if published.begins && !now.begins {
             self.parts.lease.renew_soon();
         }
+        self.links.fills.observe(shard, &published, &now);
         *published = now;
     }
 }

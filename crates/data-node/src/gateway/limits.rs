@@ -177,8 +177,9 @@ pub(crate) fn cores() -> usize {
 /// Whether a request originates at another node, as opposed to being forwarded for a client. The [`PEER_PATH`] prefix of `path`
 /// is optional.
 pub(crate) fn is_message(path: &str) -> bool {
-    ["/messages", "/confirm", "/hello", "/rows", "/versions", "/missing", "/supply"]
+    ["/messages", "/confirm", "/hello"]
         .iter()
+        .chain(&crate::peers::BACKGROUND_CALLS)
         .any(|own| path.trim_end_matches('/').ends_with(own))
 }
 

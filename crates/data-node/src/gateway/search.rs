@@ -1,7 +1,7 @@
 //! Runs a client's search on all shards. One data node receives the search from the client. That node looks up each shard's
 //! primary, and makes one call to each node that holds any of the primaries. For a *stale* search, which may return outdated
 //! results, the node chooses any in-sync copy of each shard instead. It prefers its own copy, as for a stale read (see the
-//! module `stale`).
+//! module `stale`). A copy whose index is not ready (a *cold* one) declines, and is asked again after all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::damaged_rows::DamageReports;
 use super::local;
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
-use crate::copies::Outcome;
+use crate::copies::{CopyStore as _, Outcome};
 use crate::gateway::fence::Scope;
 use crate::gateway::limits::PERMIT_WAIT;
 use crate::gateway::request_error::{GatewayError, RequestError};
@@ -72,6 +72,8 @@ struct NodeShards {
     /// The shards, and the epochs that the search was routed by.
     shards: Vec<(ShardId, Option<Epoch>)>,
     cuts: CutCounts,
+    /// The shards that the node should decline if its copy is cold.
+    if_warm: BTreeSet<ShardId>,
 }
 
 /// The number of cuts of each shard that has any. A copy with another number has other keys, and refuses the search.
@@ -86,6 +88,8 @@ struct Routes {
     hints: BTreeMap<ShardId, Target>,
     /// For a stale search: the copies that it has not tried yet. The search backs off only after it has tried them all.
     untried: BTreeMap<ShardId, Vec<NodeAddr>>,
+    /// For a stale search: the copies that have declined because they are cold.
+    cold: BTreeSet<(ShardId, NodeId)>,
     /// The shards that an overloaded node has rejected since the search last backed off.
     overloaded: BTreeSet<ShardId>,
     /// The shards that were sent to a node that can't decode the query, and that node.
@@ -138,6 +142,9 @@ impl Routes {
             NodeAnswer::Unsupported => self.unsupported.extend(ids.map(|id| (id, asked.at.node.clone()))),
             NodeAnswer::Searched(outcomes) => {
                 for (&(shard, epoch), outcome) in asked.shards.iter().zip(outcomes) {
+                    if matches!(outcome, ReadOutcome::Cold) {
+                        self.try_last(shard, &asked.at);
+                    }
                     let (outcome, damaged) = outcome.into_parts();
                     self.damage.add(shard, damaged);
                     if let Outcome::Done { body, .. } = outcome {
@@ -152,6 +159,19 @@ impl Routes {
             }
         }
         found
+    }
+
+    /// Records that a copy is cold.
+    fn try_last(&mut self, shard: ShardId, at: &NodeAddr) {
+        if self.cold.insert((shard, at.node.clone())) {
+            self.untried.entry(shard).or_default().insert(0, at.clone());
+        }
+    }
+
+    /// Whether the copy on `node` may decline, since it has not done so yet, and another one is left.
+    fn may_decline(&self, shard: ShardId, node: &NodeId) -> bool {
+        self.untried.get(&shard).is_some_and(|nodes| !nodes.is_empty())
+            && !self.cold.contains(&(shard, node.clone()))
     }
 
     /// Decides how to continue with the `pending` shards. Once all their copies were tried, each may be tried again.
@@ -286,7 +306,9 @@ impl<S: ShardStore> Gateway<S> {
                     at,
                     shards: Vec::new(),
                     cuts: CutCounts::new(),
+                    if_warm: BTreeSet::new(),
                 });
+                asked.if_warm.extend(routes.may_decline(shard, &asked.at.node).then_some(shard));
                 asked.shards.push((shard, epoch));
                 asked.cuts.extend(routes.cuts.get_key_value(&shard));
             }
@@ -299,12 +321,14 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         call: SearchCall<S::Query>,
     ) -> Result<Vec<ReadOutcome<S::Found>>, RequestError> {
-        let SearchCall { query, shards, cuts, consistency, partial, fence, .. } = call;
+        let SearchCall { query, shards, cuts, if_warm, consistency, partial, fence, .. } = call;
         let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
         let query = Arc::new(query);
         self.collections()
-            .fenced(fence.as_ref(), || self.search_until(shards, &cuts, &query, &options, deadline))
+            .fenced(fence.as_ref(), || {
+                self.search_until(shards, (&cuts, &if_warm), &query, &options, deadline)
+            })
             .await
     }
 
@@ -312,7 +336,7 @@ impl<S: ShardStore> Gateway<S> {
     async fn search_until(
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
-        cuts: &CutCounts,
+        (cuts, if_warm): (&CutCounts, &BTreeSet<ShardId>),
         query: &Arc<S::Query>,
         options: &SearchOptions,
         deadline: Instant,
@@ -322,7 +346,13 @@ impl<S: ShardStore> Gateway<S> {
         let each = shards.into_iter().map(|(shard, epoch)| {
             let routed = (shard, epoch, cuts.get(&shard).copied().unwrap_or(0));
             let search = local::search(&self.copies, &threads, routed, query.clone(), consistency, max_wait);
+            let is_cold = || self.copies.store(shard).and_then(|store| store.search_backlog()) > Some(0);
+            // A query for certain keys needs no index.
+            let declines = if_warm.contains(&shard) && is_cold() && S::keys_of(query).is_none();
             async move {
+                if declines {
+                    return ReadOutcome::Cold;
+                }
                 let Ok(outcome) = timeout_at(deadline, search).await else { return ReadOutcome::NO_RESPONSE };
                 ReadOutcome::new(outcome, || self.damaged_rows(shard, S::keys_of(query).as_deref()))
             }
@@ -332,20 +362,22 @@ impl<S: ShardStore> Gateway<S> {
 
     async fn search_node(
         &self,
-        NodeShards { at, shards, cuts }: &NodeShards,
+        NodeShards { at, shards, cuts, if_warm }: &NodeShards,
         query: &Arc<S::Query>,
         options: &SearchOptions,
         attempts: &Attempts,
     ) -> Result<NodeAnswer<S::Found>, RequestError> {
         let fence = attempts.scope.fence();
         if at.node == self.node {
-            let search = || self.search_until(shards.clone(), cuts, query, options, attempts.deadline);
+            let search =
+                || self.search_until(shards.clone(), (cuts, if_warm), query, options, attempts.deadline);
             return self.collections().fenced(fence, search).await.map(NodeAnswer::Searched);
         }
         let call = SearchCall {
             query: &**query,
             shards: shards.clone(),
             cuts: cuts.clone(),
+            if_warm: if_warm.clone(),
             consistency: options.consistency(),
             partial: options.partial,
             fence: fence.cloned(),
@@ -371,6 +403,24 @@ impl<S: ShardStore> Gateway<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cold_copies_are_asked_again_last_and_then_serve() {
+        let at = |name| NodeAddr { node: NodeId::new(name).unwrap(), addr: "h:1".to_owned() };
+        let (mut routes, shard, mut declined) = (Routes::default(), ShardId(0), Vec::new());
+        assert!(!routes.may_decline(shard, &at("d1").node), "a primary or an only copy");
+        routes.untried.insert(shard, vec![at("d2"), at("d1")]);
+        let serving = loop {
+            assert_eq!(routes.next_step(&[shard].into()), NextStep::Continue);
+            let next = routes.untried.get_mut(&shard).unwrap().pop().unwrap();
+            if !routes.may_decline(shard, &next.node) {
+                break next;
+            }
+            routes.try_last(shard, &next);
+            declined.push(next);
+        };
+        assert_eq!((declined, serving), (vec![at("d1"), at("d2")], at("d1")));
+    }
 
     #[test]
     fn stale_search_tries_every_copy_before_it_reports_overload() {

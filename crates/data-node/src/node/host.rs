@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ruvector_cluster_protocol::ids::Incarnation;
+use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use ruvector_cluster_protocol::wire::{
     IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
@@ -16,6 +16,7 @@ use crate::agent::SplitsByShard;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 use crate::copies::CopyStore as _;
 use crate::gateway::server_state::ServerState;
+use crate::index_transfer::IndexTransfers;
 use crate::integrity::Integrity;
 use crate::peers::Peers;
 use crate::peers::reachability::Reachability;
@@ -29,6 +30,7 @@ pub(crate) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
     pub(crate) integrity: Integrity<S>,
+    pub(super) indexes: IndexTransfers<S>,
     pub(super) peers: Peers,
     pub(super) reachability: Reachability,
     pub(super) server_state: ServerState,
@@ -124,7 +126,11 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
     }
 
     fn index_backlogs(&self) -> Option<Vec<IndexBacklog>> {
-        search_fault::backlogs(&self.copies)
+        self.indexes.backlogs()
+    }
+
+    fn index_sizes(&self) -> Vec<(ShardId, u64)> {
+        self.indexes.sizes()
     }
 
     fn enforces_min_in_sync(&self) -> bool {

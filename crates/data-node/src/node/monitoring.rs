@@ -63,6 +63,7 @@ impl<S: ShardStore> DataNode<S> {
         let help = "Duration of one fsync of a copy's journal";
         scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
         inner.for_agent.integrity.add_metrics(&mut scrape);
+        inner.for_agent.indexes.add_metrics(&mut scrape);
         add(&mut scrape);
         response(request, scrape.text() + "# EOF\n")
     }

@@ -19,6 +19,7 @@ use crate::copies::{Parts, TokioSpawn};
 use crate::gateway::Gateway;
 use crate::gateway::fence::Scope;
 use crate::gateway::server_state::ServerState;
+use crate::index_transfer::IndexTransfers;
 use crate::integrity::Integrity;
 use crate::peers::Peers;
 use crate::peers::reachability::Reachability;
@@ -128,6 +129,7 @@ impl<S: ShardStore> DataNode<S> {
         let for_agent = Arc::new(NodeHost {
             dir,
             integrity: Integrity::new(&node_id, &copies, &peers, router.cache()),
+            indexes: IndexTransfers::new(&node_id, &copies, &peers, router.cache()),
             copies: copies.clone(),
             peers: peers.clone(),
             reachability,

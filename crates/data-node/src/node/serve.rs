@@ -72,7 +72,7 @@ impl<S: ShardStore> Inner<S> {
             }
             ["shards", shard, what] => {
                 let shard = ShardId(shard.parse().map_err(|_| unknown())?);
-                let integrity = &self.for_agent.integrity;
+                let (integrity, indexes) = (&self.for_agent.integrity, &self.for_agent.indexes);
                 match what {
                     "messages" => {
                         let Message { from, to, layout, placeholders, request } = read(body)?;
@@ -85,6 +85,8 @@ impl<S: ShardStore> Inner<S> {
                     "missing" => to_json(&integrity.answer_missing(shard, &read(body)?)),
                     "supply" => to_json(&integrity.answer_supply(shard, read(body)?).await),
                     "versions" => to_json(&integrity.answer_versions(shard, read(body)?).await),
+                    "index" => to_json(&indexes.answer_index(shard).await),
+                    "index-part" => to_json(&indexes.answer_part(shard, read(body)?).await),
                     "writes" => {
                         let call: WriteCall = read(body)?;
                         self.check_layout(Some(shard), call.layout)?;

@@ -60,7 +60,8 @@ impl<S: ShardStore> NodeTask<S> {
     ) -> Result<(), NodeError> {
         let Self { node, agent, server_state, control, gossip, stop } = self;
         let host = node.inner.for_agent.clone();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move { host.integrity.run().await }));
+        let background = async move { join(host.integrity.run(), host.indexes.run()).await };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(background));
         if let Some(security) = node.inner.security.clone() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
         }

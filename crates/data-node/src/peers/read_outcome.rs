@@ -40,6 +40,8 @@ pub(crate) enum ReadOutcome<T> {
         damaged: Option<DamagedRows>,
     },
     Unknown,
+    /// The copy's index is not ready. Only for a search that has asked for a warm copy, which no released build does.
+    Cold,
 }
 
 impl<T> ReadOutcome<T> {
@@ -63,6 +65,7 @@ impl<T> ReadOutcome<T> {
             Self::StaleEpoch { epoch } => (Outcome::StaleEpoch { epoch }, None),
             Self::NotPrimary { epoch, primary } => (Outcome::NotPrimary { epoch, primary }, None),
             Self::Unavailable { damaged } => (Outcome::Unavailable, damaged),
+            Self::Cold => (Outcome::Unavailable, None),
             Self::Unknown => (Outcome::Unknown, None),
         }
     }

@@ -16,14 +16,14 @@ const UNDIVIDED: u64 = 16;
 
 /// The size of the next transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     bytes: u64,
     most: u64,
 }
 
 impl Pace {
     /// Starts with a size that suits slow links.
-    pub(super) fn careful(most: u64) -> Self {
+    pub(crate) fn careful(most: u64) -> Self {
         Self { bytes: FIRST.min(most), most }
     }
 
@@ -32,7 +32,7 @@ impl Pace {
         Self { bytes: most, most }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -43,7 +43,7 @@ impl Pace {
     }
 
     /// Records that a transfer of `bytes` took `took_ms`, including the response.
-    pub(super) fn moved(&mut self, bytes: u64, took_ms: u64) {
+    pub(crate) fn moved(&mut self, bytes: u64, took_ms: u64) {
         let is_slow = took_ms > AIM_MS && bytes > LEAST;
         let is_full = bytes.saturating_mul(2) >= self.bytes;
         if is_slow || (is_full && took_ms < AIM_MS / 2) {
@@ -53,7 +53,7 @@ impl Pace {
     }
 
     /// Records that a transfer of up to `bytes` timed out.
-    pub(super) fn failed(&mut self, bytes: u64) {
+    pub(crate) fn failed(&mut self, bytes: u64) {
         if bytes > LEAST {
             self.set(self.bytes / 4);
         }

@@ -29,6 +29,7 @@ mod copy;
 mod discard;
 mod evidence;
 mod halves;
+pub(crate) mod index_files;
 mod integrity;
 mod journal;
 pub(crate) mod kept_rows;
@@ -394,7 +395,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
     }
 
     fn search_backlog(&self) -> Option<u64> {
-        self.with_database(S::search_backlog)?
+        self.with_database(|database| database.search_backlog().or_else(|| database.cold_rows()))?
     }
 
     fn failing(&self) -> Option<Failing> {

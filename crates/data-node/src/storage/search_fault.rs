@@ -32,13 +32,16 @@ pub(crate) fn add_failing<S: ShardStore>(copies: &NodeCopies<S>, failing: &mut V
     failing.sort_by_key(|copy| copy.shard);
 }
 
-/// Lists the full copies whose index is not ready. Returns `None` if no copy needs an index.
+/// Lists the full copies whose index is not ready. Returns `None` if no copy has an index.
 pub(crate) fn backlogs<S: ShardStore>(copies: &NodeCopies<S>) -> Option<Vec<IndexBacklog>> {
     let mut backlogs = None;
     for (shard, status) in copies.statuses() {
-        let Some(rows) = copies.store(shard).and_then(|store| store.search_backlog()) else { continue };
+        let Some(store) = copies.store(shard) else { continue };
+        let Some(rows) = store.search_backlog() else { continue };
+        let mut backlog = IndexBacklog::new(shard, rows);
+        backlog.scans = store.inner().has_optional_index();
         // The backlog of a copy that is being filled still grows, so it says nothing about progress.
-        let entry = (rows > 0 && !status.filling).then(|| IndexBacklog::new(shard, rows));
+        let entry = (rows > 0 && !status.filling).then_some(backlog);
         backlogs.get_or_insert_with(Vec::new).extend(entry);
     }
     backlogs

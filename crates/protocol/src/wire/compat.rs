@@ -78,6 +78,7 @@ impl From<Heartbeat> for FullHeartbeat {
             splits: None,
             collections: None,
             index_backlogs: None,
+            index_sizes: Vec::new(),
             disk: None,
             integrity: None,
             memory: None,

@@ -52,9 +52,12 @@ pub struct FullHeartbeat {
     /// Present if the node verifies and repairs its copies.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub integrity: Option<super::IntegrityReport>,
-    /// Present if the node's searches need an index. Lists the full copies whose index is not ready, sorted by shard id.
+    /// Present if the node's searches use an index. Lists the full copies whose index is not ready, sorted by shard id.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub index_backlogs: Option<Vec<IndexBacklog>>,
+    /// The bytes of each index that is transferred with its copy, sorted by shard id. They count against `max_bytes_per_s`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub index_sizes: Vec<(ShardId, u64)>,
     /// Present if the node measures how long its disk takes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub disk: Option<super::DiskReport>,
@@ -82,6 +85,7 @@ impl FullHeartbeat {
             collections: None,
             integrity: None,
             index_backlogs: None,
+            index_sizes: Vec::new(),
             disk: None,
             trouble: Trouble::default(),
         }
@@ -203,13 +207,20 @@ pub struct IndexBacklog {
     /// The rows that the index lacks. A new minimum counts as progress of a migration to this copy.
     #[serde(default, deserialize_with = "lenient::count")]
     pub rows: u64,
+    /// Searches work meanwhile, but take longer. If the index makes no progress, a handover goes ahead instead of being aborted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub scans: bool,
+    /// Present while the node fetches the index from another copy: the bytes that it has so far. That counts as progress, so the
+    /// node must end a transfer that stalls.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub received_bytes: Option<u64>,
 }
 
 impl IndexBacklog {
     /// Creates an entry.
     #[must_use]
     pub fn new(shard: ShardId, rows: u64) -> Self {
-        Self { shard, rows }
+        Self { shard, rows, scans: false, received_bytes: None }
     }
 }
 

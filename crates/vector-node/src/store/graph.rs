@@ -21,13 +21,14 @@ use std::collections::HashMap;
 
 use roaring::RoaringBitmap;
 use ruvector_cluster_data_node::node::StoreFault;
+use ruvector_cluster_data_node::replica::Key;
 pub(super) use ruvector_cluster_hnsw::Label;
-use ruvector_cluster_hnsw::{CONNECTIVITY, Links, Query};
+use ruvector_cluster_hnsw::{CONNECTIVITY, Links, Query, Space, prefetch};
 use ruvector_cluster_matrix::{Matrix, Measure, Precision, Row};
 
 use super::Slot;
 use crate::metric::{self, Metric};
-pub(super) use file::Saved;
+pub(super) use file::{Received, Saved};
 use lengths::Lengths;
 
 /// The factor of the extra component for the dot product. Without that component, the nearest neighbours of a
@@ -41,6 +42,23 @@ const MIN_SQUARED_LENGTH: f32 = 1e-24;
 /// The maximum number of equal vectors, so that most of their links lead elsewhere.
 const MAX_EQUAL: usize = CONNECTIVITY.div_ceil(4);
 
+/// How well a graph's links serve searches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Quality {
+    Good,
+    /// They can hide vectors, so the graph has to be rebuilt. An older version chose them, or the vector of a tombstone is unknown.
+    Poor,
+    /// The graph gets them all at once, later ([`super::adoption`]). Searches scan it meanwhile.
+    Unlinked,
+}
+
+/// Identifies the vector of a node in another graph.
+pub(super) struct Claim {
+    /// `None` for a tombstone.
+    pub(super) id: Option<Key>,
+    pub(super) checksum: u32,
+}
+
 /// An HNSW index, and the owners of its vectors.
 pub(super) struct Graph {
     links: Links,
@@ -48,6 +66,8 @@ pub(super) struct Graph {
     vectors: Matrix,
     /// By label. `None` for a tombstone.
     owners: Vec<Option<Slot>>,
+    /// By label.
+    checksums: Vec<u32>,
     /// The labels from this one on wait for [`Graph::link`].
     linked: Label,
     /// All of `owners`.
@@ -56,8 +76,7 @@ pub(super) struct Graph {
     equal: HashMap<u32, u8>,
     /// Only for the dot product.
     lengths: Option<Lengths>,
-    /// An older version chose the links, in a way that can hide vectors.
-    is_legacy: bool,
+    quality: Quality,
 }
 
 /// Whether a vector can be added to a graph, or be the query of a search in it.
@@ -66,7 +85,7 @@ pub(super) fn accepts(metric: Metric, vector: &[f32]) -> bool {
     (least..=MAX_SQUARED_LENGTH).contains(&metric::squared_length(vector))
 }
 
-fn checksum(row: Row<'_>) -> u32 {
+pub(super) fn checksum(row: Row<'_>) -> u32 {
     // Adding 0 turns -0 into 0.
     let components: Vec<[u8; 4]> =
         row.decode().into_iter().map(|component| (component + 0.0).to_le_bytes()).collect();
@@ -75,21 +94,28 @@ fn checksum(row: Row<'_>) -> u32 {
 
 impl Graph {
     pub(super) fn new(dimensions: usize, metric: Metric, precision: Precision) -> Result<Self, StoreFault> {
-        Ok(Self::of_tombstones(Links::new()?, Matrix::new(dimensions, precision), metric))
+        Ok(Self::of_tombstones(Links::new()?, Matrix::new(dimensions, precision), Vec::new(), metric))
     }
 
-    fn of_tombstones(links: Links, vectors: Matrix, metric: Metric) -> Self {
-        let (nodes, slots, equal) = (vectors.rows(), RoaringBitmap::new(), HashMap::new());
+    /// Makes an empty graph wait for [`Graph::set_links`].
+    pub(super) fn unlinked(self) -> Self {
+        Self { quality: Quality::Unlinked, ..self }
+    }
+
+    fn of_tombstones(links: Links, vectors: Matrix, checksums: Vec<u32>, metric: Metric) -> Self {
+        let (nodes, slots, equal) =
+            (vectors.rows(), RoaringBitmap::new(), HashMap::with_capacity(vectors.rows()));
         let lengths = (metric == Metric::Dot).then(|| Lengths::of(&vectors));
         Self {
             links,
             vectors,
             owners: vec![None; nodes],
+            checksums,
             linked: nodes as Label,
             slots,
             equal,
             lengths,
-            is_legacy: false,
+            quality: Quality::Good,
         }
     }
 
@@ -113,18 +139,33 @@ impl Graph {
         &self.vectors
     }
 
+    /// Starts to load a whole vector into the processor's cache.
+    pub(super) fn prefetch_row(&self, label: Label) {
+        self.vectors.row(label as usize).memory().into_iter().for_each(prefetch);
+    }
+
     /// Returns `None` for a tombstone.
     pub(super) fn owner(&self, label: Label) -> Option<Slot> {
         *self.owners.get(label as usize)?
     }
 
-    pub(super) fn is_legacy(&self) -> bool {
-        self.is_legacy
+    pub(super) fn quality(&self) -> Quality {
+        self.quality
+    }
+
+    pub(super) fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// Describes the nodes, by label. `id_of` returns the id of a slot's point.
+    pub(super) fn claims(&self, id_of: impl Fn(Slot) -> Key) -> Vec<Claim> {
+        let nodes = self.owners.iter().zip(&self.checksums);
+        nodes.map(|(owner, checksum)| Claim { id: owner.map(&id_of), checksum: *checksum }).collect()
     }
 
     /// Tombstones cost memory and search time. At a quarter, a rebuild indexes three vectors for each one.
     pub(super) fn needs_rebuild(&self) -> bool {
-        self.is_legacy || self.nodes() - self.len() > self.nodes() / 4
+        self.quality == Quality::Poor || self.nodes() - self.len() > self.nodes() / 4
     }
 
     pub(super) fn is_mostly_tombstones(&self) -> bool {
@@ -142,39 +183,53 @@ impl Graph {
         self.links.reserve(more)
     }
 
-    fn count_equal(&mut self, checksum: u32) {
-        let count = self.equal.entry(checksum).or_default();
+    fn count_equal(&mut self, label: Label) {
+        let count = self.equal.entry(self.checksums[label as usize]).or_default();
         *count = count.saturating_add(1);
     }
 
-    fn set_owner(&mut self, label: Label, owner: Slot, checksum: u32) {
-        self.owners[label as usize] = Some(owner);
-        self.slots.insert(owner);
-        self.lengths.iter_mut().for_each(|lengths| lengths.insert(label, self.vectors.row(label as usize)));
-        self.count_equal(checksum);
+    /// Called once for each node, when it has its vector.
+    fn set_owner(&mut self, label: Label, owner: Option<Slot>) {
+        self.owners[label as usize] = owner;
+        if let Some(owner) = owner {
+            self.slots.insert(owner);
+        }
+        if let Some(lengths) = &mut self.lengths {
+            lengths.insert(label, self.vectors.row(label as usize));
+            if owner.is_none() {
+                lengths.remove(label);
+            }
+        }
+        self.count_equal(label);
     }
 
     /// Adds a vector, unless the graph has too many like it. Searches find it only after [`Graph::link`].
     pub(super) fn add(&mut self, owner: Slot, row: Row<'_>) -> Option<Label> {
-        let (label, checksum) = (self.nodes() as Label, checksum(row));
-        if self.equal.get(&checksum).is_some_and(|count| usize::from(*count) >= MAX_EQUAL) {
-            return None;
-        }
+        let checksum = checksum(row);
+        let is_rare = self.equal.get(&checksum).is_none_or(|count| usize::from(*count) < MAX_EQUAL);
+        is_rare.then(|| self.push(Some(owner), row, checksum))
+    }
+
+    /// Adds a vector or a tombstone, without links.
+    pub(super) fn push(&mut self, owner: Option<Slot>, row: Row<'_>, checksum: u32) -> Label {
+        let label = self.nodes() as Label;
         self.vectors.push_row(row);
         self.owners.push(None);
-        self.set_owner(label, owner, checksum);
-        Some(label)
+        self.checksums.push(checksum);
+        self.set_owner(label, owner);
+        label
     }
 
     /// Links the added vectors, on up to `threads` threads. Returns those that failed, which the caller must remove.
     pub(super) fn link(&mut self, threads: usize) -> Vec<(Label, StoreFault)> {
         let (vectors, lengths, end) = (&self.vectors, self.lengths.as_ref(), self.nodes() as Label);
-        let distance = |one: Label, other: Label| {
-            let extra =
-                lengths.map_or(0.0, |lengths| LENGTH_WEIGHT * (lengths.get(one) - lengths.get(other)));
-            vectors.row(one as usize).squared_distance(vectors.row(other as usize)) + extra * extra
-        };
+        let distance = |one: Label, other: Label| distance(vectors, lengths, one, other);
         self.links.insert(std::mem::replace(&mut self.linked, end)..end, threads, &distance)
+    }
+
+    /// Gives an unlinked graph the links of all its nodes.
+    pub(super) fn set_links(&mut self, links: Links, quality: Quality) {
+        (self.links, self.linked, self.quality) = (links, self.nodes() as Label, quality);
     }
 
     pub(super) fn remove(&mut self, label: Label) {
@@ -204,6 +259,23 @@ impl Graph {
     }
 }
 
+/// Returns the distance by which links are chosen.
+fn distance(vectors: &Matrix, lengths: Option<&Lengths>, one: Label, other: Label) -> f32 {
+    let extra = lengths.map_or(0.0, |lengths| LENGTH_WEIGHT * (lengths.get(one) - lengths.get(other)));
+    vectors.row(one as usize).squared_distance(vectors.row(other as usize)) + extra * extra
+}
+
+impl Space for Graph {
+    fn prepare(&self, label: Label) {
+        let [codes, _] = self.vectors.row(label as usize).memory();
+        prefetch(codes);
+    }
+
+    fn distance(&self, one: Label, other: Label) -> f32 {
+        distance(&self.vectors, self.lengths.as_ref(), one, other)
+    }
+}
+
 /// One search of a graph.
 struct Walk<'a> {
     graph: &'a Graph,
@@ -215,8 +287,7 @@ struct Walk<'a> {
 
 impl Query for Walk<'_> {
     fn prepare(&self, label: Label) {
-        let row = self.graph.vectors.row(label as usize);
-        if self.graph.lengths.is_some() { row.fetch() } else { row.fetch_codes() }
+        if self.graph.lengths.is_some() { self.graph.prefetch_row(label) } else { self.graph.prepare(label) }
     }
 
     fn distance(&self, label: Label) -> f32 {

@@ -54,7 +54,7 @@ pub(crate) struct Indexer {
 pub(super) struct Counts {
     pub(super) backlog: AtomicU64,
     pub(super) indexed: AtomicU64,
-    /// The vectors that have to move to a rebuilt graph.
+    /// The vectors that have to move to a rebuilt graph, or that wait for the index of another copy.
     pub(super) to_reindex: AtomicU64,
     /// The sum of all [`RebuildPermit`]s.
     rebuilding: AtomicU64,

@@ -4,16 +4,20 @@
 //! for a few vectors at a time, and lets waiting searches run in between. Saving the graph blocks changes to the table, but not
 //! searches.
 
+mod transfer;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::recurring::Recurring;
 
+use super::adoption::Inheritance;
 use super::footprint::Share;
+use super::graph::Graph;
 use super::indexer::{Counts, RebuildPermit};
 use super::table::Table;
 
@@ -53,9 +57,25 @@ pub(super) struct Indexing {
     indexed: AtomicU64,
     to_reindex: AtomicU64,
     rebuild: Mutex<Option<RebuildPermit>>,
+    /// Locked to build the index in any way. Taken before `saves` and the table.
+    building: Mutex<Option<Inheritance>>,
+    status: Status,
     /// Locked during a save.
     saves: Mutex<Saves>,
     failures: Recurring,
+}
+
+/// What the node may ask about an index at any time, without waiting for the table's lock.
+#[derive(Default)]
+struct Status {
+    /// Another index is expected, so the indexer leaves this shard alone.
+    is_deferred: AtomicBool,
+    points: AtomicU64,
+    /// The vectors that searches scan until the index has them.
+    scanned: AtomicU64,
+    /// See [`Inheritance::remaining`].
+    to_inherit: AtomicU64,
+    file_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -88,8 +108,31 @@ impl Saves {
 impl Indexing {
     pub(super) fn new(file: PathBuf, threshold: usize, counts: Arc<Counts>) -> Self {
         let saves = Mutex::new(Saves { attempted_ms: SystemClock.boot_ms(), ..Saves::default() });
-        let (backlog, indexed, to_reindex, rebuild, failures) = Default::default();
-        Self { file, threshold, counts, backlog, indexed, to_reindex, rebuild, saves, failures }
+        let (backlog, indexed, to_reindex, rebuild, building, status, failures) = Default::default();
+        Self {
+            file,
+            threshold,
+            counts,
+            backlog,
+            indexed,
+            to_reindex,
+            rebuild,
+            building,
+            status,
+            saves,
+            failures,
+        }
+    }
+
+    fn observe(&self, table: &Table) {
+        let (waiting, unlinked) = (table.backlog(self.threshold), table.unlinked_graph().map(Graph::len));
+        self.status.points.store(table.len() as u64, Ordering::Relaxed);
+        self.status.scanned.store((waiting + unlinked.unwrap_or(0)) as u64, Ordering::Relaxed);
+        self.status.file_bytes.store(table.index_bytes(), Ordering::Relaxed);
+        // Throttled writes wait until vectors are indexed, so those that the indexer leaves alone must not throttle them.
+        let is_idle = unlinked.is_some() || self.status.is_deferred.load(Ordering::Relaxed);
+        let backlog = if is_idle { 0 } else { waiting };
+        self.publish(backlog, table.indexed(), table.to_reindex() + waiting - backlog);
     }
 
     fn publish(&self, backlog: usize, indexed: usize, to_reindex: usize) {
@@ -122,6 +165,11 @@ impl Memory {
         self.table.read()
     }
 
+    /// Like [`Memory::read`], for longer than a search. Behind a plain read lock, a waiting write would block all later searches.
+    pub(super) fn read_long(&self) -> RwLockUpgradableReadGuard<'_, Table> {
+        self.table.upgradable_read()
+    }
+
     /// Like [`Memory::read`], and makes the indexer hold the lock only briefly for a while.
     pub(super) fn query(&self) -> RwLockReadGuard<'_, Table> {
         self.queried_until_ms.store(SystemClock.boot_ms() + QUERIED_MS, Ordering::Relaxed);
@@ -133,7 +181,7 @@ impl Memory {
         let result = change(&mut table);
         self.footprint.set(table.footprint());
         if let Some(indexing) = &self.indexing {
-            indexing.publish(table.backlog(indexing.threshold), table.indexed(), table.to_reindex());
+            indexing.observe(&table);
             indexing.rebuild.lock().take_if(|_| !table.is_rebuilding());
         }
         RwLockWriteGuard::unlock_fair(table);
@@ -143,10 +191,19 @@ impl Memory {
     /// Runs one turn of the indexer. Returns whether vectors were indexed.
     pub(super) fn maintain(&self) -> bool {
         let Some(indexing) = &self.indexing else { return false };
-        if indexing.counts.is_paused(SystemClock.boot_ms()) {
+        if indexing.counts.is_paused(SystemClock.boot_ms())
+            || indexing.status.is_deferred.load(Ordering::Relaxed)
+        {
             return false;
         }
-        let indexed = self.index_some(indexing).unwrap_or_else(|error| {
+        // An import holds this lock.
+        let Some(mut building) = indexing.building.try_lock() else { return false };
+        let indexed = match *building {
+            Some(_) => self.inherit_some(indexing, &mut building),
+            None => self.index_some(indexing),
+        };
+        drop(building);
+        let indexed = indexed.unwrap_or_else(|error| {
             if let Some(times) = indexing.failures.came(SystemClock.boot_ms()) {
                 let file = indexing.file.display();
                 tracing::error!(%file, %error, times, "cannot add a vector to the index, so searches scan it");
@@ -157,9 +214,11 @@ impl Memory {
         indexed
     }
 
-    /// Returns the number of this shard's vectors that wait for its index.
+    /// Returns the number of this shard's vectors that wait for its index. They all wait until an inheritance ends, so its
+    /// remaining work is added, which shows its progress.
     pub(super) fn backlog(&self) -> u64 {
-        self.indexing.as_ref().map_or(0, |indexing| indexing.backlog.load(Ordering::Relaxed))
+        let Some(Indexing { status, .. }) = &self.indexing else { return 0 };
+        status.scanned.load(Ordering::Relaxed) + status.to_inherit.load(Ordering::Relaxed)
     }
 
     /// Starts a rebuild if one is due, and the node has a permit left. Only one thread maintains a shard.
@@ -212,8 +271,7 @@ impl Memory {
     fn save_if(&self, is_due: impl FnOnce(&mut Saves, u64, u64) -> bool) {
         let Some(indexing) = &self.indexing else { return };
         let mut saves = indexing.saves.lock();
-        // Behind a plain read lock, a waiting write would block all later searches.
-        let table = self.table.upgradable_read();
+        let table = self.read_long();
         let changes = table.graph_changes();
         let Some(graph) = table.graph_to_save().filter(|_| !saves.is_closed) else { return };
         if !is_due(&mut saves, changes, graph.len() as u64) {

@@ -6,6 +6,7 @@
 //! vector into the HNSW graph. A search covers both the slab and the graph, so it finds a point whether or not the indexer has
 //! reached it.
 
+mod adopting;
 mod indexing;
 mod nearest;
 mod shortlist;

@@ -51,7 +51,7 @@ impl Cluster {
         assert_eq!(found["results"].as_array().unwrap().len(), 1, "{found}");
     }
 
-    async fn until_metric(&self, node: &str, ending: &str) {
+    pub(super) async fn until_metric(&self, node: &str, ending: &str) {
         for _ in 0..1_500 {
             let response = self.http.get(self.url(node, "/metrics")).send().await.unwrap();
             if response.text().await.unwrap().lines().any(|line| line.ends_with(ending)) {

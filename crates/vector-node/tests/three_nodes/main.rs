@@ -5,6 +5,7 @@ mod availability;
 mod coordinator;
 mod deletes;
 mod files;
+mod indexes;
 mod input;
 mod limits;
 mod lost;

@@ -18,6 +18,7 @@ use ruvector_cluster_protocol::wire::split_space_bytes;
 use tokio::task::spawn_blocking;
 
 use super::copy::{Copy, unpoison};
+use super::index_files::inherit_index;
 use super::{Kept, Slot};
 use crate::copies::{Halves, Idle};
 use crate::disk;
@@ -172,8 +173,10 @@ impl<S: ShardStore> Division<S> {
         let bytes = self.whole.size().bytes;
         let growth = bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes));
         self.catch_up()?;
+        // Such halves index nothing before the end of the walk.
+        let inherits = self.lower.database()?.cold_rows().is_some();
         if let Walk::After(after) = &self.walk
-            && self.extra_backlog(idle) < MAX_BACKLOG
+            && (inherits || self.extra_backlog(idle) < MAX_BACKLOG)
         {
             let chunk = self.whole.read_chunk(after.as_ref(), None, STEP_BYTES + growth)?;
             self.rows_walked += chunk.writes.len() as u64;
@@ -181,6 +184,9 @@ impl<S: ShardStore> Division<S> {
             let read_again =
                 |row: Write| if row.is_placeholder() { self.whole.read_for_half(row.key) } else { Ok(row) };
             self.put(chunk.writes.into_iter().map(read_again).collect::<Result<_, _>>()?);
+            if inherits && matches!(self.walk, Walk::Done) {
+                self.inherit_indexes()?;
+            }
         }
         self.halves().try_for_each(|half| half.flush_half())?;
         let to_walk = match self.walk {
@@ -195,6 +201,15 @@ impl<S: ShardStore> Division<S> {
             S::before_cut(&self.from.options);
         }
         Ok(rows_left)
+    }
+
+    fn inherit_indexes(&self) -> Result<(), StoreError> {
+        let parent = self.whole.database()?;
+        for half in self.halves() {
+            half.flush_most()?;
+            inherit_index(&*half.database()?, &*parent);
+        }
+        Ok(())
     }
 
     fn extra_backlog(&self, idle: Idle) -> u64 {

@@ -8,7 +8,7 @@ use ruvector_cluster_data_node::node::StoreFault;
 use ruvector_cluster_matrix::Matrix;
 
 use super::{Place, Slot, Table};
-use crate::store::graph::{self, Graph};
+use crate::store::graph::{self, Graph, Quality};
 
 impl Table {
     /// Returns how many vectors are in no graph yet. A shard gets a graph once it has `threshold` vectors.
@@ -17,9 +17,10 @@ impl Table {
         if self.graph.is_some() || waiting >= threshold { waiting } else { 0 }
     }
 
-    /// Returns how many vectors are in a retired or legacy graph.
+    /// Returns how many vectors are in a retired graph, or in one without good links.
     pub(in crate::store) fn to_reindex(&self) -> usize {
-        self.graph.iter().filter(|graph| graph.is_legacy()).chain(&self.retired).map(Graph::len).sum()
+        let unfit = self.graph.iter().filter(|graph| graph.quality() != Quality::Good);
+        unfit.chain(&self.retired).map(Graph::len).sum()
     }
 
     /// Returns how many vectors the indexer is done with, including the outliers.
@@ -118,10 +119,12 @@ impl Table {
         Some(())
     }
 
-    /// Returns the graph, unless it should not replace the saved one. A legacy graph would pass for a current
-    /// one. Early in a rebuild, the file of the retired graph leaves fewer vectors to scan after a restart.
+    /// Returns the graph, unless it should not replace the saved one. Poor links would pass for good
+    /// ones. Early in a rebuild, the file of the retired graph leaves fewer vectors to scan after a restart.
     pub(in crate::store) fn graph_to_save(&self) -> Option<&Graph> {
-        self.graph.as_ref().filter(|graph| !graph.is_legacy() && graph.len() >= self.to_reindex())
+        self.graph
+            .as_ref()
+            .filter(|graph| graph.quality() == Quality::Good && graph.len() >= self.to_reindex())
     }
 
     pub(in crate::store) fn graph_changes(&self) -> u64 {

@@ -38,7 +38,7 @@ impl Table {
             let matching = if are_all { graph.len() as u64 } else { slots.intersection_len(graph.slots()) };
             if let Some(labels) = self.search_graph(graph, (search, k), query, (slots, matching)) {
                 // The nearest come first, and are likely to be scored exactly.
-                labels.iter().take(k).for_each(|label| graph.vectors().row(*label as usize).fetch());
+                labels.iter().take(k).for_each(|label| graph.prefetch_row(*label));
                 let points: Vec<_> = labels
                     .into_iter()
                     .filter_map(|label| Some((graph.owner(label)?, label as usize)))

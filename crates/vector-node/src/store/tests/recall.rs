@@ -1,5 +1,7 @@
 //! Tests the recall of a shard's index with difficult vectors and histories. No database is involved.
 
+mod adoption;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -19,6 +19,7 @@ use std::sync::{Arc, MutexGuard, TryLockError};
 
 use super::*;
 use crate::storage::journaled::evidence::files_of;
+use crate::storage::journaled::index_files::{RECEIVED, expect_index, inherit_index};
 
 /// A process compacts one copy at a time, since compaction needs extra disk space and memory.
 static COMPACTION: Mutex<()> = Mutex::new(());
@@ -137,6 +138,7 @@ impl<S: ShardStore> Copy<S> {
         let mut left = self.size();
         check_memory(S::memory_bytes(options, left))?;
         let new = S::open(path, options).map_err(unopened)?;
+        expect_index(&new);
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut stored = stored.into_iter().peekable();
         while let Some((key, position)) = stored.next() {
@@ -157,6 +159,7 @@ impl<S: ShardStore> Copy<S> {
                 return Ok(None);
             }
         }
+        inherit_index(&new, &*old);
         if !self.wait_for_index(&old, &new) {
             return Ok(None);
         }
@@ -270,7 +273,8 @@ fn check_memory(bytes: u64) -> io::Result<()> {
 /// Removes the databases in `dir` that the journal doesn't refer to, which a crash during compaction left behind. Keeps files
 /// whose names start with the current database's name, such as SQLite's `-wal`.
 pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
-    let is_other = |name: &str| name.starts_with(DATABASE) && !name.starts_with(named);
+    let is_other =
+        |name: &str| name.starts_with(DATABASE) && (!name.starts_with(named) || name.ends_with(RECEIVED));
     disk::list(dir)?.iter().filter(|entry| is_other(entry.name())).for_each(|other| remove_path(&other.path));
     Ok(())
 }

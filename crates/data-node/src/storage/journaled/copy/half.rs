@@ -16,6 +16,7 @@ use crate::disk;
 use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
+use crate::storage::journaled::index_files::expect_index;
 use crate::storage::journaled::journal::Journal;
 use crate::store::ShardStore;
 use crate::store::content::{Content, Stage};
@@ -45,6 +46,7 @@ impl<S: ShardStore> Copy<S> {
         };
         let store = open().inspect_err(|_| remove_database(&path))?;
         store.set_half(true);
+        expect_index(&store);
         let content = Content::empty(Cuts::default());
         Ok(Arc::new(Self::new(dir, (name, store), journal, content)))
     }
