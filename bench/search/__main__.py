@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-import signal
-import sys
 from collections.abc import Iterator
 
 from . import builds, comparison, dataset, memory, quantized, scan, searching, transfers
 from .dataset import DIMENSIONS, Dataset
 from .model import K, Model
 from .options import COMPARISON_ROWS, SEARCH_ROWS, TRANSFER_ROWS, Options, copies, parse
-from .report import Failure, Finding, Report, guarded, progress
+from .processes import run_benchmark
+from .report import Finding, Report, guarded, progress
 
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 #: The size of the data set, a name for errors, and the findings, which are measured as they are consumed.
 _Part = tuple[int, str, Iterator[Finding]]
 
@@ -72,17 +70,5 @@ def _run(options: Options) -> bool:
     return report.finish()
 
 
-def _exit(number: int, _frame: object) -> None:
-    """Unwinds, which stops the servers. A second signal must not interrupt that."""
-    for each in _STOP_SIGNALS:
-        signal.signal(each, signal.SIG_IGN)
-    sys.exit(128 + number)
-
-
 if __name__ == "__main__":
-    for stop_signal in _STOP_SIGNALS:
-        signal.signal(stop_signal, _exit)
-    try:
-        sys.exit(0 if _run(parse()) else 1)
-    except Failure as failure:
-        sys.exit(f"error: {failure}")
+    run_benchmark(lambda: _run(parse()))

@@ -10,7 +10,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +20,7 @@ from ruvector_cluster import Changes, Client, Conflict, Invalid, MigrationChange
 
 from . import processes, usage
 from .dataset import DIMENSIONS
-from .processes import STEP_TIMEOUT_S
+from .processes import POLL_S, STEP_TIMEOUT_S
 from .report import Failure, progress
 
 NODES = ("d1", "d2", "d3")
@@ -37,7 +37,7 @@ class Move:
 
 
 class Cluster:
-    """Use `running`, `running_one_node` or `running_sidecar` to create one."""
+    """Use one of the `running` functions to create one."""
 
     def __init__(self, bin_dir: Path, directory: Path, copies: int) -> None:
         self.copies = copies
@@ -70,11 +70,11 @@ class Cluster:
     def start(self, nodes: Sequence[str], flags: Sequence[str]) -> None:
         """Starts data nodes with the collection `default` on their directories, and does not wait for them."""
         for node in nodes:
-            self._start_node(node, ["--dimensions", str(DIMENSIONS), *flags])
+            self.start_node(node, ["--dimensions", str(DIMENSIONS), *flags])
 
-    def stop(self, how: signal.Signals) -> list[str]:
-        """Sends a signal to all data nodes, and waits until they have exited. Returns their names."""
-        nodes = self.nodes
+    def stop(self, how: signal.Signals, only: Sequence[str] = ()) -> list[str]:
+        """Sends a signal to some nodes, by default all data nodes, and waits until they have exited. Returns their names."""
+        nodes = list(only) or self.nodes
         for node in nodes:
             self._processes[node].send_signal(how)
         for node in nodes:
@@ -97,14 +97,14 @@ class Cluster:
             return None
         return json.loads(body) if "json" in response.getheader("Content-Type", "") else body
 
-    def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = STEP_TIMEOUT_S) -> None:
+    def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = STEP_TIMEOUT_S, interval_s: float = POLL_S) -> None:
         def holds() -> bool:
             for name, process in self._processes.items():
                 if process.poll() is not None:
                     raise Failure(f"{name} exited with {process.returncode}: see {self._directory / name}.log")
             return condition()
 
-        processes.wait_until(what, holds, timeout_s)
+        processes.wait_until(what, holds, timeout_s, interval_s)
 
     def is_ready(self) -> bool:
         """Whether all data nodes serve, with all their copies open and in sync."""
@@ -164,8 +164,9 @@ class Cluster:
         self._spawn("control", ["ruvector-cluster", "server", *addresses, "--replication-factor", str(self.copies), *flags])
         self.wait_until("the control node serves", lambda: self.get("control", "/v1/map") is not None)
 
-    def _start_node(self, node: str, flags: Sequence[str]) -> None:
-        self._spawn(node, ["vector-node", "--listen", self._addresses[node], "--coordinators", self.address, *flags])
+    def start_node(self, node: str, flags: Sequence[str] = (), env: Mapping[str, str] | None = None) -> None:
+        """Starts a data node, and does not wait for it. Without flags, it holds only named collections."""
+        self._spawn(node, ["vector-node", "--listen", self._addresses[node], "--coordinators", self.address, *flags], env=env)
 
     def _bootstrap(self, num_shards: int, flags: Sequence[str]) -> None:
         self._start_control(["--num-shards", str(num_shards)])
@@ -175,11 +176,12 @@ class Cluster:
         self.client.put_policy(dataclasses.replace(self.client.policy(), enabled=False, max_bytes_per_s=0, down_grace_ms=3_600_000))
         self.spread_primaries()
 
-    def _spawn(self, name: str, command: Sequence[str], last_arguments: Sequence[str] = ()) -> None:
+    def _spawn(self, name: str, command: Sequence[str], last_arguments: Sequence[str] = (), env: Mapping[str, str] | None = None) -> None:
         program, *arguments = command
         arguments += ["--node-id", name, "--data-dir", str(self.data_dir(name)), *last_arguments]
+        env = {**environment(), **(env or {})}
         with (self._directory / f"{name}.log").open("ab") as log:
-            self._processes[name] = subprocess.Popen([self._bin_dir / program, *arguments], stdout=log, stderr=log, env=environment())
+            self._processes[name] = subprocess.Popen([self._bin_dir / program, *arguments], stdout=log, stderr=log, env=env)
 
     def _close(self) -> None:
         self.client.close()
@@ -208,8 +210,22 @@ def running_one_node(bin_dir: Path, directory: Path) -> Iterator[Cluster]:
     """Starts a cluster with default settings and one data node, which holds only named collections."""
     with _created(bin_dir, directory, 1) as cluster:
         cluster._start_control([])
-        cluster._start_node(NODES[0], [])
+        cluster.start_node(NODES[0])
         cluster.wait_until("the data node serves", lambda: cluster.client.health().healthy_nodes == 1 and cluster.is_ready())
+        yield cluster
+
+
+@contextmanager
+def running_control(bin_dir: Path, directory: Path, flags: Sequence[str] = (), saved: Path | None = None) -> Iterator[Cluster]:
+    """Starts only the control node. The nodes begin with copies of the data directories in `saved`."""
+    with _created(bin_dir, directory, 1) as cluster:
+        if saved is not None:
+            shutil.copytree(saved, directory, dirs_exist_ok=True)
+            # A starting node syncs its files, and must not pay for this copy.
+            for path in filter(Path.is_file, directory.rglob("*")):
+                with path.open("rb") as file:
+                    os.fsync(file.fileno())
+        cluster._start_control(flags)
         yield cluster
 
 

@@ -67,11 +67,11 @@ def parse() -> Options:
     parser = argparse.ArgumentParser(prog="scripts/bench.sh search", usage="%(prog)s [OPTION]... (see scripts/bench.sh --help)")
     for flag in ("--bin-dir", "--work-dir", "--cache-dir"):
         parser.add_argument(flag, type=lambda text: Path(text).resolve(), required=True)
-    parser.add_argument("--vectors", type=partial(_numbers, least=_MIN_VECTORS), default=[100_000])
-    parser.add_argument("--memory-vectors", type=partial(_number, least=_MIN_VECTORS), default=1_000_000)
-    parser.add_argument("--disk-dimensions", type=partial(_numbers, least=2), default=[DIMENSIONS, 1_024])
-    parser.add_argument("--queries", type=partial(_number, least=10), default=QUERIES)
-    parser.add_argument("--rounds", type=partial(_number, least=1), default=ROUNDS)
+    parser.add_argument("--vectors", type=partial(numbers, least=_MIN_VECTORS), default=[100_000])
+    parser.add_argument("--memory-vectors", type=partial(number, least=_MIN_VECTORS), default=1_000_000)
+    parser.add_argument("--disk-dimensions", type=partial(numbers, least=2), default=[DIMENSIONS, 1_024])
+    parser.add_argument("--queries", type=partial(number, least=10), default=QUERIES)
+    parser.add_argument("--rounds", type=partial(number, least=1), default=ROUNDS)
     parser.add_argument("--peers", type=_peers, default=list(PEERS))
     parser.add_argument("--only", type=_rows, default=list(ROWS))
     parser.add_argument("--shards", type=int, default=6)
@@ -89,14 +89,14 @@ def parse() -> Options:
     return options
 
 
-def _number(text: str, least: int) -> int:
+def number(text: str, least: int) -> int:
     if not text.isdecimal() or int(text) < least:
         raise argparse.ArgumentTypeError(f"'{text}' is not a number of at least {least}")
     return int(text)
 
 
-def _numbers(text: str, least: int) -> list[int]:
-    return list(dict.fromkeys(_number(part, least) for part in text.split(",")))
+def numbers(text: str, least: int) -> list[int]:
+    return list(dict.fromkeys(number(part, least) for part in text.split(",")))
 
 
 def _rows(text: str) -> list[str]:

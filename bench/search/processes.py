@@ -6,14 +6,16 @@ import random
 import signal
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 
 from .report import Failure, progress
 
 STEP_TIMEOUT_S = 600.0
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _STOP_TIMEOUT_S = 5.0
-_POLL_INTERVAL_S = 0.05
+POLL_S = 0.05
 #: A node saves its index 5 s after the last change, so a shorter pause does not show that its work is done.
 _IDLE_WINDOW_S = 6.0
 #: A server is idle if its processes together use less than this share of a core.
@@ -39,14 +41,14 @@ def free_ports() -> Iterator[int]:
     raise Failure(f"no port from {_PORTS.start} to {_PORTS.stop - 1} is free")
 
 
-def wait_until(what: str, condition: Callable[[], bool], timeout_s: float = STEP_TIMEOUT_S) -> None:
+def wait_until(what: str, condition: Callable[[], bool], timeout_s: float = STEP_TIMEOUT_S, interval_s: float = POLL_S) -> None:
     started = time.monotonic()
     while not condition():
         elapsed_s = time.monotonic() - started
         if elapsed_s > timeout_s:
             raise Failure(f"timed out after {timeout_s:.0f} s waiting until {what}")
         # Polls take CPU time from the servers, and a measurement needs only 1 % precision.
-        time.sleep(max(_POLL_INTERVAL_S, elapsed_s / 100))
+        time.sleep(max(interval_s, elapsed_s / 100))
 
 
 def wait_until_idle(name: str, cpu_s: Callable[[], float]) -> None:
@@ -68,3 +70,20 @@ def stop(process: subprocess.Popen[bytes], how: signal.Signals) -> None:
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
+
+
+def run_benchmark(run: Callable[[], bool]) -> None:
+    """Exits with 1 unless `run` returns that all requirements are met."""
+    for stop_signal in _STOP_SIGNALS:
+        signal.signal(stop_signal, _exit)
+    try:
+        sys.exit(0 if run() else 1)
+    except Failure as failure:
+        sys.exit(f"error: {failure}")
+
+
+def _exit(number: int, _frame: object) -> None:
+    """Unwinds, which stops the servers. A second signal must not interrupt that."""
+    for each in _STOP_SIGNALS:
+        signal.signal(each, signal.SIG_IGN)
+    sys.exit(128 + number)

@@ -62,7 +62,9 @@ def guarded(name: str, findings: Iterator[Finding]) -> Iterator[Finding]:
 class Report:
     """Collects the findings of a run."""
 
-    def __init__(self) -> None:
+    def __init__(self, title: str = "Search", peer: str = "Peer") -> None:
+        self._title = title
+        self._peer = peer
         self._rows: list[tuple[str, Finding]] = []
         self._notes: list[str] = []
 
@@ -77,10 +79,10 @@ class Report:
 
     def finish(self) -> bool:
         """Prints the Markdown table. Returns whether no requirement was missed."""
-        print(f"\nSearch on {_machine()}\n")
+        print(f"\n{self._title} on {_machine()}\n")
         for note in self._notes:
             print(f"- {note}")
-        print("\n| Measurement | Vectors | Measured | Peer | Required | Result |\n|---|---|---|---|---|---|")
+        print(f"\n| Measurement | Vectors | Measured | {self._peer} | Required | Result |\n|---|---|---|---|---|---|")
         for size, finding in self._rows:
             print(finding.row(size))
         verdicts = [finding.holds for _, finding in self._rows if finding.required is not None]

@@ -27,7 +27,7 @@ from ruvector_cluster.sidecar import Row
 from . import dataset
 from .cluster import NODES, Cluster, running_sidecar
 from .dataset import DIMENSIONS, Dataset, Floats
-from .options import _number, _numbers
+from .options import number, numbers
 from .report import Failure, Finding, Report, guarded, progress
 
 _K = 10
@@ -154,8 +154,8 @@ def _parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/bench.sh sidecar", usage="%(prog)s [OPTION]... (see scripts/bench.sh --help)")
     for flag in ("--bin-dir", "--work-dir", "--cache-dir"):
         parser.add_argument(flag, type=lambda text: Path(text).resolve(), required=True)
-    parser.add_argument("--vectors", type=partial(_numbers, least=_K), default=[10_000, 100_000])
-    parser.add_argument("--queries", type=partial(_number, least=10), default=2_000)
+    parser.add_argument("--vectors", type=partial(numbers, least=_K), default=[10_000, 100_000])
+    parser.add_argument("--queries", type=partial(number, least=10), default=2_000)
     return parser.parse_args()
 
 

@@ -15,6 +15,16 @@ def cpu_s(pid: int) -> float:
     return time.clock_gettime_ns((~pid << 3) | 2) / 1e9
 
 
+def threads_cpu_s(pid: int, prefix: str) -> dict[int, float]:
+    """Returns the CPU time of each running thread whose name starts with `prefix`, by its id."""
+    times = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            if (thread / "comm").read_text().startswith(prefix):
+                times[int(thread.name)] = int((thread / "schedstat").read_text().split()[0]) / 1e9
+    return times
+
+
 def tree_cpu_s(root: int) -> float:
     """Returns the CPU time of a process and all its descendants. Those that have exited count in clock ticks, usually of 10 ms."""
     children: dict[int, list[int]] = {}
@@ -53,6 +63,11 @@ def anonymous_bytes(pid: int) -> int:
 def peak_resident_bytes(pid: int) -> int:
     """Returns the largest resident set size since the process started."""
     return _status_bytes(pid, "VmHWM")
+
+
+def reset_peak(pid: int) -> None:
+    """Makes `peak_resident_bytes` count from now."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
 def disk_bytes(directory: Path) -> Counter[str]:
