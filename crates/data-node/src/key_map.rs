@@ -4,9 +4,12 @@
 //! waste would exceed the size of a quantized vector. Here, entries are in sorted *runs* that grow in small steps. Unlike a hash map,
 //! the map never blocks its readers while it copies itself.
 
+mod sorting;
+
 use std::ops::{Bound, RangeBounds};
 
 use crate::replica::Key;
+pub(crate) use sorting::ascending;
 
 /// A run is split in two before it exceeds this length.
 const MAX_RUN: usize = 128;
@@ -27,7 +30,30 @@ impl<V> Default for KeyMap<V> {
     }
 }
 
+/// Much faster than inserting each entry. The last value of a key counts.
+impl<V> FromIterator<(Key, V)> for KeyMap<V> {
+    fn from_iter<I: IntoIterator<Item = (Key, V)>>(entries: I) -> Self {
+        let mut entries: Vec<_> = entries.into_iter().map(Some).collect();
+        let order = ascending(&entries, |entry| entry.as_ref().map_or("", |(key, _)| key));
+        Self::from_ascending(order.into_iter().filter_map(|at| entries[at].take()))
+    }
+}
+
 impl<V> KeyMap<V> {
+    /// Builds a map from entries whose keys are distinct and ascending.
+    pub(crate) fn from_ascending(entries: impl Iterator<Item = (Key, V)>) -> Self {
+        let (mut map, mut entries) = (Self::default(), entries.peekable());
+        while entries.peek().is_some() {
+            let mut run = Vec::with_capacity(MAX_RUN / 2);
+            run.extend(entries.by_ref().take(MAX_RUN / 2));
+            run.shrink_to_fit();
+            map.len += run.len();
+            map.runs.push(run);
+        }
+        debug_assert!(map.iter().is_sorted_by(|a, b| a.0 < b.0));
+        map
+    }
+
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.len
@@ -149,6 +175,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn collects_like_a_btree_map(keys in prop::collection::vec("(|tenant/1|tenant/1/document/)[\\x00aé]{0,4}", 0..400)) {
+            let entries = || keys.iter().map(|key| Key::from(key.as_str())).zip(0..);
+            let (map, model): (KeyMap<u32>, BTreeMap<_, _>) = (entries().collect(), entries().collect());
+            prop_assert!(map.len() == model.len() && map.iter().eq(&model));
+            prop_assert!(model.iter().all(|(key, value)| map.get(key) == Some(value)));
+        }
+
         #[test]
         fn behaves_like_a_btree_map(
             phases in prop::collection::vec((prop::collection::vec(key(), 0..1_200), 0..5_u8), 1..5),

@@ -9,6 +9,7 @@ pub(crate) mod content;
 pub(crate) mod damage;
 pub(crate) mod row;
 pub(crate) mod search_fault;
+pub(crate) mod stamps;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

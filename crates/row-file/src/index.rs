@@ -39,6 +39,11 @@ pub(super) struct Index {
 }
 
 impl Index {
+    pub(super) fn of(rows: KeyMap<Location>) -> Self {
+        let live_bytes = rows.iter().map(|(key, at)| at.record_bytes(key) as u64).sum();
+        Self { rows, live_bytes }
+    }
+
     pub(super) fn apply(&mut self, kind: Kind, key: Key, at: Location) {
         let old = match kind {
             Kind::Put | Kind::Lost => {

@@ -14,6 +14,7 @@
 //! [`RowFile::damage`] reports that, and the data node library finds such rows by its own list of stamps.
 
 mod index;
+mod load;
 mod record;
 mod replay;
 mod rewrite;
@@ -32,6 +33,7 @@ use ruvector_cluster_data_node::unstable::disk::{self, File, Mode, Sectors};
 use ruvector_cluster_protocol::ids::Position;
 
 use index::{Index, Location};
+pub use load::{Visited, Visitor};
 use record::{HEADER_BYTES, Head, Header, Salt};
 pub use record::{Kind, Record};
 use rewrite::Rewrite;
@@ -134,6 +136,14 @@ impl RowFile {
     /// # Errors
     /// If the file can't be read or written.
     pub fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self::load(path, &mut |_, _| Ok(()))?.0)
+    }
+
+    /// Like [`RowFile::open`], and passes the rows to `visit` while it reads them, in any order.
+    ///
+    /// # Errors
+    /// Those of [`RowFile::open`].
+    pub fn load(path: &Path, visit: &mut Visitor<'_>) -> io::Result<(Self, Visited)> {
         let file = File::open(path, Mode::Create)?;
         // The last process may have ended before it synced a write, or the rename of a rewrite.
         file.sync_all()?;
@@ -141,9 +151,9 @@ impl RowFile {
             disk::sync_parent(path)?;
         }
         disk::remove(&rewrite::target_path(path))?;
-        let (committed, index, damage) = replay::recover(file, Salt::of(path))?;
+        let (committed, index, damage, visited) = replay::recover(file, Salt::of(path), visit)?;
         let state = State { committed, index, replaced_bytes: 0, moved_bytes: 0 };
-        Ok(Self { path: path.to_owned(), damage, writer: Mutex::default(), state: state.into() })
+        Ok((Self { path: path.to_owned(), damage, writer: Mutex::default(), state: state.into() }, visited))
     }
 
     /// Returns the first damage that [`RowFile::open`] has found.

@@ -8,12 +8,13 @@ use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_data_node::unstable::disk::{File, Sectors};
 
 use super::index::{Index, Location};
+use super::load::{self, Visited, Visitor};
 use super::record::{FIXED_BYTES, HEADER_BYTES, Head, Header, Kind, Salt};
 use super::window::Window;
 use super::{Committed, PART_BYTES};
 
 /// The search for a record ignores longer heads, so that arbitrary bytes don't cost megabytes of checksums.
-const MAX_SEARCHED_HEAD_BYTES: usize = 4_096;
+pub(super) const MAX_SEARCHED_HEAD_BYTES: usize = 4_096;
 const BAD_HEADER: &str = "the file's header is damaged";
 
 /// A record with an intact head.
@@ -57,19 +58,29 @@ fn describe(offset: u64, file_bytes: u64, end: u64) -> String {
 
 /// Indexes the intact records of a synced file, and removes a torn write. Also returns the first damage.
 /// `salt` applies if the file has no valid header.
-pub(super) fn recover(file: File, salt: Salt) -> io::Result<(Committed, Index, Option<Damage>)> {
+pub(super) fn recover(
+    file: File,
+    salt: Salt,
+    visit: &mut Visitor<'_>,
+) -> io::Result<(Committed, Index, Option<Damage>, Visited)> {
     let (file, mut index) = (Arc::new(file), Index::default());
     let mut window = Window::new(&file)?;
     let file_bytes = window.file_bytes;
     if file_bytes == 0 || is_torn_first_header(&mut window)? {
-        return Ok((Committed { file: file.clone(), salt, end: 0 }, index, None));
+        return Ok((Committed { file: file.clone(), salt, end: 0 }, index, None, Visited::All));
     }
     let header = Header::decode(window.read(0, HEADER_BYTES as usize)?);
     let mut damage = header.is_none().then(|| BAD_HEADER.to_owned());
     // Without a header, any record may have been committed.
     let Header { salt, end } = header.unwrap_or(Header { salt, end: file_bytes });
-    let mut offset = HEADER_BYTES;
-    loop {
+    let (mut offset, mut visited) = (HEADER_BYTES, Visited::Unreliable);
+    if damage.is_none() {
+        let intact_end = skip_intact(&mut window, salt, end)?;
+        if let Some(loaded) = load::index(&mut window, salt, intact_end, visit)? {
+            (index, offset, visited) = (loaded, intact_end, Visited::All);
+        }
+    }
+    while visited == Visited::Unreliable {
         offset = match record_at(&mut window, salt, offset)? {
             Some(found) if found.is_intact => {
                 if found.kind == Kind::Incomplete {
@@ -98,7 +109,15 @@ pub(super) fn recover(file: File, salt: Salt) -> io::Result<(Committed, Index, O
         file.set_len(offset)?;
         committed.write_header()?;
     }
-    Ok((committed, index, damage.map(|why| blame(&window, why))))
+    Ok((committed, index, damage.map(|why| blame(&window, why)), visited))
+}
+
+/// Returns the end of the intact records that start at `offset`.
+fn skip_intact(window: &mut Window<'_>, salt: Salt, mut offset: u64) -> io::Result<u64> {
+    while let Some(found) = record_at(window, salt, offset)?.filter(|found| found.is_intact) {
+        offset = found.end;
+    }
+    Ok(offset)
 }
 
 /// Whether a power failure has left the length of the first header without its content. Records follow only a durable one.

@@ -1,3 +1,4 @@
+mod loading;
 mod power;
 mod read_errors;
 

@@ -17,6 +17,7 @@ mod conversion;
 mod footprint;
 mod graph;
 mod indexer;
+mod loading;
 mod memory;
 mod postings;
 mod quantization;
@@ -52,12 +53,10 @@ use crate::value;
 use config::Config;
 pub(crate) use content::Content;
 use footprint::{Share, Totals};
-use graph::Saved;
 pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};
 use postings::PointTerms;
 pub use quantization::Quantization;
-use table::Table;
 use vector::Encoded;
 
 /// Scanning vectors with this many components in total takes about as long as searching a graph.
@@ -265,25 +264,9 @@ impl ShardStore for Points {
 
     fn open(path: &Path, options: &StoreOptions) -> Result<Self, StoreFault> {
         let StoreOptions { dimensions, metric, ref index, .. } = *options;
-        let (rows, precision) = (conversion::open(path)?, options.quantization.precision(dimensions));
-        let file = path.with_added_extension("hnsw");
-        let loaded =
-            if index.is_some() { Saved::load(&file, dimensions, metric, precision) } else { Ok(None) };
-        let mut saved = loaded.unwrap_or_else(|error| {
-            tracing::warn!(file = %file.display(), %error, "cannot load the saved index, so it is rebuilt");
-            None
-        });
-        let mut table = Table::new(dimensions, metric, precision);
-        rows.scan(|id, value| {
-            let (vector, metadata) = value::split(value)?;
-            if vector.len() != dimensions {
-                return Err(VectorsError::Dimensions { has: vector.len(), wants: dimensions }.into());
-            }
-            let vector = Encoded::of(&metric.prepare(vector), metric, precision);
-            table.insert(id, &vector, PointTerms::of(metadata), saved.as_mut());
-            Ok(())
-        })?;
-        saved.into_iter().for_each(|saved| table.adopt(saved));
+        let (file, precision) =
+            (path.with_added_extension("hnsw"), options.quantization.precision(dimensions));
+        let (rows, table) = loading::load(path, &file, options)?;
         let indexing = index
             .as_ref()
             .map(|(indexer, threshold)| Indexing::new(file, *threshold, indexer.counts.clone()));

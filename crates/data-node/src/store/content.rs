@@ -207,11 +207,16 @@ impl Content {
         }
     }
 
-    fn insert(&mut self, key: Key, entry: Entry) {
-        self.note_change(&key);
+    /// Adds a row to the totals.
+    fn count(&mut self, key: &str, entry: &Entry) {
         self.bytes += entry.bytes();
         self.vectors += 1;
-        self.sum = self.sum.wrapping_add(expected::term(&key, entry.position));
+        self.sum = self.sum.wrapping_add(expected::term(key, entry.position));
+    }
+
+    fn insert(&mut self, key: Key, entry: Entry) {
+        self.note_change(&key);
+        self.count(&key, &entry);
         self.listing.note(&key, Some(&entry), None);
         if let Some(old) = self.entries.insert(key.clone(), entry) {
             self.forget(&key, &old);

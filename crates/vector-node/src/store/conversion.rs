@@ -19,6 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use ruvector_cluster_data_node::node::{Damage, Row, StoreFault};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::unstable::READ_ERRORS_PASS_MS;
@@ -27,7 +28,7 @@ use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::Position;
 
 use pages::Pages;
-use ruvector_cluster_row_file::{Kind, Record, RowFile};
+use ruvector_cluster_row_file::{Kind, Record, RowFile, Visited, Visitor};
 use tables::{Commit, Condition, OldRow, OldRows};
 
 /// The old file is consumed while less space than this is free, so that the node's other copies keep working.
@@ -36,20 +37,25 @@ const RESERVE_BYTES: u64 = 64 << 20;
 const MIN_BATCH_BYTES: u64 = 32 << 10;
 const MAX_BATCH_BYTES: u64 = 4 << 20;
 
-/// Opens or creates the row file at `path`. A redb file there is converted first.
-pub(super) fn open(path: &Path) -> Result<RowFile, StoreFault> {
-    let free_bytes = || Ok(disk::space(path).map_or(u64::MAX, |space| space.free_bytes));
+/// Opens or creates the row file at `path`, as [`RowFile::load`] does. A redb file there is converted first.
+pub(super) fn load(path: &Path, visit: &mut Visitor<'_>) -> Result<(RowFile, Visited), StoreFault> {
+    // Copies open concurrently, but each conversion counts on the disk's free space.
+    static CONVERTING: Mutex<()> = Mutex::new(());
+    let convert = || {
+        let _alone = CONVERTING.lock();
+        convert(path, || Ok(disk::space(path).map_or(u64::MAX, |space| space.free_bytes)))
+    };
     if !pages::has_magic(path)? {
-        let rows = RowFile::open(path)?;
+        let (rows, visited) = RowFile::load(path, visit)?;
         // A damaged file without any row may be a redb file that has lost its header.
-        if rows.damage().is_none() || rows.count() > 0 || !convert(path, free_bytes)? {
+        if rows.damage().is_none() || rows.count() > 0 || !convert()? {
             disk::remove(&marker_path(path))?;
-            return Ok(rows);
+            return Ok((rows, visited));
         }
-    } else if !convert(path, free_bytes)? {
+    } else if !convert()? {
         return Err(Damage::file("the redb file has no readable list of tables").into());
     }
-    Ok(RowFile::open(path)?)
+    Ok((RowFile::open(path)?, Visited::Unreliable))
 }
 
 /// Passes the readable rows of a damaged row file or redb file to `visit`.

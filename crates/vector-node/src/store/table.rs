@@ -86,6 +86,18 @@ impl Table {
 
     /// Adds a point that the table doesn't have. If `saved` has its vector, the vector stays there.
     pub(super) fn insert(&mut self, id: Key, vector: &Encoded, terms: PointTerms, saved: Option<&mut Saved>) {
+        let slot = self.place(id.clone(), vector, terms, saved);
+        self.slots.insert(id, slot);
+    }
+
+    /// Like [`Table::insert`], but the point can't be found by its id until [`Table::sort_ids`].
+    pub(super) fn place(
+        &mut self,
+        id: Key,
+        vector: &Encoded,
+        terms: PointTerms,
+        saved: Option<&mut Saved>,
+    ) -> Slot {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.points.push(None);
             // A shard with 2^32 points would need hundreds of gigabytes for their ids alone.
@@ -96,11 +108,16 @@ impl Table {
             None if vector.fits_graph => Place::Unindexed(self.unindexed.push(slot, vector.row())),
             None => Place::Outlier(self.outliers.push(slot, vector.row())),
         };
-        self.points[slot as usize] = Some((id.clone(), place));
         self.id_bytes += id.len() as u64;
-        self.slots.insert(id, slot);
+        self.points[slot as usize] = Some((id, place));
         self.used.insert(slot);
         self.postings.insert(slot, terms);
+        slot
+    }
+
+    /// Maps the ids of all points to their slots.
+    pub(super) fn sort_ids(&mut self) {
+        self.slots = self.used.iter().map(|slot| (self.id(slot).clone(), slot)).collect();
     }
 
     /// Takes over the graph that [`Table::insert`] was given, once all points are inserted.

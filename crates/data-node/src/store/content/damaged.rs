@@ -4,12 +4,12 @@
 //! in sync, and nothing can take the row for a deleted one. The damage ends with a repair, or with any later
 //! write of the key.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Content, Entry, Held, Key, Listed, Position, Stamp, Write};
+use crate::store::stamps::Stamps;
 
 /// The checksum of a row whose value is not checked.
 pub(crate) const UNCHECKED: u32 = 0;
@@ -101,10 +101,15 @@ impl Content {
         self.note_change(key);
         self.clear_stage(key);
         if let Some(stage) = stage {
-            self.damaged.insert(key.clone(), stage);
-            self.stage_counts[stage as usize] += 1;
+            self.add_stage(key, stage);
         }
         true
+    }
+
+    /// Marks a row that has no stage.
+    pub(super) fn add_stage(&mut self, key: &Key, stage: Stage) {
+        self.damaged.insert(key.clone(), stage);
+        self.stage_counts[stage as usize] += 1;
     }
 
     pub(super) fn clear_stage(&mut self, key: &Key) {
@@ -194,14 +199,14 @@ impl Content {
 
     /// Takes any of the database's `rows` that has a pending change for superseded. Released journals have no
     /// bound for their stamps.
-    pub(crate) fn accept_pending(&mut self, rows: &BTreeMap<Key, Stamp>) {
+    pub(crate) fn accept_pending(&mut self, rows: &Stamps) {
         let stamps = self.fresh.keys().chain(&self.pending_deletes).filter_map(|key| rows.get(key));
         self.superseded = stamps.map(|row| row.position).fold(self.superseded, Ord::max);
     }
 
     /// Whether the database has a row that the journal can't explain. `newest` is the journal's highest stamp.
-    pub(crate) fn is_behind(&self, rows: &BTreeMap<Key, Stamp>, newest: Position) -> bool {
-        let later = rows.values().filter(|row| row.position > newest.max(self.superseded));
+    pub(crate) fn is_behind(&self, rows: &Stamps, newest: Position) -> bool {
+        let later = rows.iter().filter(|row| row.position > newest.max(self.superseded));
         later.filter(|row| self.stage(&row.key).is_none()).any(|Stamp { key, position, .. }| {
             self.entries.get(key).is_none_or(|entry| entry.position != *position)
         })
@@ -221,18 +226,24 @@ impl Content {
 
     /// Compares the entries with the `rows` of a database that was just opened. Schedules the removal of
     /// surplus rows, and returns those that are missing or have another stamp.
-    pub(crate) fn reconcile(&mut self, mut rows: BTreeMap<Key, Stamp>) -> Vec<Version> {
-        let mut missing = Vec::new();
+    pub(crate) fn reconcile(&mut self, rows: &Stamps) -> Vec<Version> {
+        let (mut rows, mut missing, mut surplus) = (rows.iter().peekable(), Vec::new(), Vec::new());
         for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.held != Held::Tombstone) {
-            let stored = rows.remove(key).map(|row| row.position);
+            // Most keys are shared, and comparing their addresses saves a cache miss.
+            let is_same = |row: &&Stamp| Key::ptr_eq(&row.key, key) || row.key == *key;
+            while let Some(row) = rows.next_if(|row| !is_same(row) && row.key < *key) {
+                surplus.push(row);
+            }
+            let stored = rows.next_if(is_same).map(|row| row.position);
             entry.in_rows |= stored.is_some();
             if stored != Some(entry.position) {
                 self.superseded = self.superseded.max(stored.unwrap_or_default());
                 missing.extend((entry.held == Held::InDatabase).then(|| entry.version(key)));
             }
         }
-        self.superseded = rows.values().map(|row| row.position).fold(self.superseded, Ord::max);
-        self.pending_deletes = rows.into_keys().collect();
+        surplus.extend(rows);
+        self.superseded = surplus.iter().map(|row| row.position).fold(self.superseded, Ord::max);
+        self.pending_deletes = surplus.into_iter().map(|row| row.key.clone()).collect();
         missing
     }
 }

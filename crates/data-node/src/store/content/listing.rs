@@ -6,11 +6,11 @@
 //! known. Numbers are LEB128, but the checksum has 4 bytes. Older changes are in a file, and the latest ones
 //! in the journal's base, which also has the file's checksum.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use super::{Content, Entry, Epoch, Held, Position, Stage, Value};
+use super::{Content, Entry, Epoch, Held, Key, Position, Stage, Value};
+use crate::key_map::{KeyMap, ascending};
+use crate::store::stamps::Stamps;
 
 const EXISTS: u8 = 1;
 const HAS_CHECKSUM: u8 = 2;
@@ -78,36 +78,61 @@ impl Listing {
     pub(super) fn manifest(&self) -> Manifest {
         Manifest { file: self.file.clone(), latest: Some(self.latest.clone().into()) }
     }
+}
 
-    /// Returns the rows of a manifest and its number of changes, or `None` if it is malformed.
-    pub(crate) fn decode(mut input: &[u8]) -> Option<(BTreeMap<&str, Listed>, u64)> {
-        let (mut rows, mut changes) = (BTreeMap::new(), 0);
-        while let Some(flags) = input.split_off_first() {
-            changes += 1;
-            let length = usize::try_from(take_number(&mut input)?).ok()?;
-            let key = std::str::from_utf8(input.split_off(..length)?).ok()?;
-            if flags & EXISTS == 0 {
-                rows.remove(key);
-                continue;
-            }
-            let position = Position { epoch: Epoch(take_number(&mut input)?), n: take_number(&mut input)? };
-            let bytes = take_number(&mut input)?;
-            let checksum = match flags & HAS_CHECKSUM {
-                0 => None,
-                _ => Some(u32::from_le_bytes(input.split_off(..4)?.try_into().ok()?)),
-            };
-            let stage = if flags & LOST == 0 {
-                (flags & DAMAGED != 0).then_some(Stage::Found)
-            } else {
-                Some(Stage::Lost)
-            };
-            rows.insert(key, Listed { position, bytes, checksum, stage });
-        }
-        Some((rows, changes))
+/// Decodes the next change. Returns `None` if it is malformed.
+fn take_change<'a>(input: &mut &'a [u8]) -> Option<(&'a str, Option<Listed>)> {
+    let flags = *input.split_off_first()?;
+    let length = usize::try_from(take_number(input)?).ok()?;
+    let key = std::str::from_utf8(input.split_off(..length)?).ok()?;
+    if flags & EXISTS == 0 {
+        return Some((key, None));
     }
+    let position = Position { epoch: Epoch(take_number(input)?), n: take_number(input)? };
+    let bytes = take_number(input)?;
+    let checksum = match flags & HAS_CHECKSUM {
+        0 => None,
+        _ => Some(u32::from_le_bytes(input.split_off(..4)?.try_into().ok()?)),
+    };
+    let stage =
+        if flags & LOST == 0 { (flags & DAMAGED != 0).then_some(Stage::Found) } else { Some(Stage::Lost) };
+    Some((key, Some(Listed { position, bytes, checksum, stage })))
 }
 
 impl Content {
+    /// Returns the rows of a manifest whose file has the bytes `stored`, or `None` if it is malformed. Their keys share the memory of
+    /// those in `stamps`.
+    pub(crate) fn listed(manifest: &Manifest, stored: &[u8], stamps: &Stamps) -> Option<Self> {
+        let latest = manifest.latest.as_deref().unwrap_or_default();
+        let mut changes = Vec::with_capacity(stamps.iter().len());
+        for mut input in [stored, latest] {
+            while !input.is_empty() {
+                changes.push(take_change(&mut input)?);
+            }
+        }
+        let (mut content, mut shared) = (Self::default(), stamps.iter().map(|stamp| &stamp.key).peekable());
+        let entries = ascending(&changes, |(key, _)| key).into_iter().filter_map(|at| {
+            let (key, Listed { position, bytes, checksum, stage }) = (changes[at].0, changes[at].1?);
+            while shared.next_if(|other| ***other < *key).is_some() {}
+            let key = shared.next_if(|other| ***other == *key).map_or_else(|| key.into(), Key::clone);
+            let entry = Entry {
+                position,
+                held: Held::InDatabase,
+                in_rows: true,
+                bytes: Entry::size(bytes),
+                checksum,
+            };
+            content.count(&key, &entry);
+            stage.into_iter().for_each(|stage| content.add_stage(&key, stage));
+            Some((key, entry))
+        });
+        content.entries = KeyMap::from_ascending(entries);
+        content.peak_rows = content.vectors;
+        content.listing =
+            Listing { file: manifest.file.clone(), latest: latest.to_vec(), changes: changes.len() as u64 };
+        Some(content)
+    }
+
     /// Whether most of the manifest's changes are obsolete.
     pub(crate) fn is_manifest_bloated(&self) -> bool {
         self.listing.changes > 2 * self.vectors + SPARE_CHANGES

@@ -93,6 +93,10 @@ fn damaged(file: &[u8], text: &str, damage: impl Fn(&mut [u8], usize)) -> Vec<u8
     bytes
 }
 
+fn open(path: &Path) -> Result<RowFile, StoreFault> {
+    Ok(load(path, &mut |_, _| Ok(()))?.0)
+}
+
 #[test]
 fn closed_and_unclosed_files_convert_whole_to_about_the_size_of_their_vectors() {
     for dimensions in [3, 512, 1_024] {

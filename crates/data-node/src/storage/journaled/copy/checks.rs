@@ -5,10 +5,10 @@ use std::sync::MutexGuard;
 
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 
-use super::open::Stamps;
 use super::*;
 use crate::storage::journaled::evidence;
 use crate::store::content::{Entry, Stage, Version};
+use crate::store::stamps::Stamps;
 
 /// The bytes of rows that are verified at a time.
 pub(in crate::storage::journaled) const STEP_BYTES: u64 = 1 << 20;
@@ -123,7 +123,7 @@ impl<S: ShardStore> Copy<S> {
 
     /// Marks the rows that are missing from `stamps`, the rows of a database that was just opened.
     pub(super) fn reconcile(&self, stamps: Stamps) {
-        let missing = unpoison(self.content.write()).reconcile(stamps);
+        let missing = unpoison(self.content.write()).reconcile(&stamps);
         for row in missing {
             self.note_damaged_row(&row, Damage::row(&row.key, "it is missing or outdated"));
         }

@@ -4,17 +4,14 @@
 //! repaired later. Without a manifest, the rows come from the database, if the journal vouches for them.
 //! Otherwise the copy is salvaged, unless read errors may be the cause. A salvage can't be undone, but those may pass.
 
-use std::collections::BTreeMap;
-
 use ruvector_cluster_protocol::ids::Epoch;
 
 use super::manifest::Label;
 use super::*;
 use crate::storage::journaled::journal::JournalError;
-use crate::store::content::{Listed, Listing, ManifestFile, Stage, checksum};
+use crate::store::content::{Listed, ManifestFile, Stage, checksum};
 use crate::store::row::Stamp;
-
-pub(super) type Stamps = BTreeMap<Key, Stamp>;
+use crate::store::stamps::Stamps;
 
 /// Below the stamp of any write.
 const UNKNOWN_STAMP: Position = Position { epoch: Epoch(0), n: 1 };
@@ -135,7 +132,7 @@ impl<S: ShardStore> Copy<S> {
             content.accept_pending(&stamps);
         }
 
-        let (found, has_damage) = (stamps.len() as u64, store.damage_at_open().is_some());
+        let (found, has_damage) = (stamps.iter().len() as u64, store.damage_at_open().is_some());
         let expected = if has_manifest { content.stored_rows() } else { min_rows };
         // An empty database is refilled as a whole, so that another copy serves meanwhile. One damaged row is
         // no reason for that.
@@ -183,7 +180,7 @@ pub(super) fn open_database<S: ShardStore>(
 ) -> Result<(S, Stamps), OpenError> {
     let open = || -> Result<_, StoreFault> {
         let store = S::open(path, options)?;
-        let stamps = store.stamps()?.into_iter().map(|stamp| (stamp.key.clone(), stamp)).collect();
+        let stamps = Stamps::new(store.stamps()?);
         Ok((store, stamps))
     };
     guard_file(open).map_err(|error| OpenError::Database(path.to_owned(), error))
@@ -206,16 +203,7 @@ pub(super) fn load(
         }
         Some((_, read)) => read?,
     };
-    let Some(mut bytes) = stored else { return Ok(None) };
-    let latest = manifest.latest.as_deref().unwrap_or_default().to_vec();
-    bytes.extend_from_slice(&latest);
-    let Some((rows, changes)) = Listing::decode(&bytes) else { return Ok(None) };
-    let mut content = Content::default();
-    for (key, listed) in rows {
-        content.put_listed(stamps.get(key).map_or_else(|| key.into(), |stamp| stamp.key.clone()), listed);
-    }
-    content.listing = Listing { file: manifest.file.clone(), latest, changes };
-    Ok(Some(content))
+    Ok(stored.and_then(|stored| Content::listed(manifest, &stored, stamps)))
 }
 
 /// Adds the database's rows that `content` lacks. Reads them to compute their checksums.
@@ -225,7 +213,7 @@ pub(super) fn add_unlisted<S: ShardStore>(
     stamps: &Stamps,
 ) -> Result<(), StoreFault> {
     let mut is_unstable = false;
-    for Stamp { key, position, bytes } in stamps.values() {
+    for Stamp { key, position, bytes } in stamps.iter() {
         if content.entry(key).is_some() {
             continue;
         }

@@ -6,9 +6,10 @@
 //! deletes, and other copies can still supply them.
 
 use super::manifest::Label;
-use super::open::{Stamps, add_unlisted, load, open_database};
+use super::open::{add_unlisted, load, open_database};
 use super::*;
 use crate::storage::journaled::evidence;
+use crate::store::stamps::Stamps;
 
 impl<S: ShardStore> Copy<S> {
     /// Builds a copy from what is readable in `dir`. Returns `cause` if that is nothing.
@@ -98,7 +99,7 @@ fn expected_rows(
     unreadable: &mut Option<PathBuf>,
 ) -> io::Result<Option<Content>> {
     let Some(Record::Base(base)) = records.first() else { return Ok(None) };
-    let Some(mut listed) = load(dir, base, &Stamps::new(), unreadable)? else { return Ok(None) };
+    let Some(mut listed) = load(dir, base, &Stamps::default(), unreadable)? else { return Ok(None) };
     for record in records {
         match record {
             // A range also removes the keys that it omits.
