@@ -40,6 +40,7 @@ mod host;
 mod links;
 mod outcome;
 mod outside;
+mod pacing;
 mod published;
 mod splits;
 mod store;
@@ -55,6 +56,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::OptionFuture;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use tokio::sync::{Semaphore, oneshot};
@@ -144,10 +146,12 @@ impl<N: NodeStore> Copies<N> {
             counted: Mutex::default(),
             incarnation_to_reach: AtomicU64::new(0),
         });
-        for shard in found {
-            copies.start(shard).await?;
+        let opening = stream::iter(BTreeSet::from_iter(found)).map(|shard| copies.start(shard));
+        let mut opening = opening.buffer_unordered(copies.store.concurrent_opens().get());
+        while opening.try_next().await?.is_some() {
             opened.fetch_add(1, Ordering::Relaxed);
         }
+        drop(opening);
         copies.start_splitter();
         Ok(copies)
     }
@@ -164,9 +168,8 @@ impl<N: NodeStore> Copies<N> {
 
     /// Closes all copies. Their tasks keep running until the process exits, but their store actions may fail from now on.
     pub async fn close(&self) {
-        for (_, handle) in self.all() {
-            handle.store.close().await;
-        }
+        let close = |(_, store): (ShardId, Arc<N::Copy>)| async move { store.close().await };
+        stream::iter(self.stores()).for_each_concurrent(self.store.concurrent_opens().get(), close).await;
     }
 
     /// Handles a message from the node of another copy, and returns the response.
@@ -186,6 +189,7 @@ impl<N: NodeStore> Copies<N> {
         let Some(handle) = self.get(shard) else {
             return Answer::NoCopy;
         };
+        handle.pacer.on_message();
         let (answer, answered) = oneshot::channel();
         handle.send(TaskInput::Message(task::Message { from, to, request, answer })).await;
         answered.await.unwrap_or(Answer::NoCopy)

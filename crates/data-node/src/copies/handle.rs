@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use super::failing::Failing;
 use super::health::Health;
 use super::links::Links;
+use super::pacing::Pacer;
 use super::published::Published;
 use super::store::CopyStore;
 use super::task::{CopyTask, TaskInput};
@@ -32,6 +33,7 @@ pub(super) struct CopyHandle<S> {
     pub(super) store: Arc<S>,
     pub(super) published: Arc<Published>,
     pub(super) health: Arc<Health>,
+    pub(super) pacer: Arc<Pacer>,
     pub(super) changes: watch::Sender<()>,
     requests: mpsc::Sender<TaskInput>,
     /// Results of the replica's own outputs, which the task processes first.
@@ -76,16 +78,17 @@ impl<S: CopyStore> CopyHandle<S> {
             health.set_stuck(failing);
         }
         let monitored = MonitoredStore { store: store.clone(), health: health.clone() };
-        let guard = (links.deletions.clone(), shard);
+        let task = CopyTask::new(links.clone(), shard, replica, store.clone(), actions, completions.clone());
+        let published = task.published();
+        let pacer = Pacer::new(links.clone(), published.clone());
+        let guard = (links.deletions.clone(), pacer.clone(), shard);
         let storing =
             worker::run(monitored.clone(), guard, is_unread, to_store, completions.clone(), changes.clone());
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
         let maintaining = worker::maintain(monitored, parts.clock.clone(), idle_permits, changed);
         parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(maintaining));
-        let task = CopyTask::new(links, shard, replica, store.clone(), actions, completions.clone());
-        let published = task.published();
         parts.spawn.spawn(&format!("shard {shard}"), Box::pin(task.run(queued, completed)));
-        Self { store, published, health, changes, requests, completions }
+        Self { store, published, health, pacer, changes, requests, completions }
     }
 
     /// Checks the store's health after a client's read failed, and triggers its recovery.

@@ -12,11 +12,12 @@ use std::time::Duration;
 use ruvector_cluster_protocol::ids::Epoch;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::deletions::Deletions;
 use super::fills::Fills;
 use super::outside::{Addressee, ConfirmCall, ConfirmError};
+use super::pacing::MAX_PACED;
 use super::suspects::Suspects;
 use super::task::TaskInput;
 use super::{Parts, unpoison};
@@ -45,6 +46,8 @@ pub(super) struct Links {
     pub(super) suspects: Suspects,
     pub(super) deletions: Arc<Deletions>,
     pub(super) fills: Fills,
+    /// The permits to create or delete a copy.
+    pub(super) pacing: Arc<Semaphore>,
     /// The cluster's generation, as persisted.
     pub(super) generation: AtomicU64,
     /// A route has an entry while its task runs.
@@ -55,7 +58,8 @@ impl Links {
     pub(super) fn new(parts: Arc<Parts>, generation: u64) -> Arc<Self> {
         let (suspects, generation) = (Suspects::new(parts.clone()), AtomicU64::new(generation));
         let (deletions, fills, batches) = Default::default();
-        Arc::new(Self { parts, suspects, deletions, fills, generation, batches })
+        let pacing = Arc::new(Semaphore::new(MAX_PACED));
+        Arc::new(Self { parts, suspects, deletions, fills, pacing, generation, batches })
     }
 
     /// Whether the sender of a call has seen the latest restore that this node knows of. A primary from before a restore must not

@@ -2,6 +2,7 @@
 //! `CopyStore` holds the data of one copy, and `NodeStore` lists and opens all copies of the node.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -268,6 +269,11 @@ pub trait NodeStore: Send + Sync + 'static {
 
     /// Returns the free bytes on the disk that holds the copies, if known.
     fn free_bytes(&self) -> Option<u64>;
+
+    /// Returns how many copies the node opens at a time when it starts, and closes at a time when it stops.
+    fn concurrent_opens(&self) -> NonZeroUsize {
+        NonZeroUsize::MIN
+    }
 
     /// Whether the store implements [`divide`](NodeStore::divide) and persists cuts. The node must then also check each read and
     /// search against [`CopyStore::cuts`] ([`has_key`](crate::replica::cutting::has_key)).

@@ -1,6 +1,7 @@
 //! Tests of `Copies`, which runs a node's replication state machines, with in-memory stores and virtual time.
 
 mod fencing;
+mod pacing;
 pub(crate) mod world;
 
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::deletions::{Deletions, Reason};
 use super::health::{Health, Waits};
+use super::pacing::Pacer;
 use super::store::{Carried, CopyStore, Idle, PutOff};
 use super::task::TaskInput;
 use crate::replica::OpId;
@@ -66,7 +67,7 @@ impl Waiting {
 /// Executes actions until the copy's task has exited. The replica bounds their number: its window, one fill, one hand-over.
 pub(super) async fn run<S: CopyStore>(
     MonitoredStore { store, health }: MonitoredStore<S>,
-    (deletions, shard): (Arc<Deletions>, ShardId),
+    (deletions, pacer, shard): (Arc<Deletions>, Arc<Pacer>, ShardId),
     is_unread: bool,
     mut actions: mpsc::UnboundedReceiver<(OpId, StoreAction)>,
     done: mpsc::UnboundedSender<TaskInput>,
@@ -77,7 +78,8 @@ pub(super) async fn run<S: CopyStore>(
     }
     let (mut waiting, mut waits) = (Waiting::default(), Waits::default());
     loop {
-        if waiting.actions.is_empty() {
+        let is_retry = !waiting.actions.is_empty();
+        if !is_retry {
             let mut taken = Vec::new();
             if actions.recv_many(&mut taken, MAX_TAKEN).await == 0 {
                 return;
@@ -91,8 +93,11 @@ pub(super) async fn run<S: CopyStore>(
             // The node is stopping.
             std::future::pending::<()>().await;
         }
+        // A retry has its own backoff. On a full disk, retries would otherwise keep the permits from the deletions that free space.
+        let turn = if is_retry { None } else { pacer.admit(&waiting.actions).await };
         let count = waiting.actions.len();
         let Carried { results, left } = store.carry_out(std::mem::take(&mut waiting.actions)).await;
+        drop(turn);
         assert_eq!(results.len() + left.len(), count, "the store must execute or return each action");
         waiting.actions = left;
         if results.is_empty() {

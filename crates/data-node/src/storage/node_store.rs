@@ -1,5 +1,6 @@
 //! Lists and opens the copies in a data node's data directory, by implementing the trait `NodeStore`.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,9 @@ use crate::store::ShardStore;
 /// The initial and maximum backoff for retrying a failed write to the directory, in milliseconds.
 const FIRST_WAIT_MS: u64 = 100;
 const MAX_WAIT_MS: u64 = 5_000;
+
+/// More copies than this would open no faster, since they share one disk. Each needs temporary memory for its keys.
+const MAX_CONCURRENT_OPENS: NonZeroUsize = NonZeroUsize::new(16).unwrap();
 
 /// All copies of the node.
 pub(crate) type NodeCopies<S> = Copies<Directory<S>>;
@@ -87,6 +91,12 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         let dir = self.dir.clone();
         let saved = spawn_blocking(move || dir.save_age(age)).await.map_err(failed)?;
         saved.map_err(|error| HostError(format!("cannot persist the node's incarnation: {error}")))
+    }
+
+    /// Two for each core, since an open also waits for reads and fsyncs.
+    fn concurrent_opens(&self) -> NonZeroUsize {
+        let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+        cores.saturating_add(cores.get()).min(MAX_CONCURRENT_OPENS)
     }
 
     fn can_split(&self) -> bool {

@@ -2,6 +2,7 @@
 //! The tests of the mock coordinator use the same disks and network.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::replica::wire::{Alignment, Answer, Chunk, Request, Write};
 use crate::replica::{Key, Value};
 
 pub(super) const SHARD: ShardId = ShardId(0);
+pub(super) const CONCURRENT_OPENS: usize = 4;
 
 /// The boot clock follows the paused runtime.
 pub(crate) struct TestClock(pub(crate) Instant);
@@ -136,6 +138,8 @@ pub(crate) struct TestDisk {
     stores: Arc<Mutex<BTreeMap<ShardId, Arc<MemoryStore>>>>,
     /// The incarnation that an earlier process stored.
     pub(super) incarnation: Option<Incarnation>,
+    /// How long a copy takes to open.
+    pub(super) open_time: Option<Duration>,
 }
 
 impl TestDisk {
@@ -155,8 +159,14 @@ impl NodeStore for TestDisk {
         Ok(self.stores.lock().unwrap().keys().copied().collect())
     }
     async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
+        if let Some(time) = self.open_time {
+            tokio::time::sleep(time).await;
+        }
         let memory = self.stores.lock().unwrap().entry(shard).or_default().clone();
         Ok(Blocking::new(TestStore { memory, trouble: self.trouble.clone() }))
+    }
+    fn concurrent_opens(&self) -> NonZeroUsize {
+        CONCURRENT_OPENS.try_into().unwrap()
     }
     fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
