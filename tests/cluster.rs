@@ -17,6 +17,7 @@ mod no_quorum;
 mod operator;
 mod phase_faults;
 mod power_failure;
+mod quantization;
 mod racks;
 mod replication_factor;
 mod restart;

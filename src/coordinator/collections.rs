@@ -62,6 +62,17 @@ impl CollectionReports {
         })
     }
 
+    /// Returns the live nodes' notices about configs, by collection.
+    pub(crate) fn notices(&self, state: &Metadata) -> BTreeMap<CollectionId, Vec<(&NodeId, &str)>> {
+        let mut notices = BTreeMap::<_, Vec<_>>::new();
+        for (node, report) in self.iter().filter(|(node, _)| state.is_alive(node)) {
+            for notice in &report.notices {
+                notices.entry(notice.id).or_default().push((node, notice.detail.as_str()));
+            }
+        }
+        notices
+    }
+
     /// Returns the *orphans*, with the nodes that have files of them: collections that the cluster has no record of.
     pub(crate) fn orphans(&self, state: &Metadata) -> BTreeMap<CollectionId, Vec<&NodeId>> {
         let mut orphans = BTreeMap::<_, Vec<_>>::new();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::wire::{
-    CollectionError, CollectionRecord, CollectionsReport, StoredCollection,
+    CollectionError, CollectionRecord, CollectionsReport, ConfigNotice, StoredCollection,
 };
 
 use crate::metadata::collections::MAX_COLLECTIONS;
@@ -11,13 +11,14 @@ use crate::metadata::{Metadata, check_collection, view};
 
 /// The most entries that are retained of each list. A node may also have purged and orphaned collections.
 pub(crate) const MAX_LISTED: usize = 4 * MAX_COLLECTIONS;
-const MAX_ERROR_BYTES: usize = 256;
+const MAX_DETAIL_BYTES: usize = 256;
 
 /// A bounded [`CollectionsReport`].
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedCollections {
     pub(crate) stored: Vec<StoredCollection>,
     pub(crate) errors: Vec<CollectionError>,
+    pub(crate) notices: Vec<ConfigNotice>,
     /// Empty unless the cluster is suspended. `None` if they were omitted: only full heartbeats have them.
     records: Option<Arc<[CollectionRecord]>>,
 }
@@ -25,8 +26,10 @@ pub(crate) struct ReportedCollections {
 impl ReportedCollections {
     pub(super) fn new(report: &CollectionsReport, state: &Metadata) -> Self {
         let mut errors: Vec<_> = report.errors.iter().take(MAX_LISTED).cloned().collect();
-        for error in &mut errors {
-            error.detail = error.detail[..error.detail.floor_char_boundary(MAX_ERROR_BYTES)].to_owned();
+        let mut notices: Vec<_> = report.notices.iter().take(MAX_LISTED).cloned().collect();
+        let of_errors = errors.iter_mut().map(|error| &mut error.detail);
+        for detail in of_errors.chain(notices.iter_mut().map(|notice| &mut notice.detail)) {
+            *detail = detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES)].replace(char::is_control, " ");
         }
         // An invalid record must not hide an older, valid one.
         let is_valid = |record: &&CollectionRecord| check_collection(&view::collections::row(record)).is_ok();
@@ -35,7 +38,7 @@ impl ReportedCollections {
             [] => None,
             listed => Some(listed.iter().take(MAX_LISTED).filter(is_valid).cloned().collect()),
         };
-        Self { stored: report.stored.iter().take(MAX_LISTED).copied().collect(), errors, records }
+        Self { stored: report.stored.iter().take(MAX_LISTED).copied().collect(), errors, notices, records }
     }
 
     pub(super) fn inherit(&mut self, previous: &Self) {
@@ -50,6 +53,9 @@ impl ReportedCollections {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.stored.is_empty() && self.errors.is_empty() && self.records().is_empty()
+        self.stored.is_empty()
+            && self.errors.is_empty()
+            && self.notices.is_empty()
+            && self.records().is_empty()
     }
 }

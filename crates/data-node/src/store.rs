@@ -44,7 +44,7 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 ///
 /// | Purpose | Members |
 /// |---|---|
-/// | named collections | `COLLECTIONS`, `options_for`, `layout` |
+/// | named collections | `COLLECTIONS`, `options_for`, `layout`, `config_notice` |
 /// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
@@ -205,6 +205,12 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
 
     /// Abandons any unfinished [`reclaim`](ShardStore::reclaim) and releases its space, because the disk is too full.
     fn cancel_reclaim(&self) {}
+
+    /// Returns why the collection's config doesn't suit this copy's rows, and what to change, in at most 256 bytes. Health shows
+    /// that as a notice, which has no other effect. It needs [`COLLECTIONS`](ShardStore::COLLECTIONS), and must not block.
+    fn config_notice(&self) -> Option<String> {
+        None
+    }
 
     /// Estimates the memory of a copy with this size, including its indexes. A node receives or splits a copy only if that much
     /// fits below its memory watermark. The default, 0, is for a database that reads its rows from disk. Must not block.

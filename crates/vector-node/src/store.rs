@@ -20,6 +20,7 @@ mod indexer;
 mod loading;
 mod memory;
 mod postings;
+mod precision_check;
 mod quantization;
 mod slab;
 mod table;
@@ -56,6 +57,7 @@ use footprint::{Share, Totals};
 pub(crate) use indexer::Indexer;
 use memory::{Indexing, Memory};
 use postings::PointTerms;
+use precision_check::PrecisionCheck;
 pub use quantization::Quantization;
 use vector::Encoded;
 
@@ -166,6 +168,8 @@ pub struct Points {
     precision: Precision,
     rows: RowFile,
     memory: Arc<Memory>,
+    /// `None` without quantization.
+    precision_check: Option<PrecisionCheck>,
     /// Rate-limits the log messages about rows that queries skip.
     unreadable: Recurring,
 }
@@ -272,7 +276,16 @@ impl ShardStore for Points {
             .map(|(indexer, threshold)| Indexing::new(file, *threshold, indexer.counts.clone()));
         let memory = Arc::new(Memory::new(table, indexing, Share::of(options.totals.clone())));
         options.indexer().into_iter().for_each(|indexer| indexer.register(&memory));
-        Ok(Self { dimensions, metric, precision, rows, memory, unreadable: Recurring::default() })
+        let precision_check = PrecisionCheck::start(path, options, &memory);
+        Ok(Self {
+            dimensions,
+            metric,
+            precision,
+            rows,
+            memory,
+            precision_check,
+            unreadable: Recurring::default(),
+        })
     }
 
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
@@ -281,6 +294,10 @@ impl ShardStore for Points {
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
         self.rows.get(key)
+    }
+
+    fn config_notice(&self) -> Option<String> {
+        self.precision_check.as_ref()?.notice()
     }
 
     fn damage_at_open(&self) -> Option<Damage> {
@@ -334,6 +351,9 @@ impl ShardStore for Points {
             }
             removed.for_each(|(id, terms)| table.remove(id, terms));
         });
+        if let Some(check) = &self.precision_check {
+            check.observe_changes((put.len() + remove.len()) as u64, &self.memory);
+        }
         Ok(())
     }
 

@@ -37,7 +37,11 @@ pub(in crate::health) fn from_state(state: &Metadata) -> Vec<Finding> {
 
 /// Returns the findings that follow from the data nodes' heartbeats.
 pub(in crate::health) fn from_reports(state: &Metadata, reports: &CollectionReports) -> Vec<Finding> {
-    errors(state, reports).into_iter().chain(orphans(state, reports)).collect()
+    errors(state, reports)
+        .into_iter()
+        .chain(orphans(state, reports))
+        .chain(unsuitable_configs(state, reports))
+        .collect()
 }
 
 fn errors(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
@@ -78,6 +82,26 @@ fn status_of_error(state: &Metadata, row: &CollectionRow, nodes: &[&NodeId]) -> 
         }
     };
     state.shards_in(row.id).map(of_shard).max().unwrap_or(Healthy)
+}
+
+fn unsuitable_configs(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {
+    let (mut first, mut texts, mut nodes) = (None, Vec::new(), BTreeSet::new());
+    for (id, notices) in reports.notices(state) {
+        let Some(row) = state.collection(id).filter(|row| !row.is_dropped) else { continue };
+        texts.extend(notices.first().map(|(node, text)| format!("{} ({node}: {text})", label(&row))));
+        nodes.extend(notices.iter().map(|(node, _)| *node));
+        first.get_or_insert(row);
+    }
+    let first = first?;
+    let detail = format!("collections whose config doesn't suit their data: {}", some(texts));
+    let advice = if first.id.is_default() {
+        "The data nodes' flags configure `default`. Change them, and restart the nodes one at a time. To see the collection"
+    } else {
+        "A config can't be changed. Create a collection with the advised config, copy the data, switch the clients or their \
+         alias to it, and drop the old one. To see the first one's config"
+    };
+    let finding = Finding::new(Healthy, "config_unsuitable", detail).about(nodes);
+    Some(finding.remedy(advice, &format!("collections show {}", argument(&first))))
 }
 
 fn orphans(state: &Metadata, reports: &CollectionReports) -> Option<Finding> {

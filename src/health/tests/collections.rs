@@ -189,6 +189,22 @@ fn collection_that_is_being_created_causes_a_notice() {
 }
 
 #[test]
+fn unsuitable_config_causes_a_notice_until_the_collection_is_dropped() {
+    let mut cluster = Cluster::new();
+    let shard = cluster.create_on("docs", &["d1", "d2"]);
+    let long = format!("use\nf16{}", "é".repeat(500));
+    cluster.beat("d1", json!({"notices": [{"id": shard, "detail": long}, {"id": 77, "detail": "unknown"}]}));
+    let shown = format!("docs (d1: use f16{})", "é".repeat(124));
+    cluster.expect("config_unsuitable", Healthy, &[&shown, "Create a collection", "collections show docs"]);
+    cluster.drop_collection("docs");
+    assert!(cluster.codes().is_empty());
+    cluster.beat("d1", json!({"notices": [{"id": 0, "detail": "use f16"}]}));
+    cluster.expect("config_unsuitable", Healthy, &["default (d1: use f16)", "restart the nodes"]);
+    cluster.beat("d1", json!({}));
+    assert!(cluster.codes().is_empty());
+}
+
+#[test]
 fn error_of_an_active_collection_counts_by_the_role_of_its_node() {
     for (node, status) in [("d1", Unavailable), ("d2", Degraded), ("d3", Healthy)] {
         let mut cluster = Cluster::new();

@@ -9,6 +9,7 @@
 mod adopting;
 mod indexing;
 mod nearest;
+mod sample;
 mod shortlist;
 
 use std::borrow::Cow;

@@ -1,5 +1,6 @@
 mod files;
 mod model;
+mod precision;
 mod recall;
 
 use ruvector_cluster_data_node::copies::{BlockingStore, Idle};

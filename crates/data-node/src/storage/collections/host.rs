@@ -10,7 +10,7 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
-use ruvector_cluster_protocol::wire::{CollectionError, CollectionRecord, CollectionsReport};
+use ruvector_cluster_protocol::wire::{CollectionError, CollectionRecord, CollectionsReport, ConfigNotice};
 use tokio::task::spawn_blocking;
 
 use super::Collections;
@@ -82,6 +82,17 @@ impl<S: ShardStore> Host<S> {
         if before != errors {
             self.lease.renew_soon();
         }
+    }
+
+    /// Returns one notice for each collection with a copy that has any.
+    fn notices(&self) -> Vec<ConfigNotice> {
+        let mut by_id = BTreeMap::new();
+        for (shard, store) in self.copies.stores() {
+            let Some(detail) = store.inner().with_database(S::config_notice).flatten() else { continue };
+            let id = self.collections.read().by_shard.get(&shard).copied().unwrap_or(CollectionId::DEFAULT);
+            by_id.entry(id).or_insert(detail);
+        }
+        by_id.into_iter().map(|(id, detail)| ConfigNotice::new(id, detail)).collect()
     }
 
     async fn is_unused(&self, id: CollectionId) -> bool {
@@ -158,6 +169,7 @@ impl<S: ShardStore> CollectionHost for Host<S> {
     fn report(&self) -> CollectionsReport {
         let mut report = CollectionsReport::default();
         report.stored = self.collections.stored();
+        report.notices = self.notices();
         let state = self.collections.read();
         report.errors = state.errors.iter().map(|(id, why)| CollectionError::new(*id, why.clone())).collect();
         report

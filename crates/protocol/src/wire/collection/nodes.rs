@@ -35,6 +35,9 @@ pub struct CollectionsReport {
     /// The collections whose assignments the node can't install, sorted by id.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<CollectionError>,
+    /// The collections that serve, but whose config doesn't suit their data, sorted by id.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<ConfigNotice>,
     /// All records that the node has stored, for a restored cluster. They are part of each full heartbeat until the node's
     /// incarnation is first granted a lease.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -57,6 +60,24 @@ impl StoredCollection {
     /// Creates an entry.
     pub fn new(id: CollectionId, created: Option<Revision>) -> Self {
         Self { id, created }
+    }
+}
+
+/// Why a collection's config doesn't suit the data on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ConfigNotice {
+    /// The collection's id.
+    pub id: CollectionId,
+    /// The problem, and what to change. The leader retains 256 bytes of it.
+    pub detail: String,
+}
+
+impl ConfigNotice {
+    /// Creates an entry.
+    pub fn new(id: CollectionId, detail: String) -> Self {
+        Self { id, detail }
     }
 }
 

@@ -102,7 +102,7 @@ impl<'a> Shortlist<'a> {
     }
 
     /// Returns the lowest and the highest score of the point in `row`, whose estimated measure is `sum`.
-    fn interval(&self, sum: f32, row: Row<'_>) -> (f32, f32) {
+    pub(super) fn interval(&self, sum: f32, row: Row<'_>) -> (f32, f32) {
         if self.is_zero || self.precision == Precision::F32 {
             let score = self.score(sum, row);
             return (score, score);
