@@ -49,6 +49,8 @@ const STACK_BYTES: usize = 512 << 10;
 
 pub(crate) struct Index {
     pub(crate) rows: RowFile,
+    /// Whether the row file had rows when it was opened.
+    had_rows: bool,
     dir: PathBuf,
     config: Arc<RawValue>,
     host: Arc<Indexes>,
@@ -79,7 +81,9 @@ impl Index {
         let (rows, dir) = (RowFile::open(path)?, path.with_added_extension("index"));
         let backlog = Mutex::new(Backlog::new(host.program.flags.call_timeout, now_ms()));
         let (calls, worker, is_closed, errors) = Default::default();
-        let index = Arc::new(Self { rows, dir, config, host, calls, backlog, worker, is_closed, errors });
+        let had_rows = rows.count() > 0;
+        let index =
+            Arc::new(Self { rows, had_rows, dir, config, host, calls, backlog, worker, is_closed, errors });
         let working = index.clone();
         let worker = thread::Builder::new()
             .name("index".to_owned())
@@ -114,6 +118,12 @@ impl Index {
             .err()
             .map(SearchFault::Failed)
             .or_else(|| self.backlog.lock().fault(now_ms()))
+    }
+
+    /// Whether the index has yet to get the rows that the node found on its disk. Moves, splits and compactions start with an
+    /// empty file, so they don't take the node out of a load balancer.
+    fn is_loading(&self) -> bool {
+        self.had_rows && !self.is_closed.load(Ordering::SeqCst) && self.backlog.lock().is_in_first_fill()
     }
 
     fn lacking_keys(&self) -> u64 {

@@ -42,6 +42,8 @@ pub(super) struct Backlog {
     put_pace: Pace,
     removal_pace: Pace,
     late_since_ms: Option<u64>,
+    /// Whether the index has ever received all keys of a comparison.
+    was_filled: bool,
     /// Why the index can't be opened, or can't take a row.
     pub(super) failure: Option<String>,
 }
@@ -60,6 +62,7 @@ impl Backlog {
             put_pace,
             removal_pace,
             late_since_ms,
+            was_filled: false,
             failure,
         }
     }
@@ -170,6 +173,16 @@ impl Backlog {
         self.is_open() && self.failure.is_none() && self.lag().is_some_and(|lag| lag <= READY_LAG)
     }
 
+    /// Records that the index has taken a batch, which may be empty. Unreadable rows stay unsent, and don't prolong a fill.
+    pub(super) fn end_batch(&mut self) {
+        self.was_filled |= self.has_passed(0);
+    }
+
+    /// Whether the index is being filled for the first time, and has no failure. Later writes don't prolong that.
+    pub(super) fn is_in_first_fill(&self) -> bool {
+        !self.was_filled && self.failure.is_none()
+    }
+
     /// Whether writes should wait. A broken index delays none, since only a write can repair it, and a rebuild delays few.
     pub(super) fn throttles(&self) -> bool {
         let lags = self.has_passed(0) && self.lag().is_some_and(|lag| lag > THROTTLE_LAG);
@@ -219,6 +232,23 @@ mod tests {
         backlog.end_comparison(keys(0..1).collect(), 0);
         assert!(!backlog.has_passed(mark));
         assert!(backlog.pop().is_some() && backlog.has_passed(mark));
+    }
+
+    #[test]
+    fn first_fill_ends_with_the_compared_keys_and_pauses_during_a_failure() {
+        assert!(Backlog::new(Duration::from_secs(5), 0).is_in_first_fill());
+        let mut backlog = slow(1);
+        backlog.end_batch();
+        backlog.failure = Some(String::new());
+        assert!(!backlog.is_in_first_fill());
+        backlog.failure = None;
+        backlog.pop();
+        backlog.mark(keys(1..900), 900, 0);
+        assert!(backlog.is_in_first_fill());
+        backlog.end_batch();
+        assert!(!backlog.is_in_first_fill() && !backlog.is_ready());
+        backlog.close(0);
+        assert!(!backlog.is_in_first_fill());
     }
 
     #[test]

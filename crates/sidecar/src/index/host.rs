@@ -90,6 +90,11 @@ impl Indexes {
         self.all.lock().iter().filter_map(Weak::upgrade).map(|index| index.lacking_keys()).sum()
     }
 
+    /// Whether any index has yet to get the rows that the node started with.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.all.lock().iter().filter_map(Weak::upgrade).any(|index| index.is_loading())
+    }
+
     pub(super) fn register(&self, index: &Arc<Index>) {
         let mut all = self.all.lock();
         all.retain(|index| index.strong_count() > 0);

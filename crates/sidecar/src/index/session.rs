@@ -129,7 +129,7 @@ impl Caller<'_> {
         let is_unknown = |key: &Key| matches!(self.session.unsettled.get(key), Some(Held::Unknown { .. }));
         self.index.backlog.lock().failure = self.suspects.describe_first(|key, _| is_unknown(key));
         self.publish_unsent();
-        applied
+        applied.inspect(|()| self.index.backlog.lock().end_batch())
     }
 
     fn publish_unsent(&self) {
