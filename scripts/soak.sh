@@ -95,8 +95,8 @@ whole_part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=8
-if [ -n "$beside" ]; then kinds=9; fi
+failed=0 total_s=$((minutes * 60)) kinds=10
+if [ -n "$beside" ]; then kinds=11; fi
 chaos_s=$((total_s * 55 / 100 / kinds))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -108,6 +108,8 @@ part "chaos with collections" chaos $chaos_s --vector-nodes --collections
 part "chaos with sidecars" chaos $chaos_s --sidecars --collections
 part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data
 part "chaos, stalled disks" chaos $chaos_s --vector-nodes --only disk-hang,disks-slow
+part "chaos, slow starts" chaos $chaos_s --vector-nodes --only slow-start
+part "chaos, index transfers" chaos $chaos_s --vector-nodes --only index-damage
 part "damaged files" chaos $chaos_s --sweep 324
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"

@@ -1,6 +1,7 @@
 /* Preloaded into a data node, this library blocks its calls on the files under $CHAOS_STALL_DIR.
  *
- * It does so while the file $CHAOS_STALL_RULE exists. That file holds "CALLS DELAY_MS". CALLS has a letter for each kind of call:
+ * It does so while the file $CHAOS_STALL_RULE exists. That file holds "CALLS DELAY_MS [PART]". With PART, it applies only to
+ * paths that contain this text below the directory. CALLS has a letter for each kind of call:
  * r for reads, w for writes, s for syncs, and m for metadata. Such a call waits until the delay has passed or the file is removed,
  * and then runs unchanged. It also creates $CHAOS_STALL_MARK, which shows that the fault took effect.
  *
@@ -15,42 +16,42 @@ extern char *getenv(const char *);
 extern int *__errno_location(void);
 extern int access(const char *, int), close(int), creat(const char *, unsigned), usleep(unsigned);
 extern int snprintf(char *, unsigned long, const char *, ...), sscanf(const char *, const char *, ...);
-extern char *strchr(const char *, int);
+extern char *strchr(const char *, int), *strstr(const char *, const char *);
 extern unsigned long strlen(const char *);
 extern int strncmp(const char *, const char *, unsigned long);
 extern long readlink(const char *, char *, unsigned long);
 
 #define RTLD_NEXT ((void *)-1L)
 #define NO_DESCRIPTOR (-1)
-enum { POLL_MS = 20, PATH_BYTES = 4096 };
+enum { POLL_MS = 20, PATH_BYTES = 4096, RULE_BYTES = 64 };
 _Static_assert(sizeof(word) == 8, "needs a 64-bit system");
 
 typedef word (*call)(word, word, word, word, word, word);
 
 static call next(const char *name) { return (call)dlsym(RTLD_NEXT, name); }
 
-static int is_under(const char *path, const char *dir) {
+static int is_under(const char *path, const char *dir, const char *part) {
     unsigned long length = strlen(dir);
-    return strncmp(path, dir, length) == 0 && (path[length] == '/' || path[length] == '\0');
+    return strncmp(path, dir, length) == 0 && (path[length] == '/' || path[length] == '\0') && strstr(path + length, part);
 }
 
 /* Whether the call is about a file under `dir`. An absolute path takes precedence over the descriptor. */
-static int is_affected(int descriptor, const char *path, const char *dir) {
+static int is_affected(int descriptor, const char *path, const char *dir, const char *part) {
     char link[32], target[PATH_BYTES] = {0};
-    if (path && path[0] == '/') return is_under(path, dir);
+    if (path && path[0] == '/') return is_under(path, dir, part);
     snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
-    return readlink(link, target, sizeof target - 1) > 0 && is_under(target, dir);
+    return readlink(link, target, sizeof target - 1) > 0 && is_under(target, dir, part);
 }
 
-/* Returns the delay that the rule sets for this kind of call, or 0. */
-static long delay_ms(const char *rule, char kind) {
-    char text[64] = {0}, kinds[8];
+/* Returns the delay that the rule sets for this kind of call, or 0. Stores its PART, if it has one. */
+static long delay_ms(const char *rule, char kind, char *part) {
+    char text[RULE_BYTES] = {0}, kinds[8];
     long delay = 0;
     int file = (int)next("open")((word)rule, 0, 0, 0, 0, 0);
     if (file < 0) return 0;
     next("read")(file, (word)text, sizeof text - 1, 0, 0, 0);
     close(file);
-    return sscanf(text, "%7s %ld", kinds, &delay) == 2 && strchr(kinds, kind) ? delay : 0;
+    return sscanf(text, "%7s %ld %63s", kinds, &delay, part) >= 2 && strchr(kinds, kind) ? delay : 0;
 }
 
 static const char *rule, *dir, *mark;
@@ -63,8 +64,10 @@ __attribute__((constructor)) static void read_environment(void) {
 
 static void stall(char kind, int descriptor, const char *path) {
     int saved_errno = *__errno_location();
-    if (rule && dir && mark && access(rule, 0) == 0 && is_affected(descriptor, path, dir)) {
-        long left_ms = delay_ms(rule, kind);
+    if (rule && dir && mark && access(rule, 0) == 0) {
+        char part[RULE_BYTES] = {0};
+        long left_ms = delay_ms(rule, kind, part);
+        if (!is_affected(descriptor, path, dir, part)) left_ms = 0;
         if (left_ms > 0) close(creat(mark, 0644));
         for (; left_ms > 0 && access(rule, 0) == 0; left_ms -= POLL_MS) usleep(POLL_MS * 1000);
     }

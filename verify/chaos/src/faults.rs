@@ -6,6 +6,8 @@ mod members;
 mod outage;
 mod sidecars;
 mod splits;
+mod starts;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +23,7 @@ use crate::links::Link;
 use ruvector_cluster_witness::{ApiRequest, HistoryRecorder, SharedRng};
 
 pub(crate) use outage::{OutageCounts, healthy_map};
+pub(crate) use transfers::Harm;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -97,6 +100,10 @@ pub(crate) enum Kind {
     DiskHang,
     /// Make each sync of all data nodes take 3 s for about 15 s, and check that no primary changes. Requires --vector-nodes or --sidecars.
     DisksSlow,
+    /// Restart a data node so slowly that it outlasts the down grace, and check that it keeps its copies. Requires --vector-nodes or --sidecars.
+    SlowStart,
+    /// Damage or cut off the transfer of an index during a move or a repair. Requires --vector-nodes.
+    IndexDamage,
     /// Drain a data node, and end the drain when the faults are healed. Requires --sidecars.
     Drain,
     /// Stop a sidecar with SIGTERM. Requires --sidecars.
@@ -158,6 +165,11 @@ impl Kind {
         matches!(self, Self::DiskHang | Self::DisksSlow)
     }
 
+    /// Whether the fault has to outlast the down grace. Those run without a second fault.
+    pub(crate) fn needs_short_grace(self) -> bool {
+        matches!(self, Self::SlowStart | Self::IndexDamage)
+    }
+
     /// Whether the fault requests a split.
     pub(crate) fn is_split(self) -> bool {
         matches!(self, Self::Split | Self::SplitCancel | Self::SplitKillData | Self::OutageSplit)
@@ -192,6 +204,7 @@ impl Kind {
             || self.is_split()
             || self.is_lasting()
             || self.is_stall()
+            || self.needs_short_grace()
     }
 }
 
@@ -208,6 +221,8 @@ pub(crate) struct Faults {
     pub(crate) served_with_broken_links: usize,
     /// The same for a stalled disk.
     pub(crate) served_with_stalled_disk: usize,
+    /// The transfers of indexes that a fault has demonstrably hit.
+    pub(crate) harmed_transfers: BTreeMap<Harm, u64>,
     /// The number of completed splits, if the run splits shards.
     pub(crate) cuts: Option<usize>,
     /// The shards that may be migrated, including those that a requested split will create.
@@ -228,6 +243,7 @@ impl Faults {
             outages,
             served_with_broken_links: 0,
             served_with_stalled_disk: 0,
+            harmed_transfers: BTreeMap::new(),
             cuts: None,
             shards: (0..SHARDS).map(ShardId).collect(),
             drain: None,
@@ -284,7 +300,9 @@ impl Faults {
             | Kind::LinkMtu
             | Kind::CutOffData
             | Kind::DiskHang
-            | Kind::DisksSlow => {
+            | Kind::DisksSlow
+            | Kind::SlowStart
+            | Kind::IndexDamage => {
                 anyhow::bail!("{} cannot be combined with another fault", kind.name())
             }
         };

@@ -29,6 +29,7 @@ mod dialect;
 mod disk;
 mod expectations;
 mod faults;
+mod indexed;
 mod indexes;
 mod keys;
 mod links;
@@ -85,7 +86,7 @@ struct Options {
     /// does not reproduce a run exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Inject only these kinds of faults. Default: all but those of the data nodes' links and disks.
+    /// Inject only these kinds of faults. Default: all but those of the data nodes' links, disks, starts and index transfers.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Kind>,
     /// Instead of injecting faults, kill and restart one control node this many times. A third of the kills hit it during startup.
@@ -188,6 +189,14 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         options.beside.is_none() || !options.only.iter().any(|kind| kind.is_stall()),
         "--beside excludes the faults of data nodes' disks, because older builds don't notice a stalled disk"
     );
+    anyhow::ensure!(
+        options.beside.is_none() || !options.only.iter().any(|kind| kind.needs_short_grace()),
+        "--beside excludes slow-start and index-damage, because older builds neither report a start nor transfer an index"
+    );
+    anyhow::ensure!(
+        options.vector_nodes || !options.only.contains(&Kind::IndexDamage),
+        "--only index-damage requires --vector-nodes"
+    );
     if !options.only.is_empty() || options.sweep.is_some() {
         return Ok(options.only.clone());
     }
@@ -196,6 +205,8 @@ fn kinds_of(options: &Options) -> Result<Vec<Kind>> {
         _ if kind.is_lasting() => 0,
         // These allow no failed request, so they need an otherwise idle machine.
         _ if kind.is_stall() => 0,
+        // A short grace would add rebuilds to the other faults.
+        _ if kind.needs_short_grace() => 0,
         _ if kind.needs_sidecars() => usize::from(options.sidecars) * SIDECAR_FAULT_WEIGHT,
         _ => 1,
     };

@@ -126,7 +126,7 @@ impl NodeProcess {
     }
 
     /// Returns the log from `offset` on, and the offset of its end.
-    fn log_from(&self, offset: usize) -> (String, usize) {
+    pub(crate) fn log_from(&self, offset: usize) -> (String, usize) {
         let bytes = std::fs::read(&self.log).unwrap_or_default();
         (String::from_utf8_lossy(bytes.get(offset..).unwrap_or_default()).into_owned(), bytes.len())
     }

@@ -11,6 +11,7 @@ use crate::cluster::Cluster;
 use crate::dialect::Dialect;
 use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
+use crate::indexed::Indexed;
 use crate::programs::IndexBug;
 use crate::rounds::{DATA_NODES, Rounds};
 use crate::settings::{self, WithoutQuorum};
@@ -123,7 +124,7 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
         if kinds.iter().any(|kind| kind.is_lasting()) {
             nodes.add_proxies().await?;
         }
-        if kinds.iter().any(|kind| kind.is_stall()) {
+        if kinds.iter().any(|kind| kind.is_stall() || kind.needs_short_grace()) {
             nodes.add_stalls()?;
         }
         if let [_, other] = config.vector_programs.as_slice() {
@@ -142,10 +143,15 @@ pub(crate) async fn run(config: &RunConfig) -> Result<Summary> {
     if let Some(value) = config.without_quorum {
         settings::write(&cluster, value).await;
     }
+    if kinds.iter().any(|kind| kind.needs_short_grace()) {
+        settings::shorten_down_grace(&cluster).await.map_err(anyhow::Error::msg)?;
+    }
     let rounds = Rounds::start(&cluster, config.clients, rng.fork()).await?;
+    let needs_index = kinds.contains(&Kind::IndexDamage);
+    let indexed = if needs_index { Some(Indexed::create(&cluster, rng.fork()).await?) } else { None };
     let faults = Faults::new(rng.fork());
     let started = Instant::now();
-    let mut run = Run { cluster, rounds, faults, rng, kinds, started, printed_at: started };
+    let mut run = Run { cluster, rounds, faults, indexed, rng, kinds, started, printed_at: started };
     let mut found = Vec::new();
     while found.is_empty() && started.elapsed() < config.duration {
         run.run_round(started + config.duration).await?;
@@ -158,6 +164,8 @@ struct Run {
     cluster: Cluster,
     rounds: Rounds,
     faults: Faults,
+    /// `None` unless the faults include `index-damage`.
+    indexed: Option<Indexed>,
     rng: SharedRng,
     kinds: Vec<Kind>,
     started: Instant,
@@ -202,6 +210,12 @@ impl Run {
             let points = self.rounds.points().context("this fault requires --vector-nodes")?;
             return self.faults.run_stall(&mut self.cluster, points, kind).await;
         }
+        if first == Some(Kind::SlowStart) {
+            return self.faults.run_slow_start(&mut self.cluster).await;
+        }
+        if let Some(indexed) = self.indexed.as_ref().filter(|_| first == Some(Kind::IndexDamage)) {
+            return self.faults.run_index_damage(&mut self.cluster, indexed).await;
+        }
         for kind in first.into_iter().chain(self.second(first)) {
             self.faults.begin(&mut self.cluster, kind).await?;
             // The next fault, or the healing, should hit a split that is still in progress.
@@ -235,7 +249,11 @@ impl Run {
             .filter(|kind| !alone && !kind.changes_membership() && !kind.needs_healthy_cluster());
         // `Partial` requires a connected majority, which another fault may remove.
         second.filter(|kind| {
-            *kind != Kind::Partial && !kind.is_outage() && !kind.is_lasting() && !kind.is_stall()
+            *kind != Kind::Partial
+                && !kind.is_outage()
+                && !kind.is_lasting()
+                && !kind.is_stall()
+                && !kind.needs_short_grace()
         })
     }
 

@@ -1,9 +1,10 @@
-//! Reads and writes the cluster setting `without_quorum`.
+//! Reads and writes the cluster's settings.
 
 use std::time::Duration;
 
 use clap::ValueEnum;
 use reqwest::Method;
+use ruvector_cluster_witness::registers::POLICY_PATH;
 use ruvector_cluster_witness::{ApiRequest, ApiResponse, HistoryRecorder};
 use serde_json::json;
 
@@ -12,6 +13,8 @@ use crate::cluster::{Cluster, retry_until};
 const PATH: &str = "/v1/settings";
 /// A cluster without faults must respond within this time, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The down grace of a run whose faults have to outlast it. A restarted node must be able to report within it.
+pub(crate) const SHORT_DOWN_GRACE: Duration = Duration::from_secs(4);
 
 /// What a primary does when its lease has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -39,6 +42,17 @@ pub(crate) async fn set(cluster: &Cluster, name: &str, value: serde_json::Value)
     if let Err(why) = cluster.retry_until(&request, TIMEOUT, is_set).await {
         cluster.recorder.violation("the cluster accepts a change of its settings", why);
     }
+}
+
+/// Sets [`SHORT_DOWN_GRACE`]. Call this before the clients start, since they keep writing the policy that they first read.
+pub(crate) async fn shorten_down_grace(cluster: &Cluster) -> Result<(), String> {
+    let is_ok = |response: &ApiResponse| response.status == 200;
+    let mut policy = cluster.retry_until(&ApiRequest::get(POLICY_PATH), TIMEOUT, is_ok).await?.body;
+    policy["down_grace_ms"] = json!(SHORT_DOWN_GRACE.as_millis() as u64);
+    cluster
+        .retry_until(&ApiRequest::write(Method::PUT, POLICY_PATH, Some(policy)), TIMEOUT, is_ok)
+        .await
+        .map(drop)
 }
 
 /// Reads the setting at every control node. Returns `None` if they differ, which is possible only if their builds differ.

@@ -22,6 +22,10 @@ pub(crate) enum Stall {
     Data,
     /// Calls such as open, stat and rename block too, as on a hung network volume.
     Volume,
+    /// Each read of a copy of `default` takes 1.5 s.
+    SlowOpening,
+    /// Reads of saved indexes block.
+    IndexReads,
 }
 
 impl Stall {
@@ -32,6 +36,8 @@ impl Stall {
             Self::Syncs => "s 3600000",
             Self::Data => "rws 3600000",
             Self::Volume => "rwsm 3600000",
+            Self::SlowOpening => "r 1500 /shards/",
+            Self::IndexReads => "r 3600000 .hnsw",
         }
     }
 }
@@ -111,6 +117,8 @@ mod tests {
             (Stall::Data, "rm", "d1", false),
             (Stall::Volume, "rm", "d1", true),
             (Stall::Volume, "head", "d10", false),
+            (Stall::IndexReads, "head", "d1", false),
+            (Stall::IndexReads, "head", "d1/a.hnsw", true),
         ] {
             let (case, file) = (format!("{stall:?}: {program} in {dir}"), stalls.work.join(dir).join("file"));
             fs::create_dir_all(stalls.work.join(dir)).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ruvector_cluster_check::Violation;
 
-use crate::faults::{Faults, Kind, OutageCounts};
+use crate::faults::{Faults, Harm, Kind, OutageCounts};
 use crate::monitor::MonitorStats;
 use crate::sweep::CaseCounts;
 use ruvector_cluster_witness::recorder::History;
@@ -22,6 +22,7 @@ pub(crate) struct Summary {
     pub(crate) damaged: BTreeMap<&'static str, CaseCounts>,
     served_with_broken_links: usize,
     served_with_stalled_disk: usize,
+    harmed_transfers: BTreeMap<Harm, u64>,
     reopened: u64,
     killed_opening: u64,
     outages: OutageCounts,
@@ -48,6 +49,7 @@ impl Summary {
             damaged: BTreeMap::new(),
             served_with_broken_links: faults.served_with_broken_links,
             served_with_stalled_disk: faults.served_with_stalled_disk,
+            harmed_transfers: faults.harmed_transfers.clone(),
             faults: faults.counts.clone(),
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
@@ -103,6 +105,9 @@ impl fmt::Display for Summary {
         }
         if self.served_with_stalled_disk > 0 {
             row("requests served with a stalled disk", self.served_with_stalled_disk.to_string())?;
+        }
+        for (harm, count) in &self.harmed_transfers {
+            row(&format!("index transfers hit, {harm:?}"), count.to_string())?;
         }
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;

@@ -182,20 +182,34 @@ impl VectorNodes {
         rng.pick(&up).copied()
     }
 
+    /// Returns the index of the node with this name.
+    pub(crate) fn position(&self, name: &str) -> Result<usize> {
+        self.nodes
+            .iter()
+            .position(|node| node.name == name)
+            .with_context(|| format!("there is no data node {name}"))
+    }
+
+    /// Starts a node that is not running.
+    pub(crate) fn start(&mut self, at: usize) -> Result<()> {
+        let (args, node) = (self.args(at), &mut self.nodes[at]);
+        let pid = node.process.start(&node.program, &args)?;
+        self.links.iter().for_each(|links| links.set_pid(at, pid));
+        Ok(())
+    }
+
     /// Restores the links and disks, and resumes or restarts all nodes. Resumes the paused programs.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.check();
         self.links.iter().for_each(Links::heal);
         self.programs.iter_mut().for_each(Programs::resume);
         for at in 0..self.nodes.len() {
-            let args = self.args(at);
-            let node = &mut self.nodes[at];
+            let node = &self.nodes[at];
             self.stalls.iter().for_each(|stalls| stalls.end(&node.name));
             if node.process.is_up() {
                 node.process.signal(Signal::CONT);
             } else {
-                let pid = node.process.start(&node.program, &args)?;
-                self.links.iter().for_each(|links| links.set_pid(at, pid));
+                self.start(at)?;
             }
         }
         Ok(())
