@@ -8,6 +8,7 @@ mod compat;
 mod fitness;
 mod indexes;
 mod memory;
+mod split_limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
@@ -21,6 +22,7 @@ use crate::load::{LoadWatch, NodeLoad, ShardLoad, ShardRates};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 use crate::node_report::NodeReport;
 pub(crate) use memory::MemoryRatios;
+pub(crate) use split_limits::{MIN_KEYS, SplitLimit, SplitLimits, SplitRule};
 
 pub(crate) use crate::liveness::Unreached;
 #[allow(deprecated, reason = "released paths")]

@@ -122,7 +122,7 @@ impl Set {
         let mut patch = PatchCollectionRequest::default();
         let Settings { replication_factor, min_in_sync, split_bytes } = self.settings;
         (patch.replication_factor, patch.min_in_sync) = (replication_factor, min_in_sync);
-        patch.split_bytes = split_bytes.map(|limit| limit.0);
+        (patch.split_bytes, patch.split_auto) = split_bytes.map(|limit| limit.fields()).unwrap_or_default();
         patch.placement = Some(self.rules.into_placement())
             .filter(|rules| self.no_rules || *rules != PlacementRules::default());
         let mut target_path = path(&self.name);
@@ -201,7 +201,7 @@ fn row(Collection { record, shards, vectors, .. }: &Collection) -> Vec<String> {
         maybe(rules.reduce(|all, rule| all + "; " + &rule)),
         format!("@{}", record.id),
         record.min_in_sync.to_string(),
-        record.split_bytes.map_or("off".to_owned(), bytes),
+        if record.split_auto { "auto".to_owned() } else { record.split_bytes.map_or("off".to_owned(), bytes) },
         Value::from(record.config.clone()).to_string(),
     ]
 }

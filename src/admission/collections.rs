@@ -16,9 +16,10 @@ const DEFAULT_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(crate) fn plan_creation(request: CreateCollectionRequest) -> Result<CollectionCommand, Refusal> {
     let CreateCollectionRequest { replication_factor, min_in_sync, num_shards, .. } = request;
     let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
+    let split_auto = checked_split_auto(request.split_auto, request.split_bytes)?;
     Ok(CollectionCommand::Create(NewCollection {
         num_shards,
-        settings: SettingsChange { replication_factor, min_in_sync, splits },
+        settings: SettingsChange { replication_factor, min_in_sync, splits, split_auto },
         config: config_text(&request.config),
         placement: rules(&request.placement),
         name: request.name,
@@ -32,19 +33,27 @@ pub(crate) fn plan_update(
 ) -> Result<CollectionCommand, Refusal> {
     if *request == PatchCollectionRequest::default() {
         return Err(Refusal::invalid(
-            "the request changes nothing: set `replication_factor`, `min_in_sync`, `placement`, `split_bytes`, `split_hot` or \
-             `split_interval_ms`",
+            "the request changes nothing: set `replication_factor`, `min_in_sync`, `placement`, `split_bytes`, `split_auto`, \
+             `split_hot` or `split_interval_ms`",
         ));
     }
     let PatchCollectionRequest { replication_factor, min_in_sync, .. } = *request;
     let splits = split_change(request.split_bytes, request.split_hot, request.split_interval_ms)?;
-    let settings = SettingsChange { replication_factor, min_in_sync, splits };
+    let split_auto = checked_split_auto(request.split_auto, request.split_bytes)?;
+    let settings = SettingsChange { replication_factor, min_in_sync, splits, split_auto };
     Ok(CollectionCommand::Update {
         collection,
         settings,
         placement: request.placement.as_ref().map(rules),
         if_match,
     })
+}
+
+fn checked_split_auto(auto: Option<bool>, bytes: Option<Option<u64>>) -> Result<Option<bool>, Refusal> {
+    if auto == Some(true) && bytes == Some(None) {
+        return Err(Refusal::invalid("`split_auto` splits shards by size, which a null `split_bytes` turns off"));
+    }
+    Ok(auto)
 }
 
 /// An orphan has no grace period, since nothing could undrop it. So it is purged only if the request asks for none.

@@ -15,7 +15,7 @@ use crate::coordinator::{ResumePlan, cuts_to_restore, plan_resume};
 use crate::health::returns::Returns;
 use crate::health::{must_stop, restore};
 use crate::leader_view::LeaderView;
-use crate::metadata::collections::CollectionCommand;
+use crate::metadata::collections::{CollectionCommand, KNOWS_SPLIT_AUTO};
 use crate::metadata::view;
 use crate::metadata::{
     LogEntry, MAX_BATCH, Metadata, Op, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
@@ -85,6 +85,11 @@ impl Survey {
         // Collections and cuts are committed before the resume, so the plan needs a state that has them.
         let records = collections.newest_records(&leader_view).into_iter().map(view::collections::row);
         let records = records.filter(|_| !is_on(Mutant::RestoreForgetsCollections));
+        // A setting that some control node doesn't know must not block the resume.
+        let records = records.map(|mut row| {
+            row.settings.split_auto &= state.command_version() >= KNOWS_SPLIT_AUTO;
+            row
+        });
         let records = Op::Collection(CollectionCommand::Restore(records.collect()));
         let mut prepared = state.clone();
         preview(&mut prepared, records.clone());

@@ -1,7 +1,8 @@
 //! Decides which shards split, and when each split takes its next step.
 //!
-//! A node divides one copy at a time. Splits start in the order in which they were queued, and give way to migrations. The leader
-//! commits a cut once every copy is in sync and has built its halves, so that writes pause only briefly.
+//! A node divides one copy at a time, and only about a quarter of the nodes divide at once. Splits start in the order in which
+//! they were queued, and give way to migrations. The leader commits a cut once every copy is in sync and has built its halves, so
+//! that writes pause only briefly.
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -11,13 +12,27 @@ use ruvector_cluster_protocol::hashing::MAX_CUTS;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{HalvesReport, SplitPhase, split_space_bytes};
 
-use crate::leader_view::{LeaderView, Now};
+use crate::leader_view::{LeaderView, MIN_KEYS, Now, SplitLimits};
 use crate::metadata::{ActiveSplit, EventRow, MAX_BATCH, Metadata, ShardRow, SplitCommand, SplitStep};
 use crate::placement;
 use crate::text::{bytes, bytes_needed};
 
-/// A shard with fewer keys is not split automatically, since its halves would be uneven.
-pub(super) const MIN_KEYS: u64 = 1_000;
+/// No split starts while one in this many live nodes is dividing. Keys are hashed, so all shards of a collection reach their limit
+/// together, and their splits would otherwise take CPU time and memory on every node.
+const NODES_PER_DIVIDING: usize = 4;
+/// This many nodes may divide even in a small cluster, as they do for one shard with the default replication factor.
+const MIN_DIVIDING_LIMIT: usize = 3;
+
+/// Returns the number of dividing nodes at which no further split starts.
+fn dividing_limit(state: &Metadata) -> usize {
+    let live = state.nodes().filter(|row| !row.is_down()).count();
+    (live / NODES_PER_DIVIDING).max(MIN_DIVIDING_LIMIT)
+}
+
+/// Whether the shard's split may start while the `busy` nodes divide other shards.
+fn has_turn(shard: &ShardRow, busy: &BTreeSet<&NodeId>, limit: usize) -> bool {
+    busy.len() < limit && !shard.copies().any(|node| busy.contains(node))
+}
 
 /// Whether the shard's nodes are building its halves. Balancing leaves such a shard alone.
 pub(crate) fn is_dividing(state: &Metadata, shard: ShardId) -> bool {
@@ -146,11 +161,12 @@ pub fn plan_split_steps(state: &Metadata, view: &LeaderView, now: Now) -> Vec<Sp
     splits.sort_by_key(|(_, split)| (split.phase == SplitPhase::Queued, split.into));
     let (mut busy, mut commands) = (BTreeSet::new(), Vec::new());
     let unable = LazyCell::new(|| unable_nodes(state, view).first().copied());
+    let limit = LazyCell::new(|| dividing_limit(state));
     for (shard, split) in splits {
         let step = |step| SplitCommand::Step { shard: shard.id, into: split.into, step };
         let awaited = || waits_given(state, view, shard, split, || *unable);
         if split.phase == SplitPhase::Queued {
-            if shard.copies().any(|node| busy.contains(node)) || awaited().is_some() {
+            if !has_turn(shard, &busy, *limit) || awaited().is_some() {
                 continue;
             }
             commands.push(step(SplitStep::Start));
@@ -198,18 +214,19 @@ pub(crate) fn wanted_splits<'a>(
 ) -> Vec<(&'a ShardRow, String)> {
     let any_hot = state.any_split_policy(|policy| policy.hot);
     let hot = if any_hot { placement::divisible_hot_shards(state, view, now) } else { Vec::new() };
+    let limits = SplitLimits::new(state, view);
     let wanted = state.shards().filter_map(|shard| {
         let policy = state.split_policy_of(shard.id);
         if !policy.is_automatic() || state.named_collection_of(shard.id).is_some_and(|row| row.is_dropped) {
             return None;
         }
         let held = view.held(shard.primary.as_ref()?, shard.id).filter(|held| held.vectors >= MIN_KEYS)?;
-        let (rank, reason) = match policy.bytes.filter(|limit| held.size_bytes > *limit) {
+        let (rank, reason) = match limits.of(shard.id).filter(|limit| held.size_bytes > limit.bytes) {
             _ if policy.hot && hot.contains(&shard.id) => {
                 (u64::MAX, "it has more load than any node's share".to_owned())
             }
             Some(limit) => {
-                (held.size_bytes, format!("it has {} bytes, and split_bytes is {limit}", held.size_bytes))
+                (held.size_bytes, format!("it has {} bytes, and {} is {}", held.size_bytes, limit.name, limit.bytes))
             }
             None => return None,
         };
@@ -230,7 +247,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
     let dividing = state.active_splits().filter(|(_, split)| split.phase == SplitPhase::Dividing);
     let mut busy: BTreeSet<&NodeId> =
         dividing.filter_map(|(id, _)| state.shard(id)).flat_map(ShardRow::copies).collect();
-    let mut commands = Vec::new();
+    let (limit, mut commands) = (dividing_limit(state), Vec::new());
     for (shard, reason) in wanted_splits(state, view, now) {
         let is_due = state.split_of(shard.id).is_none()
             && state.cuts_of(shard.id).len() < MAX_CUTS
@@ -240,7 +257,7 @@ pub(crate) fn plan_automatic_splits(state: &Metadata, view: &LeaderView, now: No
             && view.node_without_memory(state, shard).is_none()
             && shard.copies().all(|node| shard.in_sync.contains(node))
             && node_without_space(view, shard).is_none();
-        if is_due && can_start && !shard.copies().any(|node| busy.contains(node)) {
+        if is_due && can_start && has_turn(shard, &busy, limit) {
             busy.extend(shard.copies());
             commands.push(SplitCommand::Queue {
                 shard: shard.id,

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::wire::operator::Finding;
 use super::Remedy;
 use super::collections::{is_active, shard_label};
 use crate::coordinator::splits::{failed_splits, needs_all_nodes, node_without_space, unable_nodes};
-use crate::leader_view::{LeaderView, Now};
+use crate::leader_view::{LeaderView, Now, SplitLimit, SplitLimits};
 use crate::metadata::{Metadata, ShardRow};
 use crate::placement::divisible_hot_shards;
 use crate::text::{bytes, some};
@@ -32,14 +32,15 @@ pub(crate) fn findings(state: &Metadata, view: &LeaderView, now: Now) -> impl It
         .chain(super::memory::blocked_splits(state, view, &waiting))
 }
 
-/// Returns the shards that are `hot` or over their collection's `split_bytes`, and have no split in progress.
+/// Returns the shards that are `hot` or over their size limit, and have no split in progress.
 fn waiting<'a>(state: &'a Metadata, view: &LeaderView, hot: &[ShardId]) -> Vec<&'a ShardRow> {
     if hot.is_empty() && !state.any_split_policy(|policy| policy.bytes.is_some()) {
         return Vec::new();
     }
     let size_bytes = |row: &ShardRow| Some(view.held(row.primary.as_ref()?, row.id)?.size_bytes);
+    let limits = SplitLimits::new(state, view);
     let is_large = |row: &ShardRow| {
-        state.split_policy_of(row.id).bytes.is_some_and(|limit| size_bytes(row) > Some(limit))
+        limits.of(row.id).is_some_and(|limit| size_bytes(row) > Some(limit.bytes))
     };
     let wanted = state.shards().filter(|row| is_large(row) || hot.contains(&row.id));
     wanted.filter(|row| state.split_of(row.id).is_none() && is_active(state, row.id)).collect()
@@ -91,7 +92,7 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
         let remedy =
             if nodes.is_empty() { "rebalance resume".to_owned() } else { format!("shards explain {first}") };
         let ids = some(shards.iter().map(|row| shard_label(state, row.id)));
-        let detail = format!("{}, but not splitting: {ids}; {why}", cause(state, shards, hot));
+        let detail = format!("{}, but not splitting: {ids}; {why}", cause(&SplitLimits::new(state, view), shards, hot));
         Some(Finding::new(Healthy, "splits_blocked", detail).about(nodes).remedy(advice, &remedy))
     };
     let why = format!("data nodes that can't split: {}", some(&unable));
@@ -114,12 +115,12 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
 }
 
 /// Says why `shards` should split. It has the size limit only if they all have the same.
-fn cause(state: &Metadata, shards: &[&ShardRow], hot: &[ShardId]) -> String {
-    let limits: BTreeSet<u64> = shards.iter().filter_map(|row| state.split_policy_of(row.id).bytes).collect();
+fn cause(limits: &SplitLimits<'_>, shards: &[&ShardRow], hot: &[ShardId]) -> String {
+    let limits: BTreeSet<SplitLimit> = shards.iter().filter_map(|row| limits.of(row.id)).collect();
     let or_hot = if shards.iter().any(|row| hot.contains(&row.id)) { "hot or " } else { "" };
     match Vec::from_iter(limits)[..] {
         [] => "hot".to_owned(),
-        [limit] => format!("{or_hot}over split_bytes ({})", bytes(limit)),
-        _ => format!("{or_hot}over split_bytes"),
+        [limit] => format!("{or_hot}over {} ({})", limit.name, bytes(limit.bytes)),
+        _ => format!("{or_hot}over their size limits"),
     }
 }

@@ -46,6 +46,12 @@ impl MemoryRatios {
     pub(crate) fn memory_bytes(&self, collection: CollectionId, bytes: u64) -> u64 {
         scaled(bytes, self.0.get(&collection).copied())
     }
+
+    /// Returns the size of a copy that takes `memory_bytes`.
+    pub(super) fn size_bytes(&self, collection: CollectionId, memory_bytes: u64) -> u64 {
+        let ratio = self.0.get(&collection).unwrap_or(&Thousandths::ONE);
+        memory_bytes.saturating_mul(Thousandths::ONE.0) / ratio.0.max(1)
+    }
 }
 
 fn scaled(bytes: u64, ratio: Option<Thousandths>) -> u64 {

@@ -31,6 +31,8 @@ use super::state::{Metadata, counts_of};
 
 /// The first command version with collections.
 pub(crate) const KNOWS_COLLECTIONS: u32 = 9;
+/// The first command version with `split_auto`.
+pub(crate) const KNOWS_SPLIT_AUTO: u32 = 10;
 /// The maximum number of named collections, including dropped ones.
 pub(crate) const MAX_COLLECTIONS: usize = 256;
 
@@ -80,6 +82,9 @@ pub(crate) struct CollectionSettings {
     pub(crate) replication_factor: u32,
     pub(crate) min_in_sync: u32,
     pub(crate) split_bytes: Option<u64>,
+    /// Whether the size limit grows with the collection (`leader_view/split_limits.rs`). Never set for `default`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) split_auto: bool,
     pub(crate) split_hot: bool,
     pub(crate) split_interval_ms: u64,
 }
@@ -145,6 +150,7 @@ impl Metadata {
             replication_factor: self.replication_setting(),
             min_in_sync: self.min_in_sync(),
             split_bytes: splits.bytes,
+split_auto: false,
             split_hot: splits.hot,
             split_interval_ms: splits.interval_ms,
         }

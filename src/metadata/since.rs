@@ -8,7 +8,7 @@
 //! new variant to a new field: other programs construct the released variants, and a new field would break their code.
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
-use super::collections::{CollectionCommand, KNOWS_COLLECTIONS};
+use super::collections::{CollectionCommand, KNOWS_COLLECTIONS, KNOWS_SPLIT_AUTO, NewCollection};
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
@@ -63,6 +63,10 @@ impl Op {
                 | IntegrityChange::Finish { id: _, result: _ }
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
+            Self::Collection(
+                CollectionCommand::Create(NewCollection { settings, .. }) | CollectionCommand::Update { settings, .. },
+            ) if settings.split_auto.is_some() => KNOWS_SPLIT_AUTO,
+            Self::Collection(CollectionCommand::Restore(rows)) if rows.iter().any(|row| row.settings.split_auto) => KNOWS_SPLIT_AUTO,
             Self::Collection(
                 CollectionCommand::Create(_)
                 | CollectionCommand::Update { collection: _, settings: _, placement: _, if_match: _ }

@@ -47,7 +47,7 @@ async fn collection_is_created_changed_dropped_and_purged() {
         "id": 2, "name": "docs", "aliases": [], "state": "creating", "num_shards": 2, "replication_factor": 1, "min_in_sync": 1,
         "split_bytes": 1 << 30, "split_hot": false, "split_interval_ms": 600_000, "config": {"dimensions": 4}, "placement": {},
         "created": docs["revision"], "revision": docs["revision"], "shards": 2, "vectors": null, "error": null,
-        "waiting_for": docs["waiting_for"],
+        "waiting_for": docs["waiting_for"], "split_auto": true,
     });
     assert_eq!(docs, expected);
 
@@ -144,6 +144,7 @@ async fn bad_requests_name_their_cause() {
             422,
             "d1 matches the rule `exclude disk=ssd`",
         ),
+        (json!({"name": "x", "split_bytes": null, "split_auto": true}), 422, "`split_auto`"),
         (json!({"name": "x", "split_bytes": 0}), 422, "`split_bytes`"),
     ] {
         let refused = call(&api, "POST", "/v1/collections", Some(request), status).await.body;

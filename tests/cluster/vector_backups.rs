@@ -144,7 +144,7 @@ async fn backup_under_writes_a_failover_and_a_split_restores_every_earlier_write
     assert_eq!(earlier.iter().find(|(id, point)| restored.get(*id) != Some(point)), None);
     assert_eq!((earlier.len(), read_all(&nodes[1], "default").await), (MANY, default));
     let copy = settled(&target, "v1").await;
-    for field in ["aliases", "config", "shards", "min_in_sync", "split_bytes", "placement"] {
+    for field in ["aliases", "config", "shards", "min_in_sync", "split_bytes", "split_auto", "placement"] {
         assert_eq!(copy[field], original[field], "{field}");
     }
 }

@@ -99,6 +99,7 @@ class Real(Scripted):
         self.assertEqual([{shard.primary, *shard.replicas} for shard in self.admin.shards(collection="placed")], [{"d2", "d3"}] * 2)
         changed = self.admin.patch_collection("placed", split_bytes=None, placement=Placement())
         self.assertEqual((changed.split_bytes, changed.placement), (None, Placement()))
+        self.assertEqual((changed.split_auto, self.admin.patch_collection("placed", split_auto=True).split_auto), (False, True))
 
     def test_drop_can_be_undone_until_the_purge(self) -> None:
         first, vectors = self.admin.create_collection("reused", {"dimensions": 1}, num_shards=1), self.user.vectors_in("reused")

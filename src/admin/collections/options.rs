@@ -14,14 +14,28 @@ pub(super) struct Settings {
     /// Refuse writes to shards with fewer in-sync copies
     #[arg(long, value_name = "N")]
     pub(super) min_in_sync: Option<u32>,
-    /// Split the shards that are larger than this, such as 1GiB
-    #[arg(long, value_name = "SIZE|off", value_parser = split_limit)]
+    /// Split the shards that are larger than this, such as 1GiB; with auto, the limit grows with the collection
+    #[arg(long, value_name = "SIZE|auto|off", value_parser = split_limit)]
     pub(super) split_bytes: Option<SplitLimit>,
 }
 
-/// A size in bytes, or `None` for no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SplitLimit(pub(super) Option<u64>);
+pub(super) enum SplitLimit {
+    Bytes(u64),
+    Auto,
+    Off,
+}
+
+impl SplitLimit {
+    /// Returns the fields `split_bytes` and `split_auto` of a request.
+    pub(super) fn fields(self) -> (Option<Option<u64>>, Option<bool>) {
+        match self {
+            Self::Bytes(bytes) => (Some(Some(bytes)), None),
+            Self::Auto => (None, Some(true)),
+            Self::Off => (Some(None), None),
+        }
+    }
+}
 
 type Rule = (String, BTreeSet<String>);
 
@@ -68,11 +82,12 @@ fn rule(text: &str) -> Result<Rule, &'static str> {
 
 fn split_limit(text: &str) -> Result<SplitLimit, String> {
     if matches!(text.to_lowercase().as_str(), "off" | "none" | "null" | "never") {
-        return Ok(SplitLimit(None));
+        return Ok(SplitLimit::Off);
     }
-    match size_bytes(text).map_err(|why| format!("{why}, or off"))? {
+ if text.eq_ignore_ascii_case("auto") { return Ok(SplitLimit::Auto); }
+    match size_bytes(text).map_err(|why| format!("{why}, auto or off"))? {
         0 => Err("must be above 0, or off".to_owned()),
-        bytes => Ok(SplitLimit(Some(bytes))),
+        bytes => Ok(SplitLimit::Bytes(bytes)),
     }
 }
 
@@ -119,8 +134,9 @@ mod tests {
 
     #[test]
     fn split_limit_is_a_size_or_off() {
-        assert_eq!(split_limit("1GiB"), Ok(SplitLimit(Some(1 << 30))));
-        assert_eq!(split_limit("OFF"), Ok(SplitLimit(None)));
+        assert_eq!(split_limit("1GiB"), Ok(SplitLimit::Bytes(1 << 30)));
+        assert_eq!(split_limit("OFF"), Ok(SplitLimit::Off));
+assert_eq!(split_limit("auto"), Ok(SplitLimit::Auto));
         assert!(split_limit("0").is_err());
     }
 }

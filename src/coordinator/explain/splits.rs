@@ -5,8 +5,9 @@ use ruvector_cluster_protocol::wire::SplitPhase;
 
 use super::{Case, at};
 use crate::coordinator::splits::{
-    MIN_KEYS, describe_wait, failed_splits, needs_all_nodes, unable_nodes, waits_for, wanted_splits,
+    describe_wait, failed_splits, needs_all_nodes, unable_nodes, waits_for, wanted_splits,
 };
+use crate::leader_view::{MIN_KEYS, SplitLimits};
 use crate::metadata::ActiveSplit;
 use crate::text::{bytes, bytes_needed, some};
 
@@ -41,7 +42,7 @@ impl Case<'_> {
         format!("{sentence} The split waits for {awaited}.")
     }
 
-    /// Returns `None` unless the shard is large or hot enough to split.
+    /// Returns `None` unless the shard is large or hot enough to split, or has `split_auto`.
     fn automatic_split(&self) -> Option<String> {
         let Self { metadata, view, row, .. } = self;
         if let Some((_, why)) =
@@ -49,20 +50,26 @@ impl Case<'_> {
         {
             return Some(match self.split_obstacle() {
                 Some(obstacle) => format!("It should split ({why}), but {obstacle}."),
-                None => format!("It will split once its nodes divide no other shard: {why}."),
+                None => format!("It will split once its nodes divide no other shard, and few other nodes do: {why}."),
             });
         }
         let held = view.held(row.primary.as_ref()?, row.id)?;
-        let limit = metadata.split_policy_of(row.id).bytes.filter(|limit| held.size_bytes > *limit)?;
+        let limit = SplitLimits::new(metadata, view).of(row.id)?;
+        if held.size_bytes <= limit.bytes {
+            // No setting shows this limit.
+            let is_auto = metadata.named_collection_of(row.id)?.settings.split_auto;
+            return (is_auto && limit.bytes < u64::MAX)
+                .then(|| format!("With split_auto, it splits above {}.", bytes(limit.bytes)));
+        }
         let obstacle = if view.has_heard_primary(metadata, row, 0) {
             format!("it has too few keys ({}) for an automatic split, which needs {MIN_KEYS}", held.vectors)
         } else {
             "its primary has not reported a size since the shard's last change".to_owned()
         };
         Some(format!(
-            "It has {}, and split_bytes is {}, but {obstacle}.",
+            "It has {}, and {} is {}, but {obstacle}.",
             bytes_needed(held.size_bytes),
-            bytes(limit)
+            limit.name, bytes(limit.bytes)
         ))
     }
 

@@ -1,5 +1,6 @@
 //! The coordinator places, repairs and balances named collections.
 
+mod growth;
 mod lifecycle;
 
 use std::collections::BTreeSet;

@@ -16,7 +16,7 @@ use ruvector_cluster_protocol::wire::Intent;
 use super::check_match;
 use super::tx::{About, Tx, cut};
 use crate::metadata::collections::{
-    CollectionCommand, CollectionRow, CollectionSettings, MAX_COLLECTIONS, NewCollection, Rules,
+    CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection, Rules,
     SettingsChange,
 };
 use crate::metadata::events::Edit;
@@ -25,7 +25,7 @@ use crate::metadata::{Answer, NodeRow, Rejection, SettingsCommand, ShardRow};
 pub(crate) use validate::check_row;
 use validate::{MAX_SHARDS, check_name, check_rules, shortened};
 
-/// A named collection splits its shards at this size, unless it or the cluster has another setting. That is about 650,000
+/// The `split_bytes` of a named collection, unless it or the cluster has another setting. That is about 650,000
 /// vectors of 384 dimensions.
 const DEFAULT_SPLIT_BYTES: u64 = 1 << 30;
 
@@ -111,6 +111,7 @@ impl Tx<'_> {
         CollectionSettings {
             min_in_sync: cluster.min_in_sync.min(change.replication_factor.unwrap_or(u32::MAX)),
             split_bytes: cluster.split_bytes.or(Some(DEFAULT_SPLIT_BYTES)),
+split_auto: cluster.split_bytes.is_none() && self.state.command_version() >= KNOWS_SPLIT_AUTO,
             ..cluster
         }
     }
@@ -159,6 +160,7 @@ impl Tx<'_> {
             new.factor_revision = Some(self.revision);
         }
         self.cancel_unwanted_splits(id, old.settings.split_policy(), new.settings.split_policy());
+if new.settings.split_auto != old.settings.split_auto { self.cancel_automatic_splits(id); }
         self.emit(About::default(), CollectionMessage::Changed { name: new.name.clone(), id });
         self.with_changes(edits(&old, &new));
         self.put_collection(new);
@@ -179,7 +181,7 @@ impl Tx<'_> {
             self.with_changes(edits(old, &new));
             self.put_collection(new);
         }
-        let SettingsChange { replication_factor, min_in_sync, splits } = change;
+        let SettingsChange { replication_factor, min_in_sync, splits, split_auto: _ } = change;
         let (without_quorum, memory_watermark, if_match) = (None, None, None);
         let command = SettingsCommand::Set {
             restarts: Default::default(),
@@ -283,10 +285,11 @@ fn check_enough_nodes(factor: u32, nodes: usize) -> Result<(), Rejection> {
 
 fn changed(old: CollectionSettings, change: SettingsChange) -> CollectionSettings {
     let splits = old.split_policy().with(change.splits);
+    let split_auto = change.split_auto.unwrap_or(old.split_auto && change.splits.bytes.is_none());
     CollectionSettings {
         replication_factor: change.replication_factor.unwrap_or(old.replication_factor),
         min_in_sync: change.min_in_sync.unwrap_or(old.min_in_sync),
-        split_bytes: splits.bytes,
+        split_bytes: splits.bytes.or(split_auto.then_some(DEFAULT_SPLIT_BYTES)), split_auto,
         split_hot: splits.hot,
         split_interval_ms: splits.interval_ms,
     }
@@ -295,13 +298,14 @@ fn changed(old: CollectionSettings, change: SettingsChange) -> CollectionSetting
 /// Returns the fields that differ, for an event.
 fn edits(old: &CollectionRow, new: &CollectionRow) -> Vec<Edit> {
     type Text = fn(&CollectionRow) -> String;
-    let fields: [(&str, Text); 9] = [
+    let fields: [(&str, Text); 10] = [
         ("name", |row| row.name.clone()),
         ("state", |row| row.state().name().to_owned()),
         ("aliases", |row| cut(row.aliases.join(","))),
         ("replication_factor", |row| row.settings.replication_factor.to_string()),
         ("min_in_sync", |row| row.settings.min_in_sync.to_string()),
         ("split_bytes", |row| row.settings.split_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
+("split_auto", |row| row.settings.split_auto.to_string()),
         ("split_hot", |row| row.settings.split_hot.to_string()),
         ("split_interval_ms", |row| row.settings.split_interval_ms.to_string()),
         ("placement", |row| cut(row.placement.to_string())),

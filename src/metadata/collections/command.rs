@@ -80,6 +80,9 @@ pub(crate) struct SettingsChange {
     pub(crate) replication_factor: Option<u32>,
     pub(crate) min_in_sync: Option<u32>,
     pub(crate) splits: SplitPolicyChange,
+    /// If this is `None`, a change of `split_bytes` turns it off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) split_auto: Option<bool>,
 }
 
 /// Without `from` it creates the alias, and without `to` it removes it.

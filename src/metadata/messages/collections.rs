@@ -79,6 +79,7 @@ pub(in crate::metadata) enum CollectionReason {
     IsDropped { id: CollectionId },
     NotDropped { name: String },
     DefaultStays,
+    DefaultHasNoSplitAuto,
     HasAliases { name: String, aliases: Vec<String> },
     OutOfRange { field: String, value: u64, least: u64, most: u64 },
     TooLarge { field: String, bytes: usize, limit: usize },
@@ -114,6 +115,7 @@ impl CollectionReason {
             Self::InvalidName { .. }
             | Self::IsAlias { .. }
             | Self::DefaultStays
+            | Self::DefaultHasNoSplitAuto
             | Self::RoleHasNoScope
             | Self::InvalidPattern { .. }
             | Self::OutOfRange { .. }
@@ -151,6 +153,7 @@ impl CollectionReason {
             Self::IsAlias { alias, of } => format!("{alias} is an alias: use the collection's name, {of}"),
             Self::IsDropped { id } => format!("the collection @{id} is dropped: undrop it first"),
             Self::NotDropped { name } => format!("the collection {name} is not dropped"),
+            Self::DefaultHasNoSplitAuto => "only a named collection can have `split_auto`".to_owned(),
             Self::DefaultStays => "the collection `default` can't be dropped".to_owned(),
             Self::HasAliases { name, aliases } => {
                 format!("switch or remove the aliases of {name} first: {}", aliases.join(", "))

@@ -53,6 +53,7 @@ class CollectionCalls(Reads, Writes):
         replication_factor: Optional[int] = None,
         min_in_sync: Optional[int] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
+        split_auto: Optional[bool] = None,
         split_hot: Optional[bool] = None,
         split_interval_ms: Optional[int] = None,
         placement: Optional[Placement] = None,
@@ -62,12 +63,13 @@ class CollectionCalls(Reads, Writes):
         """Creates a collection, and waits until it is active. For `vector-node`, `config` is like `{"dimensions": 384}`.
 
         By default it has one shard for each eligible data node, and the cluster's settings, which `set_settings` describes.
+        With `split_auto`, the size limit of its shards grows with it. That is the default unless it or the cluster sets `split_bytes`.
 
         Raises Conflict if the name is taken, and Invalid if no node satisfies `placement`. Raises CollectionFailed if a data node
         rejects `config`, and WaitExpired after `wait_ms`. The collection exists in these two cases.
         """
         number("wait_ms", wait_ms)
-        body = _settings(replication_factor, min_in_sync, split_bytes, split_hot, split_interval_ms, placement)
+        body = _settings(replication_factor, min_in_sync, split_bytes, split_auto, split_hot, split_interval_ms, placement)
         body.update(name=name, config=config, num_shards=num_shards)
         created = self._write("POST", "/v1/collections", body, idempotency_key).read(Collection)
         if not wait_ms:
@@ -84,6 +86,7 @@ class CollectionCalls(Reads, Writes):
         replication_factor: Optional[int] = None,
         min_in_sync: Optional[int] = None,
         split_bytes: Union[int, None, Literal[Marker.OMITTED]] = Marker.OMITTED,
+        split_auto: Optional[bool] = None,
         split_hot: Optional[bool] = None,
         split_interval_ms: Optional[int] = None,
         placement: Optional[Placement] = None,
@@ -93,8 +96,9 @@ class CollectionCalls(Reads, Writes):
         """Changes the given settings of a collection. `name` must not be an alias.
 
         `placement` replaces all rules, so `Placement()` removes them. Migrations add, remove and move copies after this returns.
+        `split_bytes` turns `split_auto` off, unless that is given too.
         """
-        body = _settings(replication_factor, min_in_sync, split_bytes, split_hot, split_interval_ms, placement)
+        body = _settings(replication_factor, min_in_sync, split_bytes, split_auto, split_hot, split_interval_ms, placement)
         return self._write("PATCH", collection_path(name), body, idempotency_key, if_revision).read(Collection)
 
     def drop_collection(
@@ -162,6 +166,7 @@ def _settings(
     replication_factor: Optional[int],
     min_in_sync: Optional[int],
     split_bytes: Union[int, None, Literal[Marker.OMITTED]],
+    split_auto: Optional[bool],
     split_hot: Optional[bool],
     split_interval_ms: Optional[int],
     placement: Optional[Placement],
@@ -169,6 +174,7 @@ def _settings(
     body: dict[str, object] = {
         "replication_factor": replication_factor,
         "min_in_sync": min_in_sync,
+        "split_auto": split_auto,
         "split_hot": split_hot,
         "split_interval_ms": split_interval_ms,
     }

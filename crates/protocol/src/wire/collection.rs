@@ -81,6 +81,10 @@ pub struct CollectionRecord {
     pub min_in_sync: u32,
     /// Shards with more bytes than this are split. If null, no shard is split for its size.
     pub split_bytes: Option<u64>,
+    /// Whether `split_bytes` applies only until the collection has a shard for each eligible data node. Apart from that, a shard
+    /// is split once it takes about a tenth of a node. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub split_auto: bool,
     /// Whether a shard is split if it has more load than any node's share.
     pub split_hot: bool,
     /// How long after its last split a shard is not split automatically.

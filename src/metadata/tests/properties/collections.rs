@@ -70,6 +70,7 @@ impl Generator<'_> {
         SettingsChange {
             replication_factor: self.dice.maybe(1..=4),
             min_in_sync: self.dice.maybe([0, 1, 2, 2]),
+split_auto: self.dice.maybe([false, true]),
             splits: SplitPolicyChange {
                 bytes: self.dice.maybe([0, 100, 200]),
                 hot: self.dice.maybe([false, true]),

@@ -51,6 +51,12 @@ class CollectionRecord:
     purge_at: Optional[datetime]
     extra: Extra = extra_field()
 
+    # Not a field, since that would shift the positional arguments of `Collection`.
+    @property
+    def split_auto(self) -> bool:
+        """Whether `split_bytes` applies only until each eligible node has a shard. Shards then grow to a tenth of a node."""
+        return self.extra.get("split_auto") is True
+
     @property
     def reference(self) -> str:
         """Its `@ID`, which can stand for its name, and never refers to another collection."""

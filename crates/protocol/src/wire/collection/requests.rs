@@ -25,6 +25,10 @@ pub struct CreateCollectionRequest {
     /// Shards with more bytes than this are split. Null turns that off.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,
+    /// Whether the size limit of shards grows with the collection. True by default, unless the request or the cluster sets
+    /// `split_bytes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_auto: Option<bool>,
     /// Whether a shard is split if it has more load than any node's share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_hot: Option<bool>,
@@ -61,6 +65,9 @@ pub struct PatchCollectionRequest {
     /// Shards with more bytes than this are split. Null turns that off.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub split_bytes: Option<Option<u64>>,
+    /// Whether the size limit of shards grows with the collection. If absent, setting `split_bytes` turns it off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_auto: Option<bool>,
     /// Whether a shard is split if it has more load than any node's share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_hot: Option<bool>,

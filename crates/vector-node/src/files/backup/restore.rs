@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::AliasChange;
 use super::cluster::Cluster;
 use super::manifest::{Manifest, Saved};
 use super::point_file::{Reader, verify};
-use super::target::{Target, count_restored, require_creation};
+use super::target::{create_collection, Target, count_restored, require_creation};
 use crate::files::batch::Encoding;
 use crate::files::client::{Client, Endpoint, collection_name};
 use crate::files::import::Import;
@@ -167,7 +167,10 @@ async fn create(cluster: &Cluster, job: &Job<'_>) -> anyhow::Result<CollectionId
         }
         Target::New(request) => request,
     };
-    let record = cluster.control.create_collection(request).await?.record;
+    let record = create_collection(cluster, request).await?;
+    if job.saved.collection.split_auto && !record.split_auto {
+        print_line(&format!("warning: {} has no split_auto, since the control nodes are too old", job.name));
+    }
     let (name, factor, original) =
         (job.name, record.replication_factor, job.saved.collection.replication_factor);
     if factor < original {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::{
     CollectionRecord, CollectionState, CreateCollectionRequest, DEFAULT_COLLECTION, Intent, Node,
@@ -78,6 +79,7 @@ pub(super) fn differences(present: &CollectionRecord, saved: &CollectionRecord) 
             ("replication_factor".to_owned(), json!(record.replication_factor)),
             ("min_in_sync".to_owned(), json!(record.min_in_sync)),
             ("split_bytes".to_owned(), json!(record.split_bytes)),
+            ("split_auto".to_owned(), json!(record.split_auto)),
             ("split_hot".to_owned(), json!(record.split_hot)),
             ("split_interval_ms".to_owned(), json!(record.split_interval_ms)),
             ("placement".to_owned(), json!(record.placement)),
@@ -91,6 +93,23 @@ pub(super) fn differences(present: &CollectionRecord, saved: &CollectionRecord) 
         (value != *original).then(|| format!("{name} is {value} instead of {original}"))
     };
     settings(present).into_iter().filter_map(describe).collect()
+}
+
+/// Creates a collection. Omits `split_auto` if the control nodes are too old for it, so that they can still take the backup.
+pub(super) async fn create_collection(
+    cluster: &Cluster,
+    request: &CreateCollectionRequest,
+) -> Result<CollectionRecord, ControlError> {
+    let created = match cluster.control.create_collection(request).await {
+        // An unknown field gets 400, and a command that is too new gets 409. Any other cause fails the second request too.
+        Err(ControlError::Refused(problem)) if request.split_auto.is_some() && matches!(problem.status, 400 | 409) => {
+            let mut older = request.clone();
+            older.split_auto = None;
+            cluster.control.create_collection(&older).await
+        }
+        other => other,
+    };
+    Ok(created?.record)
 }
 
 /// Waits until a new collection takes writes.
@@ -126,6 +145,7 @@ pub(super) fn plan_creation(
     request.num_shards = Some(u32::try_from(saved.shards.clamp(1, MAX_SHARDS))?);
     (request.replication_factor, request.min_in_sync) = (Some(factor), Some(record.min_in_sync.min(factor)));
     (request.split_bytes, request.split_hot) = (Some(record.split_bytes), Some(record.split_hot));
+    request.split_auto = record.split_auto.then_some(true);
     (request.split_interval_ms, request.placement) =
         (Some(record.split_interval_ms), record.placement.clone());
     Ok(request)
