@@ -51,6 +51,7 @@ mod shares;
 mod solve;
 mod space;
 mod steps;
+mod what_if;
 
 pub use build::is_mass_failure;
 pub use explain::{Explained, explain};
@@ -60,6 +61,7 @@ pub use hotspots::hotspots;
 pub use loads::COOL_DOWN_MS;
 pub use objection::objection;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
+pub(crate) use what_if::what_if;
 
 #[cfg(test)]
 mod tests;

@@ -201,7 +201,11 @@ fn row(Collection { record, shards, vectors, .. }: &Collection) -> Vec<String> {
         maybe(rules.reduce(|all, rule| all + "; " + &rule)),
         format!("@{}", record.id),
         record.min_in_sync.to_string(),
-        if record.split_auto { "auto".to_owned() } else { record.split_bytes.map_or("off".to_owned(), bytes) },
+        if record.split_auto {
+            "auto".to_owned()
+        } else {
+            record.split_bytes.map_or("off".to_owned(), bytes)
+        },
         Value::from(record.config.clone()).to_string(),
     ]
 }

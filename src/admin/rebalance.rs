@@ -2,6 +2,7 @@
 //! shows uneven load.
 
 mod setting;
+mod what_if;
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
@@ -16,8 +17,15 @@ use crate::text::{MAX_NAMED, bytes};
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Show the moves that would balance the cluster
-    Plan(Moves),
+    /// Show the moves that would balance the cluster, or predict the effects of added nodes, lost nodes or more data
+    ///
+    /// A prediction exits with 3 unless every shard would keep serving, and all copies would fit below the watermarks.
+    Plan {
+        #[command(flatten)]
+        moves: Moves,
+        #[command(flatten)]
+        changes: what_if::Changes,
+    },
     /// Queue up to 1,000 planned moves; this happens automatically unless rebalancing is paused or the policy disables it
     Run(Moves),
     /// Pause automatic migrations (rebuilds, drains and balancing) and splits; failovers continue
@@ -58,7 +66,10 @@ impl Verb {
         let cluster = target.connect().await?;
         let request = |dry_run, Moves { max_moves }| RebalanceRequest { dry_run, max_moves, strategy: None };
         let (path, text) = match self {
-            Self::Plan(moves) => {
+            Self::Plan { moves, changes } => {
+                if let Some(request) = changes.into_request() {
+                    return what_if::run(target, &cluster, &request).await;
+                }
                 let (json, plan) = cluster.ask("/v1/rebalance", &request(true, moves)).await?;
                 return target.output.print(&json, &view(&plan, "Nothing was started"));
             }

@@ -51,7 +51,9 @@ pub(crate) fn plan_update(
 
 fn checked_split_auto(auto: Option<bool>, bytes: Option<Option<u64>>) -> Result<Option<bool>, Refusal> {
     if auto == Some(true) && bytes == Some(None) {
-        return Err(Refusal::invalid("`split_auto` splits shards by size, which a null `split_bytes` turns off"));
+        return Err(Refusal::invalid(
+            "`split_auto` splits shards by size, which a null `split_bytes` turns off",
+        ));
     }
     Ok(auto)
 }

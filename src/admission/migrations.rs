@@ -1,7 +1,8 @@
-//! Admits the migrations that an operator requests: a single move, or a rebalancing.
+//! Admits the migrations that an operator requests: a single move, or a rebalancing. Also admits what-if plans.
 
-use ruvector_cluster_protocol::wire::{MigrateRequest, Plan, RebalanceRequest};
+use ruvector_cluster_protocol::wire::{Forecast, MigrateRequest, Plan, RebalanceRequest, WhatIfRequest};
 
+use super::Refusal;
 use crate::leader_view::LeaderView;
 use crate::metadata::{
     Command, MAX_BATCH, Metadata, NewMigration, Rejection, RejectionCode, RequestKey, ShardRow,
@@ -67,4 +68,19 @@ pub(crate) fn plan_rebalance(state: &Metadata, plan: &Plan, key: Option<&Request
         reason: planned.reason.clone(),
     });
     Command::Migrate { migrations: migrations.collect(), plan: key.map(|_| plan.clone()) }
+}
+
+/// Computes a what-if plan. `is_late` ends it early.
+pub(crate) fn forecast(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    request: &WhatIfRequest,
+    now_ms: u64,
+    is_late: &dyn Fn() -> bool,
+) -> Result<Forecast, Refusal> {
+    if state.is_suspended() {
+        let detail = "the map of a restored cluster is outdated: resume the cluster first".to_owned();
+        return Err(Refusal::Rejected(Rejection { code: RejectionCode::Suspended, detail }));
+    }
+    placement::what_if(state, leader_view, request, now_ms, is_late).map_err(Refusal::Invalid)
 }

@@ -71,6 +71,7 @@ pub struct Limits {
     streams: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     plans: Arc<Semaphore>,
+    what_ifs: Arc<Semaphore>,
     unknown_callers: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     node_bodies: Arc<Semaphore>,
@@ -95,6 +96,8 @@ const FREE_BODY_BYTES: usize = 64 << 10;
 const MAX_BACKUPS: usize = 4;
 /// Each plan walks a whole state and holds a model of it.
 const MAX_PLANS: usize = 4;
+/// A what-if plan may take seconds. One at a time leaves a core to failovers, and the other permits for plans to drains.
+const MAX_WHAT_IFS: usize = 1;
 /// Anybody can send an unknown token, so such requests get only a small share of the linearizable reads.
 const MAX_UNKNOWN_CALLERS: usize = 128;
 
@@ -111,6 +114,7 @@ impl Limits {
             streams: semaphore(streams),
             backups: semaphore(MAX_BACKUPS),
             plans: semaphore(MAX_PLANS),
+            what_ifs: semaphore(MAX_WHAT_IFS),
             unknown_callers: semaphore(MAX_UNKNOWN_CALLERS),
             bodies: semaphore(BODIES_BYTES),
             node_bodies: semaphore(NODE_BODIES_BYTES),
@@ -163,6 +167,14 @@ impl Limits {
     /// 429 when all are taken.
     pub(crate) fn plan_permit(&self) -> Result<Permit, HttpError> {
         acquire(&self.plans, "plans")
+    }
+
+    /// Acquires a permit for a what-if plan, which also needs one for a plan.
+    ///
+    /// # Errors
+    /// 429 when all are taken.
+    pub(crate) fn what_if_permit(&self) -> Result<Permit, HttpError> {
+        acquire(&self.what_ifs, "what-if plans")
     }
 
     /// Acquires a permit for a backup.

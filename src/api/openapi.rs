@@ -9,6 +9,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use crate::api::error::PROBLEM_JSON;
+use crate::api::limits::Place;
 use crate::api::response::MAX_LIMIT;
 use crate::api::route::{AnsweredBy, Query, Route};
 use crate::api::shapes::Responses;
@@ -116,7 +117,9 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         let schema = json!({ "type": "string",  "pattern": pattern });
         all.push(json!({ "name": name, "in": "header", "description": description, "schema": schema }));
     };
-    if route.method != "GET" && route.answered_by != AnsweredBy::Any {
+    if route.method != "GET"
+        && !matches!(route.answered_by, AnsweredBy::Any | AnsweredBy::Leader(Place::LeaderRead))
+    {
         header(
             "Idempotency-Key",
             r"^[!-~][\t -~]{0,255}$",

@@ -19,12 +19,12 @@ use ruvector_cluster_protocol::wire::security::{
 };
 use ruvector_cluster_protocol::wire::{
     AddMemberRequest, AliasesRequest, AliasesResponse, ClusterView, Collection, CreateCollectionRequest,
-    CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, FullAssignments, FullHeartbeat,
-    FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member, MigrateRequest, MigrationDetails,
-    NodeHistory, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
-    RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings, ShardDetails,
-    SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
-    VerificationRequest, WatchResponse,
+    CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, Forecast, FullAssignments,
+    FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member, MigrateRequest,
+    MigrationDetails, NodeHistory, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan,
+    RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
+    ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
+    VerificationRequest, WatchResponse, WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -156,6 +156,8 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/migrations/{id}",           Operator, Leader(Write),        NOTHING, () => With<202, MigrationDetails>, migrations::cancel;
     /// Plans the moves that balance the cluster, and starts them unless it is a dry run
     POST   "/v1/rebalance",                 Operator, Leader(Write),        NOTHING, RebalanceRequest => Or<Plan, With<202, Plan>>, rebalance::rebalance;
+    /// Predicts the effects of added nodes, lost nodes or more data, and changes nothing
+    POST   "/v1/rebalance/what-if",         Operator, Leader(LeaderRead),   NOTHING, WhatIfRequest => Forecast, rebalance::what_if;
     /// Returns the rebalancing policy
     GET    "/v1/rebalance/policy",          Reader,   Any,                  READ,    () => RebalancePolicy, rebalance::policy;
     /// Replaces the rebalancing policy

@@ -22,8 +22,9 @@ pub(super) fn drop_stale_changes(op: Op, base: Revision, metadata: &Metadata) ->
     let mut changes = match op {
         Op::Command(Command::Coordinate { changes }) => changes,
         Op::Split(SplitCommand::Queue { shard, .. }) => {
-            let is_wanted = !metadata.paused() && metadata.settings_revision() <= base
- && metadata.named_collection_of(shard).is_none_or(|row| row.revision <= base);
+            let is_wanted = !metadata.paused()
+                && metadata.settings_revision() <= base
+                && metadata.named_collection_of(shard).is_none_or(|row| row.revision <= base);
             return (is_wanted && is_unchanged(&shard)).then_some(op);
         }
         _ => return Some(op),

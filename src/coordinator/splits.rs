@@ -225,9 +225,10 @@ pub(crate) fn wanted_splits<'a>(
             _ if policy.hot && hot.contains(&shard.id) => {
                 (u64::MAX, "it has more load than any node's share".to_owned())
             }
-            Some(limit) => {
-                (held.size_bytes, format!("it has {} bytes, and {} is {}", held.size_bytes, limit.name, limit.bytes))
-            }
+            Some(limit) => (
+                held.size_bytes,
+                format!("it has {} bytes, and {} is {}", held.size_bytes, limit.name, limit.bytes),
+            ),
             None => return None,
         };
         // An older heartbeat may have the size from before the last cut.

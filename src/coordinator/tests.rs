@@ -22,6 +22,7 @@ mod stalled_disks;
 mod suspicion;
 mod throttle;
 mod unfit;
+mod what_if;
 pub(crate) mod world;
 
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};

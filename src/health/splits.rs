@@ -39,9 +39,8 @@ fn waiting<'a>(state: &'a Metadata, view: &LeaderView, hot: &[ShardId]) -> Vec<&
     }
     let size_bytes = |row: &ShardRow| Some(view.held(row.primary.as_ref()?, row.id)?.size_bytes);
     let limits = SplitLimits::new(state, view);
-    let is_large = |row: &ShardRow| {
-        limits.of(row.id).is_some_and(|limit| size_bytes(row) > Some(limit.bytes))
-    };
+    let is_large =
+        |row: &ShardRow| limits.of(row.id).is_some_and(|limit| size_bytes(row) > Some(limit.bytes));
     let wanted = state.shards().filter(|row| is_large(row) || hot.contains(&row.id));
     wanted.filter(|row| state.split_of(row.id).is_none() && is_active(state, row.id)).collect()
 }
@@ -92,7 +91,10 @@ fn blocked(state: &Metadata, view: &LeaderView, waiting: &[&ShardRow], hot: &[Sh
         let remedy =
             if nodes.is_empty() { "rebalance resume".to_owned() } else { format!("shards explain {first}") };
         let ids = some(shards.iter().map(|row| shard_label(state, row.id)));
-        let detail = format!("{}, but not splitting: {ids}; {why}", cause(&SplitLimits::new(state, view), shards, hot));
+        let detail = format!(
+            "{}, but not splitting: {ids}; {why}",
+            cause(&SplitLimits::new(state, view), shards, hot)
+        );
         Some(Finding::new(Healthy, "splits_blocked", detail).about(nodes).remedy(advice, &remedy))
     };
     let why = format!("data nodes that can't split: {}", some(&unable));

@@ -6,14 +6,14 @@
 //! Invariant: a split can't be undone, so nothing temporary lowers a limit. The limits ignore free space and the
 //! watermarks, and a node that has not reported yet counts as unlimited.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 
-use super::{LeaderView, MemoryRatios};
-use crate::metadata::collections::CollectionRow;
+use super::LeaderView;
 use crate::metadata::{Metadata, NodeRow, ShardRow};
 
 /// A shard with fewer keys is not split automatically, since its halves would be uneven.
@@ -25,6 +25,31 @@ const SHARDS_PER_DISK: u64 = 2 * SHARDS_PER_NODE;
 /// The lowest limit that a node's size results in, so that a mistyped size can't shatter a collection.
 const MIN_NODE_LIMIT_BYTES: u64 = 64 << 20;
 
+/// What one shard may take of a node. A field is `None` if the node doesn't report that size.
+#[derive(Clone, Copy)]
+struct Allowance {
+    memory_bytes: Option<u64>,
+    stored_bytes: Option<u64>,
+}
+
+impl Allowance {
+    /// Returns `None` before the node's first heartbeat.
+    fn of(view: &LeaderView, node: &NodeRow) -> Option<Self> {
+        let report = view.nodes.contains_key(&node.id).then(|| view.report(&node.id))?;
+        let of_disk = report.disk_total_bytes.map(|bytes| bytes / SHARDS_PER_DISK);
+        Some(Self {
+            // This counts even without `holds_copies`, since a sidecar's program usually has its index in memory.
+            memory_bytes: report.limits.memory.as_ref().map(|memory| memory.total_bytes / SHARDS_PER_NODE),
+            stored_bytes: node
+                .capacity_bytes
+                .map(|bytes| bytes / SHARDS_PER_NODE)
+                .into_iter()
+                .chain(of_disk)
+                .min(),
+        })
+    }
+}
+
 /// When the shards of one collection split for their size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SplitRule {
@@ -35,38 +60,40 @@ pub(crate) struct SplitRule {
 }
 
 impl SplitRule {
-    /// Returns the rule for a cluster of these `nodes`, or `None` if the collection doesn't split by size.
-    pub(crate) fn of<'a>(
+    /// Returns the rule of each collection that splits by size, in a cluster of these `nodes`.
+    pub(crate) fn by_collection(
         state: &Metadata,
         view: &LeaderView,
-        ratios: &MemoryRatios,
-        collection: &CollectionRow,
-        nodes: impl Iterator<Item = &'a NodeRow>,
-    ) -> Option<Self> {
-        let split_bytes = collection.settings.split_bytes.filter(|_| !collection.is_dropped)?;
-        if !collection.settings.split_auto {
-            return Some(Self { early_bytes: split_bytes, early_shards: 0, bytes: split_bytes });
-        }
-        let limit_on = |node: &NodeRow| {
-            if !view.nodes.contains_key(&node.id) {
-                return u64::MAX;
+        nodes: &[&NodeRow],
+    ) -> BTreeMap<CollectionId, Self> {
+        let ratios = LazyCell::new(|| view.memory_ratios(state));
+        // Checking every node is costly, and most collections have the same placement rules.
+        let mut by_placement = BTreeMap::<_, Vec<Option<Allowance>>>::new();
+        let rules = state.collections().filter(|row| !row.is_dropped).filter_map(|row| {
+            let split_bytes = row.settings.split_bytes?;
+            if !row.settings.split_auto {
+                return Some((
+                    row.id,
+                    Self { early_bytes: split_bytes, early_shards: 0, bytes: split_bytes },
+                ));
             }
-            let report = view.report(&node.id);
-            // Memory counts even without `holds_copies`, since a sidecar's program usually has its index there.
-            let memory = report.limits.memory.as_ref();
-            let limits = [
-                memory.map(|memory| ratios.size_bytes(collection.id, memory.total_bytes / SHARDS_PER_NODE)),
-                report.disk_total_bytes.map(|bytes| bytes / SHARDS_PER_DISK),
-                node.capacity_bytes.map(|bytes| bytes / SHARDS_PER_NODE),
-            ];
-            limits.into_iter().flatten().min().map_or(split_bytes, |bytes| bytes.max(MIN_NODE_LIMIT_BYTES))
-        };
-        let is_eligible = |node: &&NodeRow| node.capacity.0 > 0 && state.exclusion(collection.id, node).is_none();
-        let mut limits: Vec<u64> = nodes.filter(is_eligible).map(limit_on).collect();
-        // The median, so that one small node doesn't split the shards of all others.
-        let middle = limits.len().checked_sub(1)? / 2;
-        let bytes = *limits.select_nth_unstable(middle).1;
-        Some(Self { early_bytes: split_bytes.min(bytes), early_shards: limits.len(), bytes })
+            let allowances = by_placement.entry(row.placement.clone()).or_insert_with(|| {
+                let is_eligible =
+                    |node: &&NodeRow| node.capacity.0 > 0 && state.exclusion(row.id, node).is_none();
+                nodes.iter().copied().filter(is_eligible).map(|node| Allowance::of(view, node)).collect()
+            });
+            let limit = |allowance: Allowance| {
+                let in_memory = allowance.memory_bytes.map(|bytes| ratios.size_bytes(row.id, bytes));
+                let lowest = in_memory.into_iter().chain(allowance.stored_bytes).min();
+                lowest.map_or(split_bytes, |bytes| bytes.max(MIN_NODE_LIMIT_BYTES))
+            };
+            let mut limits: Vec<u64> = allowances.iter().map(|known| known.map_or(u64::MAX, limit)).collect();
+            // The median, so that one small node doesn't split the shards of all others.
+            let middle = limits.len().checked_sub(1)? / 2;
+            let bytes = *limits.select_nth_unstable(middle).1;
+            Some((row.id, Self { early_bytes: split_bytes.min(bytes), early_shards: limits.len(), bytes }))
+        });
+        rules.collect()
     }
 
     /// Returns the limit for the largest of a collection's `shards` shards.
@@ -94,18 +121,15 @@ pub(crate) struct SplitLimits<'a> {
 impl<'a> SplitLimits<'a> {
     pub(crate) fn new(state: &'a Metadata, view: &LeaderView) -> Self {
         let mut limits = Self { state, rules: BTreeMap::new(), early: BTreeSet::new() };
-        let ratios = view.memory_ratios(state);
         // A down node counts until its copies are rebuilt, so that a restart changes no limit.
         let stays = |node: &&NodeRow| {
             matches!(node.intent, Intent::Schedulable | Intent::Maintenance)
                 && (!node.is_down() || state.copies_of(&node.id) > 0)
         };
         let nodes: Vec<&NodeRow> = state.nodes().filter(stays).collect();
-        for collection in state.collections() {
-            if let Some(rule) = SplitRule::of(state, view, &ratios, &collection, nodes.iter().copied()) {
-                limits.rules.insert(collection.id, rule);
-                limits.choose_early(view, collection.id, rule.early_shards);
-            }
+        for (collection, rule) in SplitRule::by_collection(state, view, &nodes) {
+            limits.rules.insert(collection, rule);
+            limits.choose_early(view, collection, rule.early_shards);
         }
         limits
     }

@@ -150,7 +150,7 @@ impl Metadata {
             replication_factor: self.replication_setting(),
             min_in_sync: self.min_in_sync(),
             split_bytes: splits.bytes,
-split_auto: false,
+            split_auto: false,
             split_hot: splits.hot,
             split_interval_ms: splits.interval_ms,
         }

@@ -64,9 +64,14 @@ impl Op {
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
             Self::Collection(
-                CollectionCommand::Create(NewCollection { settings, .. }) | CollectionCommand::Update { settings, .. },
+                CollectionCommand::Create(NewCollection { settings, .. })
+                | CollectionCommand::Update { settings, .. },
             ) if settings.split_auto.is_some() => KNOWS_SPLIT_AUTO,
-            Self::Collection(CollectionCommand::Restore(rows)) if rows.iter().any(|row| row.settings.split_auto) => KNOWS_SPLIT_AUTO,
+            Self::Collection(CollectionCommand::Restore(rows))
+                if rows.iter().any(|row| row.settings.split_auto) =>
+            {
+                KNOWS_SPLIT_AUTO
+            }
             Self::Collection(
                 CollectionCommand::Create(_)
                 | CollectionCommand::Update { collection: _, settings: _, placement: _, if_match: _ }

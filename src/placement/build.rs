@@ -113,15 +113,8 @@ impl Built {
         is_measured: impl Fn(&NodeId) -> bool,
     ) -> Self {
         let metadata = source.metadata;
-        let mut racks: BTreeMap<(Option<&str>, Option<&str>), usize> =
-            metadata.nodes().map(|node| ((node.zone.as_deref(), node.rack.as_deref()), 0)).collect();
-        racks.values_mut().enumerate().for_each(|(number, rack)| *rack = number);
-        let zone_names: BTreeSet<Option<&str>> = racks.keys().map(|(zone, _)| *zone).collect();
-        let zone_names: Vec<_> = zone_names.into_iter().collect();
-        let zone_of_rack = racks
-            .keys()
-            .map(|(zone, _)| zone_names.binary_search(zone).unwrap_or(zone_names.len()))
-            .collect();
+        let (racks, zone_of_rack, zones) =
+            number_racks(metadata.nodes().map(|node| (node.zone.as_deref(), node.rack.as_deref())));
         let is_held_back = is_mass_failure(metadata, source.policy, source.now_ms)
             || is_mass_cut_off(metadata, source.leader_view, source.policy);
         let room = Room::of(metadata, source.leader_view, source.policy);
@@ -138,7 +131,7 @@ impl Built {
         let mut problem = Problem {
             nodes: specs,
             zone_of_rack,
-            zones: zone_names.len(),
+            zones,
             shards: specs_of_shards,
             collections,
             classes,
@@ -147,6 +140,22 @@ impl Built {
         source.exempt_urgent(&mut problem, &shards, &awaited);
         Self { problem, nodes, shards, are_sizes_known }
     }
+}
+
+/// A node's zone and rack.
+type Location<'a> = (Option<&'a str>, Option<&'a str>);
+
+/// Numbers racks and zones in order of name. Returns each rack's number, the zone of each rack, and the number of zones.
+pub(super) fn number_racks<'a>(
+    nodes: impl Iterator<Item = Location<'a>>,
+) -> (BTreeMap<Location<'a>, usize>, Vec<usize>, usize) {
+    let mut racks: BTreeMap<Location<'a>, usize> = nodes.map(|location| (location, 0)).collect();
+    racks.values_mut().enumerate().for_each(|(number, rack)| *rack = number);
+    let zone_names: BTreeSet<Option<&str>> = racks.keys().map(|(zone, _)| *zone).collect();
+    let zone_names: Vec<_> = zone_names.into_iter().collect();
+    let zone_of_rack =
+        racks.keys().map(|(zone, _)| zone_names.binary_search(zone).unwrap_or(zone_names.len())).collect();
+    (racks, zone_of_rack, zone_names.len())
 }
 
 fn index(nodes: &[NodeId], node: &NodeId) -> Option<NodeIndex> {

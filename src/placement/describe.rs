@@ -328,13 +328,13 @@ impl<'a> Describer<'a> {
     }
 
     fn infeasible_shard(&self, layout: &Layout<'_>, shard: usize, blocked: Blocked) -> Infeasible {
-        let (code, detail) = match blocked {
-            Blocked::TooFewNodes => ("too_few_nodes", self.too_few_nodes(layout, shard)),
-            Blocked::NoSpace => ("no_room", self.no_space(layout, shard)),
-            Blocked::SpreadRule => ("spread_rule", self.spread_rule(layout, shard)),
-            Blocked::Unavailable => ("unavailable", self.unavailable(shard)),
+        let detail = match blocked {
+            Blocked::TooFewNodes => self.too_few_nodes(layout, shard),
+            Blocked::NoSpace => self.no_space(layout, shard),
+            Blocked::SpreadRule => self.spread_rule(layout, shard),
+            Blocked::Unavailable => self.unavailable(shard),
         };
-        Infeasible { shard: self.built.shards[shard], code: code.to_owned(), detail }
+        Infeasible { shard: self.built.shards[shard], code: blocked.code().to_owned(), detail }
     }
 
     fn too_few_nodes(&self, layout: &Layout<'_>, shard: usize) -> String {

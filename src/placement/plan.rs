@@ -98,7 +98,7 @@ impl PlanOptions {
     }
 
     /// Like `on_load`, for bytes. They don't fluctuate, so there is no observation period.
-    fn on_bytes<'a>(
+    pub(super) fn on_bytes<'a>(
         &self,
         policy: &RebalancePolicy,
         (bytes, loads): (Option<&'a Loads>, Option<&'a Loads>),
@@ -117,7 +117,7 @@ impl PlanOptions {
         }
     }
 
-    fn balancing(&self, policy: &RebalancePolicy) -> Option<Balancing> {
+    pub(super) fn balancing(&self, policy: &RebalancePolicy) -> Option<Balancing> {
         let tolerance = |value: Thousandths| Tolerance { upto_thousandths: value.0.clamp(1_000, 2_000) };
         let stop = tolerance(policy.stop_imbalance.min(policy.start_imbalance));
         match self.purpose {

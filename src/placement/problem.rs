@@ -386,3 +386,15 @@ pub(crate) enum Blocked {
     /// No in-sync copy is reachable.
     Unavailable,
 }
+
+impl Blocked {
+    /// Returns its stable code in the API.
+    pub(crate) fn code(self) -> &'static str {
+        match self {
+            Self::TooFewNodes => "too_few_nodes",
+            Self::NoSpace => "no_room",
+            Self::SpreadRule => "spread_rule",
+            Self::Unavailable => "unavailable",
+        }
+    }
+}

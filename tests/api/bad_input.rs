@@ -36,6 +36,7 @@ const WITH_BODY: &[(&str, &str, bool)] = &[
     ("POST", "/v1/route", true),
     ("POST", "/v1/migrations", true),
     ("POST", "/v1/rebalance", true),
+    ("POST", "/v1/rebalance/what-if", true),
     ("PUT", "/v1/rebalance/policy", true),
     ("POST", "/v1/rebalance/pause", true),
     ("PATCH", "/v1/settings", true),

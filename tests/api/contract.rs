@@ -219,6 +219,14 @@ async fn rebalancing(served: &Served) {
     let planned = call(api, "POST", "/v1/rebalance", Some(json!({"max_moves": 1})), 202).await;
     has(&planned, "", PLAN);
 
+    let forecast = call(api, "POST", "/v1/rebalance/what-if", Some(json!({"grow": 2})), 200).await;
+    let fields = "base_revision unavailable read_only unplaced unplaced_codes fits transfers transfer_bytes \
+        shards_before shards_after fullest nodes warnings";
+    has(&forecast, "", fields);
+    has(&forecast, "unavailable", "count shards collections");
+    has(&forecast, "nodes[]", "id zone rack before after");
+    has(&forecast, "nodes[].before", "copies size_bytes memory disk over_watermark");
+
     has(&get(served, "/v1/hotspots").await, "", "shards nodes");
 
     let policy = get(served, "/v1/rebalance/policy").await;

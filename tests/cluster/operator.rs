@@ -8,6 +8,7 @@ mod limits;
 mod member_events;
 mod outdated;
 mod remedies;
+mod what_if;
 
 use std::process::Stdio;
 

@@ -65,6 +65,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/migrations                 operator admin control
     DELETE /v1/migrations/{id}            operator admin control
     POST   /v1/rebalance                  operator admin control
+    POST   /v1/rebalance/what-if          operator admin control
     PUT    /v1/rebalance/policy           operator admin control
     POST   /v1/rebalance/pause            operator admin control
     POST   /v1/rebalance/resume           operator admin control

@@ -18,7 +18,7 @@ from typing import Any, Callable, Iterator, Optional
 from urllib.parse import quote
 
 from ruvector_cluster import (
-    Changes, Client, Conflict, Invalid, Malformed, Migration, MigrationChanged, NotFound, PreconditionFailed,
+    Changes, Client, ConfigError, Conflict, Invalid, Malformed, Migration, MigrationChanged, NewNodes, NotFound, PreconditionFailed,
     Refused, Route, Snapshot, WatchEvent, hashing,
 )
 from support.cluster import REPOSITORY, Cluster
@@ -214,6 +214,17 @@ class Changing(OnCluster):
         self.assertIn("max_migrations", caught.exception.detail)
         with self.assertRaises(Malformed):
             self.client.put_policy(dataclasses.replace(policy, strategy="fengshui"))
+
+    def test_what_if(self) -> None:
+        forecast = self.client.what_if(add_nodes=NewNodes("d1", count=2, rack="new"), lose_nodes="d1", grow=10 / 3)
+        self.assertEqual([(node.id, node.rack) for node in forecast.nodes if node.before is None], [("new-1", "new"), ("new-2", "new")])
+        self.assertIsNone(forecast.nodes[0].after)
+        self.assertFalse(forecast.unavailable)
+        self.assertGreater(forecast.transfers, 0)
+        everything = self.client.what_if(lose_nodes=(node.id for node in self.client.nodes()))
+        self.assertEqual(everything.unavailable.count, everything.shards_before)
+        self.assertRaisesRegex(Invalid, "nowhere", self.client.what_if, lose_zones="nowhere")
+        self.assertRaisesRegex(ConfigError, "NewNodes", self.client.what_if, add_nodes=3)
 
     def test_pause_plan_and_node_updates(self) -> None:
         self.assertLess(self.client.pause(), self.client.resume())

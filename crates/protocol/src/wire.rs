@@ -45,6 +45,7 @@ mod start;
 mod trouble;
 mod verification;
 mod watch;
+mod what_if;
 
 pub use admin::*;
 pub use assignment::*;
@@ -65,6 +66,7 @@ pub use start::*;
 pub use trouble::*;
 pub use verification::*;
 pub use watch::*;
+pub use what_if::*;
 
 /// A timestamp, serialized as RFC 3339 in UTC.
 pub type Time = chrono::DateTime<chrono::Utc>;

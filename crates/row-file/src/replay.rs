@@ -80,7 +80,10 @@ pub(super) fn recover(
             (index, offset, visited) = (loaded, intact_end, Visited::All);
         }
     }
-    while visited == Visited::Unreliable {
+    loop {
+        if visited == Visited::All {
+            break;
+        }
         offset = match record_at(&mut window, salt, offset)? {
             Some(found) if found.is_intact => {
                 if found.kind == Kind::Incomplete {

@@ -89,7 +89,8 @@ impl Create {
         let Settings { replication_factor, min_in_sync, split_bytes } = self.settings;
         (request.replication_factor, request.min_in_sync) = (replication_factor, min_in_sync);
         request.num_shards = self.shards;
-(request.split_bytes, request.split_auto) = split_bytes.map(|limit| limit.fields()).unwrap_or_default();
+        (request.split_bytes, request.split_auto) =
+            split_bytes.map(|limit| limit.fields()).unwrap_or_default();
         request.placement = self.rules.into_placement();
         let json = cluster.write(Method::POST, "/v1/collections", &request).await?;
         let (name, id) = (&self.name, typed::<Collection>(&json)?.record.id);

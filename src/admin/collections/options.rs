@@ -84,7 +84,9 @@ fn split_limit(text: &str) -> Result<SplitLimit, String> {
     if matches!(text.to_lowercase().as_str(), "off" | "none" | "null" | "never") {
         return Ok(SplitLimit::Off);
     }
- if text.eq_ignore_ascii_case("auto") { return Ok(SplitLimit::Auto); }
+    if text.eq_ignore_ascii_case("auto") {
+        return Ok(SplitLimit::Auto);
+    }
     match size_bytes(text).map_err(|why| format!("{why}, auto or off"))? {
         0 => Err("must be above 0, or off".to_owned()),
         bytes => Ok(SplitLimit::Bytes(bytes)),
@@ -136,7 +138,7 @@ mod tests {
     fn split_limit_is_a_size_or_off() {
         assert_eq!(split_limit("1GiB"), Ok(SplitLimit::Bytes(1 << 30)));
         assert_eq!(split_limit("OFF"), Ok(SplitLimit::Off));
-assert_eq!(split_limit("auto"), Ok(SplitLimit::Auto));
+        assert_eq!(split_limit("auto"), Ok(SplitLimit::Auto));
         assert!(split_limit("0").is_err());
     }
 }

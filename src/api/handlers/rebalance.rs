@@ -6,17 +6,20 @@ use std::sync::Arc;
 use axum::extract::State;
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::Revision;
-use ruvector_cluster_protocol::wire::{Plan, RebalancePolicy, RebalanceRequest};
+use ruvector_cluster_protocol::wire::{Plan, RebalancePolicy, RebalanceRequest, WhatIfRequest};
 use serde_json::json;
 
-use crate::admission::migrations::{plan_rebalance, rebalance_options};
+use crate::admission::migrations::{forecast, plan_rebalance, rebalance_options};
 use crate::api::app::App;
 use crate::api::error::HttpError;
-use crate::api::extract::{NoBody, Write};
+use crate::api::extract::{JsonBody, NoBody, Write};
 use crate::api::parameters::Params;
 use crate::api::response::{self, HandlerResult};
 use crate::metadata::{Answer, Command};
 use crate::placement;
+
+/// A what-if plan starts no further round after this time, so that a follower that forwarded it is still waiting.
+const WHAT_IF_BUDGET_MS: u64 = 5_000;
 
 /// `POST /v1/rebalance`: computes a plan and, unless it is a dry run, queues its migrations.
 /// The response lists the queued moves, and the next request plans the rest.
@@ -47,6 +50,21 @@ fn queued((revision, answer): (Revision, Answer), planned: Option<Plan>) -> Hand
     let moves = plan.moves.into_iter().zip(&started);
     plan.moves = moves.filter(|(_, started)| started.is_ok()).map(|(planned, _)| planned).collect();
     response::json(StatusCode::ACCEPTED, revision, &plan)
+}
+
+/// `POST /v1/rebalance/what-if`. It plans on another thread, from copies of the state and the leader view, so it holds no lock.
+pub(crate) async fn what_if(State(app): State<Arc<App>>, body: JsonBody<WhatIfRequest>) -> HandlerResult {
+    let state = app.linearizable_state().await?;
+    let permit = app.limits.what_if_permit()?;
+    let leader_view = app.leader_view().ok_or_else(HttpError::no_leader)?;
+    let (clock, began) = (app.clock.clone(), app.now());
+    let work = move || {
+        let _permit = permit;
+        let is_late = || clock.boot_ms().saturating_sub(began.boot_ms) >= WHAT_IF_BUDGET_MS;
+        forecast(&state, &leader_view, &body.0, began.wall_ms, &is_late)
+    };
+    let forecast = app.plan(work).await??;
+    response::ok(forecast.base_revision, &forecast)
 }
 
 /// `GET /v1/rebalance/policy`.

@@ -50,7 +50,9 @@ impl Case<'_> {
         {
             return Some(match self.split_obstacle() {
                 Some(obstacle) => format!("It should split ({why}), but {obstacle}."),
-                None => format!("It will split once its nodes divide no other shard, and few other nodes do: {why}."),
+                None => format!(
+                    "It will split once its nodes divide no other shard, and few other nodes do: {why}."
+                ),
             });
         }
         let held = view.held(row.primary.as_ref()?, row.id)?;
@@ -69,7 +71,8 @@ impl Case<'_> {
         Some(format!(
             "It has {}, and {} is {}, but {obstacle}.",
             bytes_needed(held.size_bytes),
-            limit.name, bytes(limit.bytes)
+            limit.name,
+            bytes(limit.bytes)
         ))
     }
 

@@ -16,8 +16,8 @@ use ruvector_cluster_protocol::wire::Intent;
 use super::check_match;
 use super::tx::{About, Tx, cut};
 use crate::metadata::collections::{
-    CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection, Rules,
-    SettingsChange,
+    CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection,
+    Rules, SettingsChange,
 };
 use crate::metadata::events::Edit;
 use crate::metadata::messages::{CollectionMessage, CollectionReason};
@@ -111,7 +111,7 @@ impl Tx<'_> {
         CollectionSettings {
             min_in_sync: cluster.min_in_sync.min(change.replication_factor.unwrap_or(u32::MAX)),
             split_bytes: cluster.split_bytes.or(Some(DEFAULT_SPLIT_BYTES)),
-split_auto: cluster.split_bytes.is_none() && self.state.command_version() >= KNOWS_SPLIT_AUTO,
+            split_auto: cluster.split_bytes.is_none() && self.state.command_version() >= KNOWS_SPLIT_AUTO,
             ..cluster
         }
     }
@@ -160,7 +160,9 @@ split_auto: cluster.split_bytes.is_none() && self.state.command_version() >= KNO
             new.factor_revision = Some(self.revision);
         }
         self.cancel_unwanted_splits(id, old.settings.split_policy(), new.settings.split_policy());
-if new.settings.split_auto != old.settings.split_auto { self.cancel_automatic_splits(id); }
+        if new.settings.split_auto != old.settings.split_auto {
+            self.cancel_automatic_splits(id);
+        }
         self.emit(About::default(), CollectionMessage::Changed { name: new.name.clone(), id });
         self.with_changes(edits(&old, &new));
         self.put_collection(new);
@@ -289,7 +291,8 @@ fn changed(old: CollectionSettings, change: SettingsChange) -> CollectionSetting
     CollectionSettings {
         replication_factor: change.replication_factor.unwrap_or(old.replication_factor),
         min_in_sync: change.min_in_sync.unwrap_or(old.min_in_sync),
-        split_bytes: splits.bytes.or(split_auto.then_some(DEFAULT_SPLIT_BYTES)), split_auto,
+        split_bytes: splits.bytes.or(split_auto.then_some(DEFAULT_SPLIT_BYTES)),
+        split_auto,
         split_hot: splits.hot,
         split_interval_ms: splits.interval_ms,
     }
@@ -305,7 +308,7 @@ fn edits(old: &CollectionRow, new: &CollectionRow) -> Vec<Edit> {
         ("replication_factor", |row| row.settings.replication_factor.to_string()),
         ("min_in_sync", |row| row.settings.min_in_sync.to_string()),
         ("split_bytes", |row| row.settings.split_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
-("split_auto", |row| row.settings.split_auto.to_string()),
+        ("split_auto", |row| row.settings.split_auto.to_string()),
         ("split_hot", |row| row.settings.split_hot.to_string()),
         ("split_interval_ms", |row| row.settings.split_interval_ms.to_string()),
         ("placement", |row| cut(row.placement.to_string())),

@@ -216,16 +216,15 @@ impl Tx<'_> {
         new: SplitPolicy,
     ) {
         if new.bytes.unwrap_or(u64::MAX) > old.bytes.unwrap_or(u64::MAX) || (old.hot && !new.hot) {
-self.cancel_automatic_splits(collection);
-}
-}
+            self.cancel_automatic_splits(collection);
+        }
+    }
 
-pub(super) fn cancel_automatic_splits(&mut self, collection: CollectionId) {
-            let own =
-                self.state.active_splits().filter(|(id, _)| self.state.collection_of(*id) == collection);
-            let automatic = own.filter(|(_, split)| split.is_automatic);
-            for shard in automatic.filter_map(|(id, _)| self.shard(id).ok()).collect::<Vec<_>>() {
-                self.cancel_split(shard, "the settings for splits were changed");
-            }
+    pub(super) fn cancel_automatic_splits(&mut self, collection: CollectionId) {
+        let own = self.state.active_splits().filter(|(id, _)| self.state.collection_of(*id) == collection);
+        let automatic = own.filter(|(_, split)| split.is_automatic);
+        for shard in automatic.filter_map(|(id, _)| self.shard(id).ok()).collect::<Vec<_>>() {
+            self.cancel_split(shard, "the settings for splits were changed");
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::metadata::node::NodeRow;
 use crate::metadata::state::Metadata;
 
 /// A collection's placement rules. Each maps a label to some values.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rules {
     pub(crate) require: BTreeMap<String, BTreeSet<String>>,

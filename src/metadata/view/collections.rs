@@ -14,8 +14,14 @@ use crate::metadata::collections::{CollectionRow, CollectionSettings, Rules};
 /// Converts a collection's row.
 pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord {
     let mut record = CollectionRecord::default();
-    let CollectionSettings { replication_factor, min_in_sync, split_bytes, split_auto, split_hot, split_interval_ms } =
-        row.settings;
+    let CollectionSettings {
+        replication_factor,
+        min_in_sync,
+        split_bytes,
+        split_auto,
+        split_hot,
+        split_interval_ms,
+    } = row.settings;
     (record.id, record.state, record.num_shards) = (row.id, row.state(), row.num_shards);
     (record.name, record.aliases) = (row.name.clone(), row.aliases.clone());
     (record.replication_factor, record.min_in_sync) = (replication_factor, min_in_sync);
@@ -45,7 +51,7 @@ pub(crate) fn row(record: &CollectionRecord) -> CollectionRow {
             replication_factor,
             min_in_sync,
             split_bytes,
-split_auto: record.split_auto,
+            split_auto: record.split_auto,
             split_hot,
             split_interval_ms,
         },

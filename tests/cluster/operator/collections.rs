@@ -48,7 +48,7 @@ async fn collection_is_created_changed_dropped_and_purged() {
             ("route --collection docs key", 0, "key"),
             ("status", 0, "docs        active"),
             ("collections set docs --min-in-sync 2 --split-bytes off", 0, "split-bytes: off"),
-("collections set docs --split-bytes auto", 0, "split-bytes: auto"),
+            ("collections set docs --split-bytes auto", 0, "split-bytes: auto"),
             ("collections set docs --replication-factor 2", 2, "keeps only 2 of its 3 copies"),
             ("collections set docs --replication-factor 2 --exclude disk=tape --yes", 0, "exclude disk=tape"),
             ("collections set docs --no-rules", 0, "rules:       -"),

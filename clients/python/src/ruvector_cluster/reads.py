@@ -12,11 +12,15 @@ from .errors import BadAnswer, ConfigError
 from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migration, Node, Policy, Settings, Shard, ShardMap
 from .model.collections import DEFAULT_COLLECTION, Collection
 from .model.enums import EventOrder, ShardStatus
+from .model.forecasts import Forecast, NewNodes
 from .model.verifications import Verification
 from .paths import Consistency, collection_path, consistency_of, migration_path, node_path, number, shard_path, time_text
 
 #: The length of one long poll, in milliseconds. Control nodes allow 60 s, but shorter polls detect a failed node sooner.
 _WAIT_SLICE_MS = 10_000
+
+#: The extra time that a what-if plan gets, in seconds, since a retry would plan from the start.
+_PLANNING_S = 20.0
 
 _RANK = {"healthy": 0, "degraded": 1}
 
@@ -188,6 +192,30 @@ class Reads:
         """Returns the shards and nodes with more than their share of the load, as reported to the leader. Always linearizable."""
         return self._caller.call(Call("GET", "/v1/hotspots")).read(Hotspots)
 
+    def what_if(
+        self,
+        *,
+        add_nodes: Union[NewNodes, Iterable[NewNodes]] = (),
+        lose_nodes: Union[str, Iterable[str]] = (),
+        lose_racks: Union[str, Iterable[str]] = (),
+        lose_zones: Union[str, Iterable[str]] = (),
+        grow: Optional[float] = None,
+    ) -> Forecast:
+        """Predicts what the cluster would do if nodes joined or failed, or its data grew by the factor `grow`. Changes nothing.
+
+        A rack is `ZONE/RACK` if several zones have its name. Raises Invalid for a name that matches no node, and NotFound if the
+        control nodes are too old. Needs the role `operator`.
+        """
+        body = {
+            "add_nodes": [dataclasses.asdict(new) for new in _listed("add_nodes", add_nodes, NewNodes)],
+            "lose_nodes": _listed("lose_nodes", lose_nodes, str),
+            "lose_racks": _listed("lose_racks", lose_racks, str),
+            "lose_zones": _listed("lose_zones", lose_zones, str),
+            # A factor is often a quotient, and the API takes three decimal places.
+            "grow": round(grow, 3) if isinstance(grow, float) else grow,
+        }
+        return self._caller.call(Call("POST", "/v1/rebalance/what-if", body=body, wait_s=_PLANNING_S)).read(Forecast)
+
     def _get(self, path: str, query: Query, consistency: Optional[str], wait_ms: int = 0) -> Success:
         chosen = consistency_of(consistency or self._consistency)
         return self._caller.call(Call("GET", path, {**query, "consistency": chosen}, wait_s=wait_ms / 1_000))
@@ -219,3 +247,11 @@ def after_ms(wait_ms: int) -> float:
 def next_slice_ms(until: float) -> int:
     """Returns the length of the next long poll, which is 0 once the wait has ended."""
     return max(0, min(_WAIT_SLICE_MS, round((until - time.monotonic()) * 1_000)))
+
+
+def _listed(name: str, given: object, kind: type) -> list[Any]:
+    """Accepts one value of the type `kind`, or several."""
+    items = list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
+    if not all(isinstance(item, kind) for item in items):
+        raise ConfigError(f"{name} is {given!r:.80}: give a {kind.__name__}, or a list of them")
+    return items

@@ -35,7 +35,10 @@ fn due_gib(world: &World) -> Vec<u64> {
 }
 
 fn automatic(world: &World) -> Vec<Op> {
-    plan_automatic_splits(&world.metadata, &world.leader_view, world.now()).into_iter().map(Op::Split).collect()
+    plan_automatic_splits(&world.metadata, &world.leader_view, world.now())
+        .into_iter()
+        .map(Op::Split)
+        .collect()
 }
 
 fn fixed(bytes: u64) -> SettingsChange {
@@ -66,7 +69,8 @@ fn later_limit_is_a_tenth_of_the_median_node() {
     world.memory.insert(id("d1"), memory(1));
     world.tick();
     assert_eq!(due_gib(&world), [21, 11]);
-    world.memory.get_mut(&id("d2")).unwrap().collections = vec![CollectionMemory::new(docs, Thousandths(500))];
+    world.memory.get_mut(&id("d2")).unwrap().collections =
+        vec![CollectionMemory::new(docs, Thousandths(500))];
     world.tick();
     assert_eq!(due_gib(&world), [21], "quantized copies take half of their size");
     world.memory.clear();
@@ -133,7 +137,11 @@ fn only_a_quarter_of_the_nodes_divide_at_once() {
     let state = &world.metadata;
     let (shard, split) = state.active_splits().find(|(_, split)| split.phase == SplitPhase::Queued).unwrap();
     assert_eq!(describe_wait(state, &world.leader_view, state.shard(shard).unwrap(), split), "its turn");
-    world.apply(Op::Split(SplitCommand::Cancel { shard: ShardId(docs.0), into: None, reason: "test".to_owned() }));
+    world.apply(Op::Split(SplitCommand::Cancel {
+        shard: ShardId(docs.0),
+        into: None,
+        reason: "test".to_owned(),
+    }));
     assert_eq!(start(&mut world), 1);
 }
 

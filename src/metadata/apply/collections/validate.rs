@@ -65,7 +65,9 @@ pub(crate) fn check_row(row: &CollectionRow) -> Result<(), Rejection> {
     }
     if !row.id.is_default() {
         check_range("num_shards", row.num_shards.into(), 1, MAX_SHARDS.into())?;
-    } else if row.settings.split_auto { return Err(CollectionReason::DefaultHasNoSplitAuto.into()); }
+    } else if row.settings.split_auto {
+        return Err(CollectionReason::DefaultHasNoSplitAuto.into());
+    }
     let factor = u64::from(row.settings.replication_factor);
     check_range("replication_factor", factor, 1, MAX_FACTOR)?;
     check_range("min_in_sync", row.settings.min_in_sync.into(), 1, factor)?;

@@ -7,7 +7,7 @@ use super::kinds::CollectionKind;
 use super::operations::Generator;
 use crate::metadata::SplitPolicyChange;
 use crate::metadata::collections::{
-    AliasEdit, CollectionCommand, CollectionRow, NewCollection, Rules, SettingsChange,
+    AliasEdit, CollectionCommand, CollectionRow, KNOWS_SPLIT_AUTO, NewCollection, Rules, SettingsChange,
 };
 
 impl Generator<'_> {
@@ -70,7 +70,7 @@ impl Generator<'_> {
         SettingsChange {
             replication_factor: self.dice.maybe(1..=4),
             min_in_sync: self.dice.maybe([0, 1, 2, 2]),
-split_auto: self.dice.maybe([false, true]),
+            split_auto: self.dice.maybe([false, true]).filter(|_| self.version >= KNOWS_SPLIT_AUTO),
             splits: SplitPolicyChange {
                 bytes: self.dice.maybe([0, 100, 200]),
                 hot: self.dice.maybe([false, true]),

@@ -38,7 +38,7 @@ impl Runner {
         let settings = SettingsChange {
             replication_factor: words.named("rf").map(|factor| factor as u32),
             min_in_sync: None,
-split_auto: None,
+            split_auto: None,
             splits: SplitPolicyChange { bytes: words.named("split_bytes"), hot: None, interval_ms: None },
         };
         match words.plain[0] {

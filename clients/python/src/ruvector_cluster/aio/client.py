@@ -130,6 +130,7 @@ class AsyncClient(Mirror):
     policy = awaited(Client.policy)
     settings = awaited(Client.settings)
     hotspots = awaited(Client.hotspots)
+    what_if = awaited(Client.what_if)
     snapshot = awaited(Client.snapshot)
     routes = awaited(Client.routes)
     refresh = awaited(Client.refresh)

@@ -24,6 +24,7 @@ from .enums import (
     WithoutQuorum,
 )
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
+from .forecasts import AffectedShards, Forecast, NewNodes, NodeForecast, NodeUsage
 from .nodes import BlockedCopy, Drain, Node, StartProgress
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Filter, Hit, NodeInfo, Page, Point, Search, SearchResult, UpdateResult
@@ -44,6 +45,7 @@ from .shards import (
 from .verifications import DamagedCopy, Verification
 
 __all__ = [
+    "AffectedShards",
     "AliasChange",
     "AwaitedReport",
     "Balance",
@@ -62,6 +64,7 @@ __all__ = [
     "Explanation",
     "FieldChange",
     "Filter",
+    "Forecast",
     "Health",
     "HealthReason",
     "HealthStatus",
@@ -80,12 +83,15 @@ __all__ = [
     "MigrationKind",
     "MigrationPhase",
     "Move",
+    "NewNodes",
     "Node",
     "NodeAddr",
     "NodeExplained",
+    "NodeForecast",
     "NodeInfo",
     "NodeIntent",
     "NodeStatus",
+    "NodeUsage",
     "Origin",
     "Page",
     "PendingMigration",

@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::AliasChange;
 use super::cluster::Cluster;
 use super::manifest::{Manifest, Saved};
 use super::point_file::{Reader, verify};
-use super::target::{create_collection, Target, count_restored, require_creation};
+use super::target::{Target, count_restored, create_collection, require_creation};
 use crate::files::batch::Encoding;
 use crate::files::client::{Client, Endpoint, collection_name};
 use crate::files::import::Import;

@@ -102,7 +102,9 @@ pub(super) async fn create_collection(
 ) -> Result<CollectionRecord, ControlError> {
     let created = match cluster.control.create_collection(request).await {
         // An unknown field gets 400, and a command that is too new gets 409. Any other cause fails the second request too.
-        Err(ControlError::Refused(problem)) if request.split_auto.is_some() && matches!(problem.status, 400 | 409) => {
+        Err(ControlError::Refused(problem))
+            if request.split_auto.is_some() && matches!(problem.status, 400 | 409) =>
+        {
             let mut older = request.clone();
             older.split_auto = None;
             cluster.control.create_collection(&older).await
