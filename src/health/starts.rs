@@ -45,7 +45,7 @@ impl<'a> Starts<'a> {
         advancing.into_iter().chain(stalled)
     }
 
-    /// Makes a finding about shards advise patience first, since the starting nodes may have the missing copies.
+    /// Makes a finding about shards advise waiting first, since the starting nodes may have the missing copies.
     pub(super) fn qualify(&self, mut finding: Finding) -> Finding {
         if !self.advancing.is_empty() {
             let nodes = some(self.advancing.iter().map(|(row, _)| &row.id));

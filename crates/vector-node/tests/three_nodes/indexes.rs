@@ -9,7 +9,9 @@ async fn indexed_cluster() -> (Cluster, Vec<usize>, &'static str) {
     let cluster = Cluster::start_with_flags([HNSW; 3].map(str::to_owned)).await;
     let is_in_shard = |n: &usize| shard_of_key(&point(*n).id, SHARDS as u32).0 == 0;
     let numbers: Vec<usize> = (0..).filter(is_in_shard).take(POINTS).collect();
-    cluster.write("d1", numbers.iter().copied().map(point).collect()).await;
+    for some in numbers.chunks(25) {
+        cluster.write("d1", some.iter().copied().map(point).collect()).await;
+    }
     cluster.until_indexed().await;
     let spare = NODES.into_iter().find(|node| !cluster.shard(0).in_sync.contains(&id(node))).unwrap();
     (cluster, numbers, spare)
