@@ -34,7 +34,7 @@ pub(crate) const MAX_RECORD_INTERVAL_MS: u64 = 10_000;
 pub(super) const MIN_START_STALL_MS: u64 = MAX_RECORD_INTERVAL_MS * 3 / 2;
 /// A start without a record for this long has ended.
 const SILENCE_MS: u64 = 3 * MAX_RECORD_INTERVAL_MS;
-/// More starts than this without a registration are a crash loop.
+/// More starts than this without a return to service are a crash loop.
 const MAX_ATTEMPTS: u64 = 3;
 /// A node that has served for this long is not in a crash loop.
 pub(super) const STABLE_MS: u64 = 600_000;
@@ -104,7 +104,7 @@ pub(super) struct RestartRow {
     /// The part of `start_limit_ms` that earlier starts have used.
     pub(super) spent_ms: u64,
     pub(super) start: Option<Start>,
-    /// The id of the attempt that registered last. One of its reports may still be in flight.
+    /// The id of the attempt that succeeded last. One of its reports may still be in flight.
     pub(super) finished: Option<u64>,
 }
 

@@ -10,13 +10,14 @@ use tokio::net::TcpStream;
 use crate::api::{Served, call};
 
 /// Bodies of data nodes: what a newer one adds to them is passed over (docs/reference/api.md, "Conventions").
-const LENIENT: [&str; 6] = [
+const LENIENT: [&str; 7] = [
     "CertificateRequest",
     "SecurityReport",
     "FullRegistration",
     "Heartbeat",
     "ReportsRequest",
     "NodeHistory",
+    "StartReport",
 ];
 
 /// The route's path with a name that nothing bears.

@@ -202,8 +202,21 @@ fn report_that_the_registration_overtook_is_ignored() {
     let mut world = cluster();
     load(&mut world, 1, MINUTE_MS);
     world.join("d1", "");
+    world.settle();
     report(&mut world, "store-d1", 1, u64::MAX);
     assert_eq!(world.metadata.start_reported_ms(&id("d1")), None);
+}
+
+#[test]
+fn node_is_awaited_between_its_registration_and_its_first_heartbeat() {
+    let mut world = cluster();
+    load(&mut world, 1, MINUTE_MS);
+    world.join("d1", "");
+    world.kill("d1");
+    world.pass_ms(29_000);
+    assert!(!is_rebuilding(&world));
+    world.pass_ms(2_000);
+    assert!(is_rebuilding(&world));
 }
 
 #[test]
@@ -223,12 +236,13 @@ fn only_shards_with_one_copy_left_are_rebuilt() {
         let before = [shards(&world, "d1"), shards(&world, "d2")];
         let shared = before[0].iter().filter(|shard| before[1].contains(shard)).count();
         stop(&mut world, "d1");
+        world.settle();
         stop(&mut world, "d2");
         world.pass_ms(MINUTE_MS);
         world.settle();
         assert!(shared > 0 && world.metadata.shards().all(|row| row.in_sync.len() >= 2));
         assert_eq!(shards(&world, "d1").len() + shards(&world, "d2").len(), before.concat().len() - shared);
-        assert!(world.refused.is_empty());
+        assert_eq!(world.refused, Vec::<String>::new());
     }
 }
 

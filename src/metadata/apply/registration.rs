@@ -57,7 +57,7 @@ impl Tx<'_> {
             self.check_replaceable(&known, request)?;
             self.note_store_change(&request.node, &known.store_id, &request.store_id);
         }
-        self.record_return(&known);
+        self.record_registration(&known, &request.store_id);
         let row = registered_again(&known, request);
         let run = row.incarnation;
         self.put_node(row.clone());

@@ -52,7 +52,19 @@ impl Tx<'_> {
         }
     }
 
-    /// Ends the restart of a node that registers or is declared alive. `before` is its previous row.
+    /// A down node stays down until it has installed its assignments, so its registration is only the last progress of its start.
+    pub(super) fn record_registration(&mut self, before: &NodeRow, store_id: &str) {
+        if !before.is_down() || before.store_id != store_id {
+            return self.record_return(before);
+        }
+        let mut row = self.restart_row(before);
+        let Some(start) = &mut row.start else { return };
+        start.last.copies_opened = start.last.copies_total;
+        (start.advanced_ms, start.reported_ms) = (self.now_ms(), self.now_ms());
+        self.put_restart(&before.id, row);
+    }
+
+    /// Ends the restart of a node that is alive again, or has another store. `before` is its previous row.
     pub(super) fn record_return(&mut self, before: &NodeRow) {
         if !self.state.tables.restarts.contains(&before.id) {
             return;

@@ -47,6 +47,10 @@ async fn starting_node_stays_down_and_shows_its_progress() {
     assert_says(&world.reason("start_stalled").await["detail"], "attempt 4; its starts keep failing");
 
     world.register("a").await;
+    assert_eq!(world.get("/v1/nodes/a").await["starting"]["copies_opened"], 4);
+    let revision = world.get("/v1/nodes/a/assignments").await["revision"].take();
+    world.heartbeat("a", json!({"incarnation": 2, "installed_revision": revision}), 200).await;
+    world.until("/v1/nodes/a", |node| node["status"] != "down").await;
     report("a", 4, 3, 200).await;
     assert!(world.get("/v1/nodes/a").await["starting"].is_null(), "a late report shows no start");
 }
