@@ -201,6 +201,7 @@ fn bad_requests_name_their_cause() {
         (json!({"grow": 0}), "above 0"),
         (json!({"grow": 1_000_001}), "at most 1000000"),
         (json!({"grow": 1_000_000}), "more than 20000 splits"),
+        (json!({"grow": 500, "add_nodes": [{"like": "d1", "count": 994}]}), "more than 4000 splits"),
     ] {
         let error = try_forecast(&world, request).unwrap_err();
         assert!(error.contains(cause), "{error}");

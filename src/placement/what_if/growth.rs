@@ -12,8 +12,10 @@ use crate::leader_view::{MIN_KEYS, SplitRule};
 use crate::placement::build::Source;
 use crate::placement::problem::ShardUse;
 
-/// Bounds the memory and time that a request adds to a real plan. It allows 20 shards for each of 1,000 added nodes.
+/// Bounds the memory that a request adds to a real plan.
 const MAX_SPLITS: usize = 20_000;
+/// Bounds the time that it adds to a round, which can't be interrupted. Balancing tries every copy on each node that lacks space.
+const MAX_SPLITS_TIMES_NODES: usize = 4_000_000;
 /// No node holds a shard of this size, 1 PiB. The cap keeps the planner's sums far from overflowing.
 const MAX_SHARD_BYTES: u64 = 1 << 50;
 
@@ -47,7 +49,8 @@ impl Model<'_> {
 
     /// Splits the largest of a collection's `shards`, until none exceeds the limit.
     fn split(&mut self, shards: &[usize], rule: SplitRule) -> Result<(), String> {
-        let max_splits = MAX_SPLITS.min(self.source.metadata.unused_shard_ids().len());
+        let unused_ids = self.source.metadata.unused_shard_ids().len();
+        let max_splits = MAX_SPLITS.min(MAX_SPLITS_TIMES_NODES / self.nodes.len().max(1)).min(unused_ids);
         let entry = |model: &Self, shard: usize| (model.problem.shards[shard].bytes, Reverse(shard));
         let mut largest: BinaryHeap<_> = shards.iter().map(|shard| entry(self, *shard)).collect();
         let mut count = shards.len();

@@ -42,7 +42,7 @@ fn million(nodes: u32, memory_gib: u64) -> World {
 
 #[test]
 fn billion_vectors_fit_as_the_manual_says() {
-    let world = million(48, 128);
+    let world = million(51, 128);
     let three = ["d1", "d2", "d3"].map(|like| json!({"like": like}));
     let mut table = String::new();
     for (case, request) in [
@@ -76,36 +76,4 @@ fn three_nodes_can_be_extrapolated_to_the_billion() {
     let added = ["d1", "d2", "d3"].map(|like| json!({"like": like, "count": 15}));
     let predicted = forecast(&million(3, 128), json!({"grow": 1_000, "add_nodes": added}));
     assert_eq!((predicted.fits, predicted.shards_after), (Some(true), 192));
-}
-
-#[test]
-fn scratch_timing() {
-    let Ok(requests) = std::env::var("REQ") else { return };
-    let world = million(48, 128);
-    for request in requests.lines() {
-        let t = tokio::time::Instant::now();
-        let rounds = std::cell::Cell::new(0);
-        let f = what_if(
-            &world.metadata,
-            &world.leader_view,
-            &serde_json::from_str(request).unwrap(),
-            world.now_ms,
-            &|| {
-                rounds.set(rounds.get() + 1);
-                false
-            },
-        );
-        println!(
-            "{request} {:?} {rounds:?} {:?}",
-            t.elapsed(),
-            f.map(|f| (
-                f.fits,
-                f.shards_after,
-                f.transfers,
-                f.unplaced.count,
-                f.warnings,
-                f.nodes.iter().filter_map(|n| n.after?.memory).max()
-            ))
-        );
-    }
 }
