@@ -27,7 +27,11 @@ struct World {
 impl World {
     /// Each data node is in its own rack.
     async fn start(count: usize, data_nodes: u64) -> Self {
-        let cluster = ControlCluster::start_with(Options { count, ..Options::default() }.shards(8)).await;
+        Self::start_with(Options { count, ..Options::default() }.shards(8), data_nodes).await
+    }
+
+    async fn start_with(options: Options, data_nodes: u64) -> Self {
+        let cluster = ControlCluster::start_with(options).await;
         let mut nodes = Vec::new();
         for n in 1..=data_nodes {
             let mut node = DataNode::prepare(&cluster, &format!("d{n}"));

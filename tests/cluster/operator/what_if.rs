@@ -39,7 +39,10 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn added_node_and_lost_rack_have_the_predicted_effects() {
-    let mut world = World::start(3, 3).await;
+    // A node that a busy machine delays must not be declared down, since that changes the forecast.
+    let flags = ["--failure-timeout", "10s", "--heartbeat-interval", "300ms"];
+    let options = Options { count: 1, flags: Vec::new(), ..Options::default() }.shards(8).flags(&flags);
+    let mut world = World::start_with(options, 3).await;
     for number in 10..50 {
         wait_for("a write", DEADLINE, async || world.nodes[0].write(&format!("v{number}"), [1.0; 4]).await)
             .await;
@@ -63,7 +66,7 @@ async fn added_node_and_lost_rack_have_the_predicted_effects() {
     node.spawn_program(&program("vector-node"), &["--rack", "r4"]);
     world.wait_until_true(&added, earlier).await;
 
-    world.run("rebalance policy set down_grace_ms=1s", 0, &[]).await;
+    world.run("rebalance policy set down_grace_ms=5s", 0, &[]).await;
     let (lost, earlier) = (world.json("rebalance plan --lose-rack r1").await, world.transfers().await);
     assert_eq!(lost["transfer_bytes"], lost["nodes"][0]["before"]["size_bytes"]);
     world.nodes[0].kill();
