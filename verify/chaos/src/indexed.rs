@@ -91,7 +91,12 @@ impl Indexed {
 
     /// Checks that the node at `addr` has indexed its copy, and that this index finds the neighbours.
     pub(crate) async fn check_index(&self, cluster: &Cluster, addr: &str) -> Result<(), String> {
-        let info = self.client.get(addr, "/v1/info").await.map_err(|failure| failure.reason)?.body;
+        let info = self
+            .client
+            .get(addr, &format!("/v1/collections/{NAME}/info"))
+            .await
+            .map_err(|failure| failure.reason)?
+            .body;
         if info["index_backlog"] != 0 || info["indexed"].as_u64() < Some(POINTS as u64) {
             return Err(format!("{addr} has not indexed its copy: {info}"));
         }

@@ -22,7 +22,7 @@ pub(crate) enum Stall {
     Data,
     /// Calls such as open, stat and rename block too, as on a hung network volume.
     Volume,
-    /// Each read of a copy of `default` takes 1.5 s.
+    /// Each read of a copy of `default` takes 6 s. Copies open in parallel, and a small one needs only a few reads.
     SlowOpening,
     /// Reads of saved indexes block.
     IndexReads,
@@ -36,7 +36,7 @@ impl Stall {
             Self::Syncs => "s 3600000",
             Self::Data => "rws 3600000",
             Self::Volume => "rwsm 3600000",
-            Self::SlowOpening => "r 1500 /shards/",
+            Self::SlowOpening => "r 6000 /shards/",
             Self::IndexReads => "r 3600000 .hnsw",
         }
     }

@@ -18,6 +18,8 @@ use crate::stalls::Stall;
 
 const KEPT: &str = "no copy of a starting node is rebuilt while it makes progress";
 const RETURNS: &str = "all copies are in sync after a slow start";
+/// A part of the reason that the planner gives for a rebuild.
+const DOWN_REASON: &str = "down for longer than the grace period";
 /// How long the start lasts beyond the down grace. The leader plans a rebuild within this time.
 const OVERRUN: Duration = Duration::from_secs(3);
 
@@ -70,6 +72,15 @@ impl Faults {
         match until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, async || healthy_map(cluster).await).await {
             Ok(_) => cluster.recorder.recovered(),
             Err(why) => cluster.recorder.violation(RETURNS, why),
+        }
+        // The leader must also wait between the node's last report and its first heartbeat. Balancing may have resumed by now.
+        let last_during = during.iter().map(|migration| migration.id).max();
+        for migration in
+            migrations(cluster).await?.iter().filter(|migration| Some(migration.id) > last_during)
+        {
+            if migration.from.as_ref() == Some(victim) && migration.reason.contains(DOWN_REASON) {
+                cluster.recorder.violation(KEPT, format!("{name} was ending its start: {migration:?}"));
+            }
         }
         Ok(())
     }
