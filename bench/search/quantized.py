@@ -15,7 +15,7 @@ from .report import MIB, Finding, Report, progress
 _MAX_MEMORY_RATIO = 0.5
 _MAX_RECALL_LOSS = 0.01
 _MAX_DISK_RATIO = 1.6
-#: The default of `split_bytes` for a named collection.
+#: The largest shard.
 _SPLIT_BYTES = 1 << 30
 
 
@@ -68,7 +68,7 @@ def disk(options: Options, report: Report, data: Dataset) -> Iterator[Finding]:
 
 @contextmanager
 def _loaded(options: Options, report: Report, data: Dataset, purpose: str, quantization: str) -> Iterator[OneNode]:
-    """The collection starts with as many shards as splits would give it, since those would index most vectors twice."""
+    """The collection starts with enough shards, so that none splits during the measurement."""
     size, shards = len(data.vectors), 1 << (data.vectors.nbytes // _SPLIT_BYTES).bit_length()
     with OneNode.running(options, report, f"{purpose}-{size}-{data.dimensions}-{quantization}") as node:
         node.create(data.dimensions, shards, quantization=quantization)

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::path::Path;
 
-use ruvector_cluster::metadata::COMMAND_VERSION;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use serde_json::{Value, json};
 
@@ -153,12 +152,19 @@ async fn each_release_serves_or_refuses_a_directory_of_this_build_and_leaves_it_
     }
 }
 
-/// Each build must notice what the other has written, and not trust files that it left behind earlier.
+/// Each build must notice what the other has written, and not trust files that it left behind earlier. The other two
+/// nodes stay on the release, so that the cluster keeps its command version.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_control_node_alternates_between_this_build_and_a_release_of_its_command_version() {
-    let releases = super::sampled_releases();
-    for release in releases.iter().filter(|release| super::command_version(release) == COMMAND_VERSION) {
-        let mut cluster = control_node_of(release, "1").await;
+async fn a_control_node_alternates_between_this_build_and_the_newest_release() {
+    if let Some(release) = super::sampled_releases().last() {
+        let mut cluster = ControlCluster::prepare(Options::default().shards(SHARDS));
+        (0..cluster.len())
+            .for_each(|node| cluster.spawn_program(&release.join("ruvector-cluster"), node, &[]));
+        cluster.wait_for_leader().await;
+        // A node responds to a linearizable read from its own state, once that is current.
+        let stored = async |cluster: &ControlCluster| -> Value {
+            wait_for("the settings", DEADLINE, async || cluster.api(0).get_as("/v1/settings").await).await
+        };
         let builds = [program("ruvector-cluster"), release.join("ruvector-cluster")];
         for (round, build) in (1..=5).zip(builds.iter().cycle()) {
             let change = json!({"split_interval_ms": round * 60_000});
@@ -166,6 +172,7 @@ async fn a_control_node_alternates_between_this_build_and_a_release_of_its_comma
                 cluster.any().send("PATCH", "/v1/settings", &[], Some(&change)).await?.ok::<Value>()
             })
             .await;
+            stored(&cluster).await;
             // In the last two rounds, each build is killed once.
             if round <= 3 {
                 assert!(cluster.process(0).terminate(DEADLINE).await.success());
@@ -174,8 +181,7 @@ async fn a_control_node_alternates_between_this_build_and_a_release_of_its_comma
                 cluster.kill(0);
             }
             cluster.spawn_program(build, 0, &[]);
-            let found: Value =
-                wait_for("the settings", DEADLINE, async || cluster.any().get_as("/v1/settings").await).await;
+            let found = stored(&cluster).await;
             assert_eq!(found["split_interval_ms"], change["split_interval_ms"], "round {round}");
         }
     }

@@ -213,6 +213,8 @@ fn node_is_awaited_between_its_registration_and_its_first_heartbeat() {
     load(&mut world, 1, MINUTE_MS);
     world.join("d1", "");
     world.kill("d1");
+    // The leader notices the registration in this round.
+    world.tick();
     world.pass_ms(29_000);
     assert!(!is_rebuilding(&world));
     world.pass_ms(2_000);
