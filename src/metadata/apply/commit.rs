@@ -90,6 +90,7 @@ impl Tx<'_> {
     /// Finishes the command, and returns the rows to store and the changes. Checkpoints are stored but don't count as changes.
     pub(super) fn commit(mut self) -> (Vec<RowId>, Vec<Modified>) {
         self.drop_unchanged();
+        self.record_returns();
         self.activate_collections();
         let mut touched = self.touched();
         let changed = self.founded

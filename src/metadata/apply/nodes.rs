@@ -219,9 +219,6 @@ impl Tx<'_> {
         if row.is_down() {
             return Ok(());
         }
-        if matches!(cause, Some(Message::NodeStopped { .. })) {
-            self.record_stop(&row);
-        }
         self.put_node(NodeRow { verdict: Verdict::Down { since_ms: self.now_ms() }, ..row });
         let about = About { node: Some(id), ..About::default() };
         match cause {
@@ -256,7 +253,6 @@ impl Tx<'_> {
     pub(super) fn alive(&mut self, id: &NodeId, run: Incarnation) -> Result<(), Rejection> {
         let row = self.node_at_incarnation(id, run)?;
         if row.is_down() {
-            self.record_return(&row);
             self.put_node(NodeRow { verdict: Verdict::Alive, ..row });
             let about = About { node: Some(id), ..About::default() };
             self.event("node_alive", about, format!("{id} is heard again"));

@@ -1,5 +1,7 @@
 //! Records a data node's graceful stop, its start reports and its return. Also applies the settings for restarts.
 
+use std::collections::BTreeSet;
+
 use ruvector_cluster_protocol::ids::NodeId;
 
 use super::tx::{About, Tx};
@@ -42,14 +44,29 @@ impl Tx<'_> {
         self.put_restart(node, row);
     }
 
-    /// Records that a live node has stopped gracefully.
-    pub(super) fn record_stop(&mut self, node: &NodeRow) {
-        if self.state.command_version() >= KNOWS_RESTARTS {
+    /// Returns the previous rows of the nodes whose verdict this command has changed. Two verdicts in a batch may cancel out.
+    fn changed_verdicts(&self) -> Vec<NodeRow> {
+        let differs =
+            |old: &&NodeRow| self.state.node(&old.id).is_some_and(|new| new.is_down() != old.is_down());
+        self.before.nodes.values().filter_map(Option::as_deref).filter(differs).cloned().collect()
+    }
+
+    /// Records the graceful stops of those nodes in `stopped` that this command has declared down.
+    pub(super) fn record_stops(&mut self, stopped: &BTreeSet<NodeId>) {
+        if self.state.command_version() < KNOWS_RESTARTS {
+            return;
+        }
+        for node in self.changed_verdicts().iter().filter(|old| !old.is_down() && stopped.contains(&old.id)) {
             self.put_restart(
                 &node.id,
                 RestartRow { has_stopped: true, start: None, ..self.restart_row(node) },
             );
         }
+    }
+
+    /// Ends the restarts of the nodes that this command has declared alive.
+    pub(super) fn record_returns(&mut self) {
+        self.changed_verdicts().iter().filter(|old| old.is_down()).for_each(|old| self.record_return(old));
     }
 
     /// A down node stays down until it has installed its assignments, so its registration is only the last progress of its start.
@@ -65,7 +82,7 @@ impl Tx<'_> {
     }
 
     /// Ends the restart of a node that is alive again, or has another store. `before` is its previous row.
-    pub(super) fn record_return(&mut self, before: &NodeRow) {
+    fn record_return(&mut self, before: &NodeRow) {
         if !self.state.tables.restarts.contains(&before.id) {
             return;
         }

@@ -19,6 +19,8 @@ impl Tx<'_> {
             }
             self.change(change)
         });
-        Ok(Answer::Coordinated { changes: results.collect() })
+        let changes = results.collect();
+        self.record_stops(&command.stopped);
+        Ok(Answer::Coordinated { changes })
     }
 }
