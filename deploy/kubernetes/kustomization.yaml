@@ -10,7 +10,7 @@ resources:
 images:
   - name: ruvector-cluster  # control nodes
     newName: ruvector-cluster  # where you pushed the image
-    newTag: 0.1.14
+    newTag: 0.1.15
   - name: vector-node  # data nodes
     newName: ruvector-cluster  # the same image
-    newTag: 0.1.14
+    newTag: 0.1.15
