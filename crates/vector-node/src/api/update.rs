@@ -215,6 +215,7 @@ fn new_value(
     if filter.is_some_and(|filter| !filter.matches(id, metadata)) {
         return Ok(None);
     }
+    change.check_dotted_names(metadata)?;
     let metadata = change.apply(metadata).map_err(|error| damaged(error.into()))?;
     let new = value::join(components, metadata.as_bytes()).map_err(damaged)?;
     match id.len() + new.len() {

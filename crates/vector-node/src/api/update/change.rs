@@ -1,12 +1,17 @@
 //! Applies a change to the metadata of a point. The other fields keep their text and their order.
+//!
+//! A name in `set` or `unset` is a top-level key, even with a dot. Filters also take it for a path, so the client may mean a nested
+//! field. Only the point's metadata can tell.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ruvector_cluster_server::http::{ApiError, List};
 use serde_json::value::RawValue;
 
 use crate::api::batch::compact_metadata;
+use crate::filter::terms;
 use crate::json;
 
 /// The node holds a change once for each point that it writes at a time.
@@ -58,6 +63,16 @@ impl Change {
         }
     }
 
+    /// Refuses a name with a dot that probably means a nested field of the metadata `old`.
+    pub(super) fn check_dotted_names(&self, old: &[u8]) -> Result<(), ApiError> {
+        let Self::Edit(edit) = self else { return Ok(()) };
+        let Some(name) = edit.nested_name(old) else { return Ok(()) };
+        Err(ApiError::invalid(format!(
+            "it has no key `{name:.64}`, and `set` and `unset` take top-level fields: for a nested field, set the whole \
+             object; to add a key with a dot, use `replace`"
+        )))
+    }
+
     /// Returns the new text of a point's metadata.
     pub(super) fn apply(&self, old: &[u8]) -> serde_json::Result<String> {
         let edit = match self {
@@ -89,12 +104,6 @@ impl Edit {
         let unset: BTreeSet<String> = unset.into_iter().flat_map(|list| list.items).collect();
         let mut seen = BTreeSet::new();
         for name in set.iter().map(|(name, _)| name).chain(&unset) {
-            // Filters take it for a path, so the client most likely means a nested field.
-            if name.contains('.') {
-                return Err(format!(
-                    "`{name:.64}` has a dot, but `set` and `unset` take top-level fields: set the whole object"
-                ));
-            }
             if matches!(name.as_str(), "$set" | "$unset" | "$inc" | "$push") && !unset.contains(name) {
                 return Err(format!(
                     "`{name}` is an operator of other databases: `set` takes the fields themselves"
@@ -105,6 +114,26 @@ impl Edit {
             }
         }
         Ok(Self { set, unset })
+    }
+
+    fn nested_name(&self, old: &[u8]) -> Option<&String> {
+        let mut dotted = self.set.iter().map(|(name, _)| name).filter(|name| name.contains('.')).peekable();
+        if dotted.peek().is_none() && !self.unset.iter().any(|name| name.contains('.')) {
+            return None;
+        }
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(old).unwrap_or_default();
+        // A row of a flattened table lacks the keys of its empty cells, and may get them.
+        let is_flattened = fields.keys().any(|key| key.contains('.'));
+        let has_parent =
+            |name: &str| name.match_indices('.').any(|(dot, _)| fields.contains_key(&name[..dot]));
+        let mut found =
+            dotted.find(|name| !fields.contains_key(*name) && (!is_flattened || has_parent(name)));
+        // To unset a key that is absent is no error, unless a nested field with that path would remain.
+        terms::walk(old, |path, _| {
+            found = found.or_else(|| self.unset.get(path).filter(|_| !fields.contains_key(path)));
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        found
     }
 }
 
@@ -130,6 +159,26 @@ mod tests {
         assert_eq!(change.apply(b"").unwrap(), r#"{"new":[1,2],"b":null}"#);
         assert_eq!(edit("{}", r#"["a"]"#).unwrap().apply(b"").unwrap(), "");
         assert!(change.apply(b"{").is_err());
+    }
+
+    #[test]
+    fn name_with_a_dot_is_a_key_unless_it_may_mean_a_nested_field() {
+        let (set, unset) = (edit(r#"{"a.b": 2}"#, "null").unwrap(), edit("{}", r#"["a.b"]"#).unwrap());
+        for (change, old, new) in [
+            (&set, r#"{"a.b":1,"c":1}"#, Some(r#"{"a.b":2,"c":1}"#)),
+            (&set, r#"{"a.c":1}"#, Some(r#"{"a.c":1,"a.b":2}"#)),
+            (&set, r#"{"a":{},"x.y":1}"#, None),
+            (&set, r#"{"c":1}"#, None),
+            (&set, "", None),
+            (&unset, r#"{"a.b":1,"a":{"b":1}}"#, Some(r#"{"a":{"b":1}}"#)),
+            (&unset, r#"{"a":{"c":1}}"#, Some(r#"{"a":{"c":1}}"#)),
+            (&unset, r#"{"a":{"b":1}}"#, None),
+            (&unset, r#"{"a":[{"b":1}]}"#, None),
+        ] {
+            let is_accepted = change.check_dotted_names(old.as_bytes()).is_ok();
+            let changed = is_accepted.then(|| change.apply(old.as_bytes()).unwrap());
+            assert_eq!(changed.as_deref(), new, "{old}");
+        }
     }
 
     #[test]
