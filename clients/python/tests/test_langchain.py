@@ -89,8 +89,29 @@ class Store(SharedCluster):
         name = self.new_collection(metric="dot")
         self.client.vectors_in(name).put_many([{"id": 1, "vector": [1, 0], "body": "imported"}, {"id": 2, "vector": [0, 1]}])
         store = RuvectorStore.from_documents([Document("180")], Angles(), client=self.client, collection=name, text_key="body")
-        found = [(one.page_content, one.metadata, score) for one, score in store.similarity_search_with_score("0")]
+        with self.assertWarnsRegex(UserWarning, "lack the field 'body'"):
+            found = [(one.page_content, one.metadata, score) for one, score in store.similarity_search_with_score("0")]
         self.assertEqual(found, [("imported", {}, -1), ("", {}, 0), ("180", {}, 1)])
+
+    def test_a_wrong_text_key_is_an_error(self) -> None:
+        self.store(0, text_key="body")
+        store = RuvectorStore(self.client, Angles(), collection=self.name)
+        for read in (store.similarity_search, store.max_marginal_relevance_search, lambda id: store.get_by_ids([id])):
+            self.assertRaisesRegex(ConfigError, "`text_key`.*'body'", read, "0")
+        store.add_texts(["90"])
+        self.assertWarnsRegex(UserWarning, "`text_key`", store.similarity_search, "0", 1)
+
+    def test_another_metric_than_the_collections_is_refused(self) -> None:
+        options = {"client": self.client, "collection": self.new_collection()}
+        self.assertRaisesRegex(ConfigError, "metric 'euclidean'", RuvectorStore.from_texts, ["1"], Angles(), metric="cosine", **options)
+        self.assertEqual(texts(RuvectorStore.from_texts(["2"], Angles(), metric="l2", **options).similarity_search("0")), ["2"])
+
+    def test_arguments_of_the_faiss_store(self) -> None:
+        store, second = self.store(0, 60), {"angle": 60}
+        self.assertEqual(texts(store.similarity_search("0", 1, second, fetch_k=1)), ["60"])
+        self.assertEqual(texts(asyncio.run(store.asimilarity_search("0", 1, second))), ["60"])
+        retriever = store.as_retriever(search_kwargs={"score_threshold": 0.5})
+        self.assertRaisesRegex(TypeError, "similarity_score_threshold", retriever.invoke, "0")
 
     def test_columns_of_a_frame_are_added(self) -> None:
         store, frame = self.store(), pd.DataFrame({"id": [7, 8], "text": ["0", "90"], "fields": [{"a": 1}, None]})

@@ -7,6 +7,7 @@ The asynchronous methods are those of LangChain's base class, which run the bloc
 from __future__ import annotations
 
 import math
+import warnings
 from contextlib import suppress
 from typing import Any, Callable, Iterable, Iterator, Mapping, Optional, Sequence, Union
 from uuid import uuid4
@@ -32,12 +33,15 @@ from .rows import checked_id
 
 __all__ = ["RuvectorStore"]
 
-#: Converts a score to a similarity, by metric. These are LangChain's scales, so thresholds from other stores keep their meaning.
+#: Converts a score to a similarity, by metric. Some stores, such as FAISS, apply the last formula to the squared distance.
 _SIMILARITY: Mapping[str, Callable[[float], float]] = {
     "cosine": lambda score: 1 - score,
     "dot": lambda score: -score,
     "euclidean": lambda score: 1 - score / math.sqrt(2),
 }
+
+#: The other names that data nodes accept for a metric.
+_METRIC_ALIASES = {"l2": "euclidean", "euclid": "euclidean", "ip": "dot"}
 
 #: How long `from_texts` waits for a collection that another process is creating.
 _CREATION_WAIT_MS = 60_000
@@ -76,13 +80,14 @@ class RuvectorStore(VectorStore):
         ids: Optional[Sequence[Optional[PointId]]] = None,
         client: Union[Client, AsyncClient, None] = None,
         collection: str = DEFAULT_COLLECTION,
-        metric: str = "cosine",
+        metric: Optional[str] = None,
         batch_size: int = 1_000,
         **kwargs: Any,
     ) -> RuvectorStore:
         """Returns a store with these texts added. `client` is required, and further arguments go to the constructor.
 
-        If the named `collection` does not exist, it is created with the embedding's dimensions and with `metric`.
+        If the named `collection` does not exist, it is created with the embedding's dimensions and with `metric`, by default cosine.
+        If it exists, a `metric` other than its own raises ConfigError.
         """
         if client is None:
             raise ConfigError("client is missing: give client=Client(address)")
@@ -90,11 +95,18 @@ class RuvectorStore(VectorStore):
         try:
             store._vectors.resolve()
         except NoCollection:
-            config = {"dimensions": len(embedding.embed_query("dimensions")), "metric": metric}
+            config = {"dimensions": len(embedding.embed_query("dimensions")), "metric": "cosine" if metric is None else metric}
             # Another process may have been faster.
             with suppress(Conflict):
                 _blocking(client).create_collection(collection, config)
             _blocking(client).collection(collection, wait_ms=_CREATION_WAIT_MS)
+        if metric is not None:
+            actual = store._vectors.info().metric
+            if _METRIC_ALIASES.get(metric.lower(), metric.lower()) != actual:
+                raise ConfigError(
+                    f"metric is {metric!r}, but the collection {collection!r} exists with the metric {actual!r}: "
+                    "leave out `metric`, or name a new `collection`"
+                )
         store.add_texts(texts, metadatas, ids=ids, batch_size=batch_size)
         return store
 
@@ -133,7 +145,7 @@ class RuvectorStore(VectorStore):
 
     def get_by_ids(self, ids: Sequence[PointId], /) -> list[Document]:
         """Returns the documents that exist, in the order of `ids`."""
-        return [self._document(point) for point in self._vectors.get_many(ids, with_vector=False).values()]
+        return self._documents(list(self._vectors.get_many(ids, with_vector=False).values()))
 
     def delete(self, ids: Optional[Sequence[PointId]] = None, *, filter: Optional[Filter] = None, **kwargs: Any) -> bool:
         """Deletes the documents with these `ids`, or those that match `filter`. Unlike some stores, it requires one of the two."""
@@ -146,32 +158,51 @@ class RuvectorStore(VectorStore):
             raise ConfigError("give either `ids` or `filter`; to delete all documents, call `Vectors.delete_all`")
         return True
 
-    def similarity_search(self, query: str, k: int = 4, **kwargs: Any) -> list[Document]:
+    def similarity_search(self, query: str, k: int = 4, filter: Optional[Filter] = None, **kwargs: Any) -> list[Document]:
         """Returns the `k` nearest documents, nearest first."""
-        return self.similarity_search_by_vector(self._embedding.embed_query(query), k, **kwargs)
+        return self.similarity_search_by_vector(self._embedding.embed_query(query), k, filter=filter, **kwargs)
 
-    def similarity_search_by_vector(self, embedding: list[float], k: int = 4, **kwargs: Any) -> list[Document]:
+    async def asimilarity_search(self, query: str, k: int = 4, filter: Optional[Filter] = None, **kwargs: Any) -> list[Document]:
+        return await super().asimilarity_search(query, k, filter=filter, **kwargs)
+
+    def similarity_search_by_vector(
+        self, embedding: list[float], k: int = 4, filter: Optional[Filter] = None, **kwargs: Any
+    ) -> list[Document]:
         """Like `similarity_search`, for an embedded query."""
-        return [self._document(hit) for hit in self._vectors.search(embedding, k, with_metadata=True, **kwargs)]
+        return self._documents(self._search(embedding, k, filter, **kwargs))
 
-    def similarity_search_with_score(self, query: str, k: int = 4, **kwargs: Any) -> list[tuple[Document, float]]:
+    async def asimilarity_search_by_vector(
+        self, embedding: list[float], k: int = 4, filter: Optional[Filter] = None, **kwargs: Any
+    ) -> list[Document]:
+        return await super().asimilarity_search_by_vector(embedding, k, filter=filter, **kwargs)
+
+    def similarity_search_with_score(
+        self, query: str, k: int = 4, filter: Optional[Filter] = None, **kwargs: Any
+    ) -> list[tuple[Document, float]]:
         """Like `similarity_search`, with each document's score. That is a distance: lower is nearer."""
-        hits = self._vectors.search(self._embedding.embed_query(query), k, with_metadata=True, **kwargs)
-        return [(self._document(hit), hit.score) for hit in hits]
+        hits = self._search(self._embedding.embed_query(query), k, filter, **kwargs)
+        return [(document, hit.score) for document, hit in zip(self._documents(hits), hits)]
 
     def max_marginal_relevance_search(
-        self, query: str, k: int = 4, fetch_k: int = 20, lambda_mult: float = 0.5, **kwargs: Any
+        self, query: str, k: int = 4, fetch_k: int = 20, lambda_mult: float = 0.5, filter: Optional[Filter] = None, **kwargs: Any
     ) -> list[Document]:
         """Chooses `k` of the `fetch_k` nearest documents. `lambda_mult` ranges from 0, the most diverse, to 1, the most similar."""
-        return self.max_marginal_relevance_search_by_vector(self._embedding.embed_query(query), k, fetch_k, lambda_mult, **kwargs)
+        embedding = self._embedding.embed_query(query)
+        return self.max_marginal_relevance_search_by_vector(embedding, k, fetch_k, lambda_mult, filter=filter, **kwargs)
 
     def max_marginal_relevance_search_by_vector(
-        self, embedding: list[float], k: int = 4, fetch_k: int = 20, lambda_mult: float = 0.5, **kwargs: Any
+        self,
+        embedding: list[float],
+        k: int = 4,
+        fetch_k: int = 20,
+        lambda_mult: float = 0.5,
+        filter: Optional[Filter] = None,
+        **kwargs: Any,
     ) -> list[Document]:
         """Like `max_marginal_relevance_search`, for an embedded query."""
-        hits = self._vectors.search(embedding, max(k, fetch_k), with_metadata=True, with_vector=True, **kwargs)
+        hits = self._search(embedding, max(k, fetch_k), filter, with_vector=True, **kwargs)
         chosen = maximal_marginal_relevance(numpy.array(embedding), [list(hit.vector or ()) for hit in hits], lambda_mult, k)
-        return [self._document(hits[index]) for index in chosen]
+        return self._documents([hits[index] for index in chosen])
 
     def _select_relevance_score_fn(self) -> Callable[[float], float]:
         if self._relevance_score_fn is not None:
@@ -200,6 +231,34 @@ class RuvectorStore(VectorStore):
         if metadata and self._text_key in metadata:
             raise ConfigError(f"a document's metadata has the field {self._text_key!r}, which holds its text: give another `text_key`")
         return {**(metadata or {}), self._text_key: text}
+
+    def _search(self, embedding: list[float], k: int, filter: Optional[Filter], **kwargs: Any) -> Sequence[Hit]:
+        if "score_threshold" in kwargs:
+            # It is a distance in some stores, and a similarity in others.
+            raise TypeError(
+                "a plain search takes no `score_threshold`: give a distance as `max_score`, or use "
+                "`as_retriever(search_type='similarity_score_threshold')` for a relevance"
+            )
+        # Other stores fetch this many hits and filter them afterwards. Here the filter applies first.
+        kwargs.pop("fetch_k", None)
+        return self._vectors.search(embedding, k, filter=filter, with_metadata=True, **kwargs)
+
+    def _documents(self, points: Sequence[Union[Point, Hit]]) -> list[Document]:
+        """Warns if a point lacks its text. Raises ConfigError if all points of the collection do."""
+        lacking = [point for point in points if self._text_key not in (point.metadata or {})]
+        if lacking:
+            if len(lacking) == len(points) and not self._has_any_text():
+                raise ConfigError(
+                    f"no point has the field {self._text_key!r}: name the field with the documents' text by `text_key`; "
+                    f"point {lacking[0].id!r} has {list(lacking[0].metadata or {})!r:.200}"
+                )
+            warnings.warn(f"some documents are empty, since their points lack the field {self._text_key!r}: check `text_key`", stacklevel=3)
+        return list(map(self._document, points))
+
+    def _has_any_text(self) -> bool:
+        # A stale read is available whenever the caller's own read was.
+        has_text = {self._text_key: {"$exists": True}}
+        return any(self._vectors.scroll(has_text, with_metadata=False, with_vector=False, page_size=1, consistency="stale"))
 
     def _document(self, point: Union[Point, Hit]) -> Document:
         """Another program may have written the point, so its text may be missing or not a string."""
