@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import io
+import json
 import subprocess
 import sys
 import tempfile
-from datetime import date, time
+from datetime import date, datetime, time
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -21,8 +22,8 @@ import pyarrow.parquet as pq
 
 from ruvector_cluster import Point
 from ruvector_cluster._cli import main
-from ruvector_cluster._cli.options import Options
-from ruvector_cluster._cli.parquet import ParquetPoints
+from ruvector_cluster._cli.dataset import Dataset
+from ruvector_cluster._cli.options import parse_options
 from support.shared import SharedCluster
 
 
@@ -66,7 +67,8 @@ class Import(SharedCluster):
         pd.DataFrame(columns).to_parquet(self.path)
         fields = {"price": 1.5, "kind": "a", "at": "2024-03-01T00:00:00.000001Z", "author": {"name": "Kim", "tags": ["x"]}}
         self.assertEqual(self.imported(), [Point("7", (1, 0), fields), Point("8", (0, 1), dict.fromkeys(fields))])
-        self.assertEqual(self.output, "note: the vectors are those of column 'embedding'\nimported 2 points\n")
+        types = "'id' id, 'embedding' vector, 'price' number, 'kind' text, 'at' timestamp, 'author' json"
+        self.assertEqual(self.output, f"columns: {types}\nimported 2 points\n")
 
     def test_each_kind_of_pandas_index(self) -> None:
         for index, args, ids, metadata in [
@@ -79,7 +81,7 @@ class Import(SharedCluster):
             pd.DataFrame({"vector": [[1, 0], [0, 1]]}, index=index).to_parquet(self.path)
             points = self.imported(*args)
             self.assertEqual(([point.id for point in points], points[0].metadata), (ids, metadata))
-        self.assertRegex(self.output, "ids are row numbers.*\n.*unnamed index of pandas is left out")
+        self.assertRegex(self.command()[1], "ids are row numbers.*\n.*unnamed index of pandas is left out")
 
     def test_each_kind_of_vector_column(self) -> None:
         rows = np.arange(10.0).reshape(5, 2)
@@ -102,7 +104,8 @@ class Import(SharedCluster):
             nothing=[None],
         )
         done = self.program(["pandas", "numpy"])
-        self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "imported 1 point\n", ""))
+        self.assertEqual((done.returncode, done.stdout), (0, "imported 1 point\n"))
+        self.assertRegex(done.stderr, "^columns: .*\n$")
         fields = {"day": "2024-03-01", "price": 19.99, "visits": [{"at": "1970-01-01T00:00:00.000001Z"}], "counts": {"a": 1}}
         fields.update(opens="09:30:00.000000", half=0.5, nothing=None)
         self.assertEqual(list(self.vectors.scroll()), [Point(UUID(int=1), (1, 2), fields)])
@@ -111,7 +114,73 @@ class Import(SharedCluster):
         self.save(key=[n % 2_000 for n in range(2_500)], vector=[[n, 0] for n in range(2_500)])
         points = self.imported("--id-column", "key")
         self.assertEqual((len(points), points[0]), (2_000, Point("0", (2_000, 0))))
-        self.assertEqual(self.output, "imported 2500 points; 500 rows repeated an earlier id and replaced its point, which leaves 2000\n")
+        self.assertRegex(self.output, "\nimported 2500 points; 500 rows repeated an earlier id and replaced its point, which leaves 2000\n$")
+
+    def test_timestamps_of_spark_reach_the_year_9999(self) -> None:
+        table = pa.table({"vector": [[1.0, 2.0]], "to": [datetime(9999, 12, 31)], "all": [[datetime(1, 1, 1)]]})
+        pq.write_table(table, self.path, use_deprecated_int96_timestamps=True, store_schema=False)
+        self.assertEqual(self.imported()[0].metadata, {"to": "9999-12-31T00:00:00.000000Z", "all": ["0001-01-01T00:00:00.000000Z"]})
+
+    def test_json_and_short_floats_keep_their_values_unless_that_is_turned_off(self) -> None:
+        nested = pa.array([{"by": [("a", [0.7])]}], pa.struct([("by", pa.map_(pa.string(), pa.list_(pa.float32())))]))
+        self.save(vector=[[1.0, 2.0]], metadata=['{"a": 1}'], doc=pa.array(["[1]"], pa.json_()), half=np.float16([0.7]), deep=nested)
+        self.assertEqual(self.imported()[0].metadata, {"a": 1, "doc": [1], "half": 0.7, "deep": {"by": {"a": [0.7]}}})
+        unconverted = self.imported("--column-type", "*=any", "--column-type", "metadata=text", "--skip-column", "DEEP")
+        self.assertEqual(unconverted[0].metadata, {"metadata": '{"a": 1}', "doc": "[1]", "half": 0.7001953125})
+
+    def test_a_cell_that_does_not_fit_an_inferred_type_stays_text(self) -> None:
+        self.save(vector=[[1.0, 2.0]] * 4, metadata=['{"a": 1}', "{'a': True}", "oops", None])
+        self.assertEqual([point.metadata for point in self.imported()], [{"a": 1}, {"a": True}, {"metadata": "oops"}, None])
+        self.assertRegex(self.output, "warning: .*row 2, column 'metadata': 'oops' is not JSON")
+        self.assertRegex(self.command("--column-type", "metadata=json")[1], "error: .*row 2, column 'metadata'")
+
+    def test_a_second_file_does_not_replace_the_first(self) -> None:
+        for part, name in enumerate(["_id", "ID", "key"]):
+            self.save(**{name: [f"doc-{part}"], "vector": [[0.1, part]]})
+            self.assertEqual([self.command()[0], self.command()[0]], [0, 0])
+        self.save(key=["doc-3"], vector=[[0.1, 3]])
+        self.assertRegex(self.command()[1], "error: the ids are row numbers, but the collection has another point '0'")
+        self.command("--first-id", "1")
+        stored = {point.id: point.vector[1] for point in self.vectors.scroll()}
+        self.assertEqual(stored, {"doc-0": 0, "doc-1": 1, "0": 2, "1": 3})
+
+    def test_a_directory_is_one_table_with_its_partitions(self) -> None:
+        rows = [{"year": 2020, "zip": "01067", "_to": "a/b=ü"}, {"year": 2021, "zip": "10115", "_to": None}]
+        pq.write_to_dataset(pa.Table.from_pylist([{**row, "vector": [1.0, 2.0]} for row in rows]), self.path, list(rows[0]))
+        pq.write_table(pa.table({"vector": []}), self.path / "empty.parquet")
+        for name in ("_SUCCESS", ".part.parquet", "README.md"):
+            (self.path / name).touch()
+        (self.path / "cycle").symlink_to(self.path)
+        self.assertEqual(self.imported(), [Point(n, (1, 2), row) for n, row in enumerate(rows)])
+        self.assertRegex(self.output, "left out 1 file of another format, first .*README.md")
+        self.vectors.delete_all()
+        for columns, why in [
+            ({"vector": [[1.0]], "year": ["x"]}, "(?s)warning: column 'year' is number in .*z.parquet: row 0: the vector must"),
+            ({"vector": [[1.0, 2.0]], "id": [1]}, "error: only one of .* has ids"),
+        ]:
+            pq.write_table(pa.table(columns), self.path / "z.parquet")
+            self.assertRegex(self.command("--dry-run")[1], why)
+        (self.path / "z.parquet").write_bytes(b"")
+        self.assertRegex(self.command()[1], "error: .*z.parquet: cannot read it")
+        (self.path / "_delta_log").mkdir()
+        self.assertRegex(self.command()[1], "error: .*Delta Lake")
+        self.assertEqual(self.vectors.count(), 0)
+
+    def test_bad_rows_are_listed_and_keep_their_numbers(self) -> None:
+        bad = self.path.with_name("bad.jsonl")
+        # Only the node refuses half of a surrogate pair.
+        self.save(vector=[[1.0], None, [1, None], [1, 3], [np.inf, 1], [1, 5], [1, 6]], metadata=[None] * 5 + [r'{"a": "\ud800"}', None])
+        self.assertEqual(self.imported("--bad-rows", str(bad)), [Point(3, (1, 3)), Point(6, (1, 6))])
+        self.assertRegex(self.output, "warning: left out 5 bad rows: see .*\nimported 2 points")
+        self.assertEqual(sorted(json.loads(line)["row"] for line in bad.read_text().splitlines()), [0, 1, 2, 4, 5])
+        self.save(vector=[[1.0]])
+        self.assertRegex(self.command("--bad-rows", str(self.path))[1], "error: --bad-rows would overwrite")
+        self.assertRegex(self.command("--bad-rows", str(bad))[1], "error: all rows are bad")
+
+    def test_a_dry_run_shows_points_and_writes_nothing(self) -> None:
+        self.save(id=["a"], vector=[[0.1, 2]], year=[2020])
+        shown = ["""id 'a', vector [0.1, 2.0], metadata {"year":2020}""", "would import 1 point"]
+        self.assertEqual((self.command("--dry-run")[1].splitlines()[1:], self.vectors.count()), (shown, 0))
 
     def test_errors_name_the_column_or_the_row(self) -> None:
         good = [[1.0, 2.0]] * 2
@@ -120,7 +189,13 @@ class Import(SharedCluster):
             ({"vector": good}, ["--id-column", "key"], "it has no column 'key'; its columns are 'vector'"),
             ({"vector": ["[1, 2]"]}, [], "column 'vector' has the type string"),
             ({"vector": good, "id": [1.0, 2.0]}, [], "column 'id' has the type double"),
-            ({"vector": good, "image": [{"bytes": b"x"}] * 2}, [], "column 'image' has values of type binary"),
+            ({"vector": good, "image": [{"bytes": b"x"}] * 2}, [], "column 'image' has values of type binary.*--skip-column image"),
+            ({"vector": good}, ["--skip-column", "x"], "it has no column 'x' for --skip-column"),
+            ({"vector": good}, ["--column-type", "x=text"], "it has no column 'x' for --column-type"),
+            ({"vector": good, "id": [1, 2]}, ["--first-id", "5"], "--first-id is for files without ids"),
+            ({"vector": good, "x": ["1", "a"]}, ["--column-type", "x=number"], "row 1, column 'x': 'a' is not a number; --bad-rows"),
+            ({"vector": good, "x": [1_709_285_400] * 2}, ["--column-type", "x=timestamp"], "row 0, column 'x': .*milliseconds"),
+            ({"vector": [*good, [1.0]]}, ["--dry-run"], "row 2: the vector must have 2 components"),
             ({"vector": good, "id": [1, None]}, [], "row 1, column 'id': the id is null"),
             ({"vector": good, "id": ["a", ""]}, [], "row 1 .*id is ''"),
             ({"vector": [*good, None]}, [], "row 2, column 'vector': the vector is null"),
@@ -143,19 +218,19 @@ class Import(SharedCluster):
     def test_unreadable_files_and_missing_things_are_reported(self) -> None:
         self.assertRegex(self.command()[1], "^error: .*docs.parquet: .*No such file")
         self.save(id=[1], vector=[[1.0, 2.0]])
-        self.assertRegex(self.command("--collection", "misspelt")[1], "^error: .*misspelt")
+        self.assertRegex(self.command("--collection", "misspelt")[1], "(?m)^error: .*misspelt")
         done = self.program(["pyarrow"])
         self.assertEqual(done.returncode, 1)
         self.assertRegex(done.stderr, "^error: reading Parquet needs pyarrow.*pip install pyarrow`\n$")
         whole = self.path.read_bytes()
         for content, why in [(whole[:-9], "cannot read it as Parquet"), (whole[:4] + b"\xff" * 20 + whole[24:], "cannot read row group 0")]:
             self.path.write_bytes(content)
-            self.assertRegex(self.command()[1], f"^error: .*docs.parquet: {why}")
+            self.assertRegex(self.command()[1], f"(?m)^error: .*docs.parquet: {why}")
 
     def test_a_large_row_group_is_not_read_at_once(self) -> None:
         components = np.random.default_rng(1).random(40_000 * 256, dtype=np.float32)
         pq.write_table(pa.table({"vector": pa.FixedSizeListArray.from_arrays(components, 256)}), self.path, compression="none")
         before = pa.total_allocated_bytes()
-        with contextlib.closing(ParquetPoints(Options(str(self.path), None, None, "", None, None, ""))) as file:
-            peak = max(pa.total_allocated_bytes() - before for _ in file.blocks())
+        with mock.patch("sys.argv", ["", *self.args()]):
+            peak = max(pa.total_allocated_bytes() - before for _ in Dataset(parse_options(), mock.Mock()).blocks())
         self.assertLess(peak, components.nbytes / 4)

@@ -14,6 +14,7 @@ from uuid import UUID
 
 import numpy as np
 import pandas as pd
+import polars as pl
 
 from ruvector_cluster import AsyncClient, ConfigError, Point
 from ruvector_cluster.batch import is_container
@@ -68,6 +69,15 @@ class Real(SharedCluster):
         for n, at in enumerate(instants):
             self.assertEqual((self.ids({"at": at}), self.ids({"at": {"$lt": at}})), ([str(n)], list(map(str, range(n)))))
         self.assertEqual(self.ids({"at": {"$gte": date(2024, 3, 1), "$lt": np.datetime64("2024-03-02")}}), ["2", "3", "4"])
+
+    def test_a_short_float_in_a_filter_equals_both_of_its_stored_forms(self) -> None:
+        for value in (np.float32(0.7), np.float32(0.1), np.float16(0.7)):
+            self.vectors.put_many(Point(n, [1, 0], {"x": x}) for n, x in enumerate([value, float(value)]))
+            self.assertEqual(self.ids({"x": float(str(value))}), ["0"])
+            for condition in (value, {"$eq": value}, {"$in": [value]}, {"$in": pd.Series([value])}, {"$gte": value, "$lte": value}):
+                self.assertEqual(self.ids({"$or": [{"x": condition}]}), ["0", "1"], condition)
+            for condition in ({"$ne": value}, {"$nin": np.array([value])}, {"$gt": value}, {"$lt": value}):
+                self.assertEqual(self.ids({"x": condition}), [], condition)
 
     def test_a_frame_is_stored_by_both_clients(self) -> None:
         frame = pd.DataFrame({"key": range(2_500), "embedding": list(np.ones((2_500, 2), dtype=np.float16)), "score": 0.5})
@@ -159,6 +169,18 @@ class Encoding(OneNode):
         expected = [("7", {"price": 1.5}), ("8", {"price": None}), ("7", None), ("8", None)]
         self.assertEqual([(point["id"], point.get("metadata")) for point in self.stored], expected)
 
+    def test_frames_of_polars(self) -> None:
+        frame = pl.DataFrame({"id": [7], "vector": np.ones((1, 1)), "score": np.float32([0.7])})
+        self.call("put_many", frame)
+        self.client(self.seed).vectors.put_array(frame["id"], frame["vector"], frame.select("score"))
+        self.assertEqual(self.stored, [{"id": "7", "vector": [1], "metadata": {"score": 0.7}}] * 2)
+        self.assertRegex(str(self.error_of(ConfigError, "put_many", frame.lazy())), "LazyFrame.*collect")
+
+    def test_json_in_the_column_metadata_of_a_frame_becomes_fields(self) -> None:
+        with self.assertWarnsRegex(UserWarning, "row 1, column 'metadata': 'b' is both in and beside"):
+            self.call("put_many", pd.DataFrame({"id": [1, 2], "vector": [[1]] * 2, "metadata": ['{"a": 1}', '{"b": 1}'], "b": 2}))
+        self.assertEqual([point["metadata"] for point in self.stored], [{"a": 1, "b": 2}, {"metadata": '{"b": 1}', "b": 2}])
+
     def test_a_bad_frame_names_the_column_or_the_row(self) -> None:
         for frame, why in [
             (pd.DataFrame({"key": [1], "vector": [[1]]}), "has no column 'id'.*'key'.*`id_column`"),
@@ -172,4 +194,4 @@ class Encoding(OneNode):
     def test_the_package_imports_no_optional_dependency(self) -> None:
         code = f"import sys, ruvector_cluster as r; r.Client({self.seed!r}).vectors.put_many([dict(id=1, vector=[1])]); print(*sys.modules)"
         modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-        self.assertEqual((len(self.stored), {"numpy", "pandas", "pyarrow", "langchain_core"} & set(modules)), (1, set()))
+        self.assertEqual((len(self.stored), {"numpy", "pandas", "polars", "pyarrow", "langchain_core"} & set(modules)), (1, set()))

@@ -9,7 +9,7 @@ from .errors import ConfigError
 from .ids import PointId
 from .model import Point
 from .packing import blocks_of
-from .records import Frame, is_frame, metadata_of
+from .records import Frame, PolarsFrame, is_frame, metadata_of
 from .rows import PackedPoint
 
 _END: Any = object()
@@ -24,7 +24,7 @@ class Matrix(Protocol):
 
 
 #: The metadata of each row of a matrix.
-RowMetadata = Union[Iterable[Optional[Mapping[str, Any]]], Frame, None]
+RowMetadata = Union[Iterable[Optional[Mapping[str, Any]]], Frame, PolarsFrame, None]
 
 
 def points_of(ids: Iterable[PointId], vectors: Matrix, metadata: RowMetadata) -> Iterator[Union[Point, PackedPoint]]:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import math
 from typing import Any, Mapping, Optional
 
 from .errors import ConfigError
+from .floats import float_width
 from .ids import id_text
 from .model import Filter
 from .rows import checked_json
-from .scalars import plain_value
+from .scalars import plain, plain_value
 
 _RANGE_OPERATORS = ("$gt", "$gte", "$lt", "$lte")
+_LIST_OPERATORS = {"$eq": "$in", "$ne": "$nin"}
 
 
 def filter_members(filter: Optional[Filter]) -> list[bytes]:
@@ -20,7 +23,7 @@ def filter_members(filter: Optional[Filter]) -> list[bytes]:
         return []
     if not isinstance(filter, Mapping):
         raise ConfigError(f"filter is a {type(filter).__name__}: give a dict, such as {{'year': {{'$gte': 2020}}}}")
-    encoded = checked_json("filter", filter, plain_value)
+    encoded = checked_json("filter", filter, _plain_part)
     if b'"$id"' in encoded:
         # The decoded copy has only plain values.
         encoded = checked_json("filter", _with_text_ids(json.loads(encoded)))
@@ -33,6 +36,38 @@ def selector_members(filter: Filter, instead: str) -> list[bytes]:
     if not filter:
         raise ConfigError(f"filter is {filter!r}, which matches every point: give a condition, or call `{instead}`")
     return members
+
+
+def _plain_part(given: Any) -> Any:
+    """Like `plain_value`, but makes a float of 16 or 32 bits equal to both of its stored forms.
+
+    Metadata have `float32(0.7)` as 0.7, but as 0.699999988079071 if an older client or the application has widened it.
+    """
+    if not isinstance(given, Mapping):
+        return plain_value(given)
+    part = dict(given)
+    for key, operand in given.items():
+        if key in _LIST_OPERATORS.values() and (isinstance(operand, (list, tuple)) or getattr(operand, "ndim", 0) == 1):
+            part[key] = [*plain_value(operand), *_widened(operand)] if _widened(operand) else operand
+        elif getattr(operand, "ndim", None) == 0 and _widened([operand]):
+            forms = sorted([plain_value(operand), plain(operand)])
+            if key in _RANGE_OPERATORS:
+                part[key] = forms[0] if key in ("$gte", "$lt") else forms[1]
+            elif key in _LIST_OPERATORS and _LIST_OPERATORS[key] not in given:
+                del part[key]
+                part[_LIST_OPERATORS[key]] = forms
+            elif not str(key).startswith("$"):
+                part[key] = {"$in": forms}
+    return part
+
+
+def _widened(items: Any) -> list[float]:
+    """Returns the exact values of those items that print as another number."""
+    if float_width(items):
+        pairs = list(zip(plain(items), plain_value(items)))
+    else:
+        pairs = [(plain(item), plain_value(item)) for item in items if float_width(item)]
+    return [exact for exact, short in pairs if isinstance(exact, float) and math.isfinite(exact) and exact != short]
 
 
 def _with_text_ids(filter: Any) -> Any:

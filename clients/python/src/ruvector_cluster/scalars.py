@@ -11,6 +11,7 @@ from typing import Any, Callable, Mapping, MappingView
 from uuid import UUID
 
 from .dates import from_datetime64, iso_text
+from .floats import float_width, shortened
 
 #: `dtype.kind` of booleans, integers, floats, text and objects. Not of dates and durations, which `tolist` may turn into integers.
 _PLAIN_KINDS = frozenset("biufUTO")
@@ -42,9 +43,12 @@ def as_printed(value: Any) -> Any:
 
 
 def plain_value(given: Any) -> Any:
-    """Like `plain`, for filters: also converts dates, times and UUIDs to strings, and decimals to numbers. Raises ValueError."""
+    """Like `plain`, for filters: also converts dates, times and UUIDs to strings, and decimals to numbers. Raises ValueError.
+
+    A float of 16 or 32 bits becomes the number that it prints as.
+    """
     is_datetime64 = getattr(getattr(given, "dtype", None), "kind", None) == "M"
-    value = from_datetime64(given) if is_datetime64 else plain(given)
+    value = from_datetime64(given) if is_datetime64 else shortened(plain(given), float_width(given))
     if isinstance(value, (date, time)):
         return iso_text(value)
     if isinstance(value, Decimal):

@@ -25,7 +25,7 @@ from .model import Collection, CollectionRecord, Filter, Hit, NodeInfo, Page, Po
 from .model.collections import DEFAULT_COLLECTION
 from .paths import Consistency, collection_path, encoded, number
 from .queries import fields_of, members_of, object_json, queries_of, query_of
-from .records import Columns, Frame, Record, is_frame
+from .records import Columns, Frame, PolarsFrame, Record, is_frame
 from .router import Router
 from .rows import checked_id, point_row
 from .updates import UPDATE_FEATURE, UPDATE_PATH, Fields, Replacement, Update, change_members
@@ -75,11 +75,11 @@ class Vectors:
             raise ConfigError(f"point {id!r}: {error}") from error
         self._binding().call(PUT.call([row])).read_part(PUT.verb, int)
 
-    def put_many(self, points: Union[Iterable[Record], Frame], *, id_column: str = "id", vector_column: str = "vector") -> int:
+    def put_many(self, points: Union[Iterable[Record], Frame, PolarsFrame], *, id_column: str = "id", vector_column: str = "vector") -> int:
         """Writes any number of points, and returns how many were given. If several have the same id, the last one wins.
 
-        `points` has `Point`s or dicts, or is a pandas DataFrame. `id_column` and `vector_column` name the keys or columns with the id
-        and the vector. All others become metadata, together with the fields of a dict in `metadata`.
+        `points` has `Point`s or dicts, or is a DataFrame of pandas or polars. `id_column` and `vector_column` name the keys or columns
+        with the id and the vector. All others become metadata, together with the fields of a dict in `metadata`.
 
         Points are sent while `points` is consumed, so memory use is bounded. The call is not atomic. An error names the point, its
         `batch` says what was written, and retrying the call is safe. `deadline` applies to each request.
@@ -91,6 +91,7 @@ class Vectors:
             raise ConfigError(f"points is one {type(points).__name__}: give a list of points or a DataFrame, or call `put`")
         columns = Columns(id_column, vector_column)
         if is_frame(points):
+            columns = columns.found_in(points)
             return self._run_batch(put_of(columns), lambda: columns.records_of(points), is_repeatable=True)
         return self._run_batch(put_of(columns), lambda: cast("Iterable[Record]", points), is_repeatable=is_container(points))
 

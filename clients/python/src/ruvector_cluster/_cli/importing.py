@@ -1,87 +1,178 @@
-"""Writes the points of a file to a collection, and reports the result in terms of the file's rows."""
+"""Writes the points of a data set to a collection, and reports the result in terms of the files' rows."""
 
 from __future__ import annotations
 
 import re
-import sqlite3
-import sys
-from contextlib import closing
-from typing import Iterable, Iterator
+from array import array
+from contextlib import closing, suppress
+from itertools import islice
+from typing import Iterator, Optional
 
 from ..client import Client
-from ..errors import ClusterError, ConfigError
+from ..errors import ClusterError, ConfigError, Unsupported
+from ..floats import shortened
 from ..model import Point
 from ..model.collections import DEFAULT_COLLECTION
-from .options import Options
+from ..rows import check_point, checked_json
+from ..scalars import plain_cell
+from ..vectors import Vectors
+from .arrow import Bad
+from .bad_rows import REMEDY, BadRows
+from .dataset import Dataset
+from .messages import Messages, counted, show_progress
+from .options import FIRST_ID, ID_COLUMN, ID_PREFIX, Options
+from .tally import Tally
+
+#: What a dry run prints.
+_SHOWN_POINTS, _SHOWN_COMPONENTS = 3, 4
+#: How many numbered rows are compared with the stored points of their ids.
+_COMPARED_ROWS = 100
 
 
 def run_import(options: Options) -> str:
-    """Imports the file, and returns the summary. Raises ClusterError."""
-    try:
-        from .parquet import ParquetPoints
-    except ModuleNotFoundError as error:
-        raise ConfigError(f"reading Parquet needs pyarrow ({error}): install the extra `parquet`, or run `pip install pyarrow`") from error
-    with closing(ParquetPoints(options)) as file, Client(options.url, access=options.access) as client, closing(_Tally(file.rows)) as tally:
-        for note in file.notes:
-            print(f"note: {note}", file=sys.stderr)
-        vectors = client.vectors_in(options.collection)
-        if options.collection != DEFAULT_COLLECTION:
-            # The import stays in one collection, even if an alias is switched meanwhile.
-            vectors = client.vectors_in(vectors.resolve().reference)
+    """Imports the files, and returns the summary. Raises ClusterError."""
+    messages = Messages()
+    dataset = Dataset(options, messages)
+    with closing(BadRows(options.bad_rows, dataset)) as bad_rows, closing(Tally()) as tally:
+        run = _Import(options, dataset, bad_rows, tally)
         try:
-            count = vectors.put_many(tally.counting(file.blocks()))
-        except ClusterError as error:
-            raise ClusterError(_in_rows(error, options.file)) from error
-    summary = f"imported {_counted(count, 'point')}"
-    if tally.repeated:
-        distinct = count - tally.repeated
-        summary += f"; {_counted(tally.repeated, 'row')} repeated an earlier id and replaced its point, which leaves {distinct}"
-    return summary
+            if options.dry_run:
+                run.preview()
+            else:
+                run.write()
+        finally:
+            show_progress("")
+    if bad_rows.count and not tally.points:
+        raise ConfigError(f"all rows are bad: see {options.bad_rows}")
+    if bad_rows.count:
+        messages.say(f"warning: left out {counted(bad_rows.count, 'bad row')}: see {options.bad_rows}")
+    return f"{'would import' if options.dry_run else 'imported'} {tally.summary()}"
 
 
-class _Tally:
-    """Counts rows and repeated ids, and shows the progress on a terminal. The ids are in a temporary database, to bound the memory."""
+class _Import:
+    def __init__(self, options: Options, dataset: Dataset, bad_rows: BadRows, tally: Tally) -> None:
+        self._options, self._dataset, self._bad_rows, self._tally = options, dataset, bad_rows, tally
+        # What the vectors must be like. Without a collection, the first one decides.
+        self._dimensions: Optional[int] = None
+        self._metric: Optional[str] = None
 
-    def __init__(self, rows: int) -> None:
-        self.repeated = 0
-        self._rows = rows
-        self._shows_progress = sys.stderr.isatty()
-        # An empty name means a file that SQLite deletes. It caches 2 MB of it.
-        self._database = sqlite3.connect("")
-        self._database.execute("CREATE TABLE ids (id BLOB PRIMARY KEY) WITHOUT ROWID")
+    def preview(self) -> None:
+        for block in self._valid_blocks():
+            for point in islice(block.values(), max(0, _SHOWN_POINTS - self._tally.points)):
+                show_progress("")
+                print(_shown(point))
+            self._tally.add(block.values())
 
-    def counting(self, blocks: Iterable[list[Point]]) -> Iterator[Point]:
-        read = 0
-        for block in blocks:
-            # The consumer validates the ids first.
-            yield from block
+    def write(self) -> None:
+        options = self._options
+        with Client(options.url, access=options.access) as client:
+            vectors = client.vectors_in(options.collection)
+            if options.collection != DEFAULT_COLLECTION:
+                # The import stays in one collection, even if an alias is switched meanwhile.
+                vectors = client.vectors_in(vectors.resolve().reference)
+            if not self._dataset.has_ids and not options.numbers_rows:
+                with suppress(Unsupported):
+                    self._refuse_taken_numbers(vectors)
             try:
-                added = self._database.executemany("INSERT OR IGNORE INTO ids VALUES (?)", ((point.id.encode(),) for point in block))
-            except sqlite3.Error as error:
-                raise ConfigError(f"cannot count the ids in a temporary file ({error}): check the directory in TMPDIR") from error
-            self.repeated += len(block) - added.rowcount
-            read += len(block)
-            if self._shows_progress:
-                print(f"\rread {read} of {self._rows} rows", end="", file=sys.stderr, flush=True)
+                if options.bad_rows is None:
+                    vectors.put_many(self._all_points())
+                else:
+                    self._write_good_rows(vectors)
+            except ClusterError as error:
+                raise ClusterError(self._in_rows(error)) from error
 
-    def close(self) -> None:
-        self._database.close()
-        if self._shows_progress:
-            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+    def _refuse_taken_numbers(self, vectors: Vectors) -> None:
+        """Keeps a file without ids from replacing the points of another. The same file may be imported again."""
+        points = list(islice((row for rows in self._dataset.blocks() for row in rows if isinstance(row, Point)), _COMPARED_ROWS))
+        stored = vectors.get_many([point.id for point in points], with_metadata=False)
+        for point in points:
+            if point.id in stored and array("f", stored[point.id].vector) != array("f", point.vector):
+                raise ConfigError(
+                    f"the ids are row numbers, but the collection has another point {point.id!r} already: pass {ID_COLUMN}, "
+                    f"a new {ID_PREFIX}, or {FIRST_ID} 0 to replace such points; nothing was imported"
+                )
+
+    def _all_points(self) -> Iterator[Point]:
+        for block in self._blocks():
+            # The consumer validates the ids first.
+            yield from block.values()
+            self._tally.add(block.values())
+
+    def _write_good_rows(self, vectors: Vectors) -> None:
+        with suppress(Unsupported):
+            info = vectors.info()
+            self._dimensions, self._metric = info.dimensions, info.metric
+        for block in self._valid_blocks():
+            # A node names only the first point that it refuses. That is rare after `_check`.
+            while block:
+                try:
+                    vectors.put_many(iter(block.values()))
+                    break
+                except ClusterError as error:
+                    if error.batch is None or error.batch.bad_index is None:
+                        raise
+                    position = list(block)[error.batch.bad_index]
+                    self._bad_rows.add(position, Bad(re.sub(r"\bpoints\[\d+\]", "the point", _cause(error), count=1)))
+                    del block[position]
+            self._tally.add(block.values())
+
+    def _blocks(self) -> Iterator[dict[int, Point]]:
+        """Yields the rows that could be converted, by position."""
+        start = 0
+        for rows in self._dataset.blocks():
+            block = {}
+            for position, row in enumerate(rows, start):
+                if isinstance(row, Bad):
+                    self._bad_rows.add(position, row)
+                else:
+                    block[position] = row
+            yield block
+            start += len(rows)
+            show_progress(f"read {start} of {self._dataset.rows} rows")
+
+    def _valid_blocks(self) -> Iterator[dict[int, Point]]:
+        for block in self._blocks():
+            for position, point in list(block.items()):
+                try:
+                    self._check(point)
+                except ConfigError as error:
+                    self._bad_rows.add(position, Bad(_cause(error)))
+                    del block[position]
+            yield block
+
+    def _check(self, point: Point) -> None:
+        check_point(point)
+        if not point.vector:
+            raise ConfigError("the vector is empty")
+        self._dimensions = self._dimensions or len(point.vector)
+        if len(point.vector) != self._dimensions:
+            raise ConfigError(f"the vector must have {counted(self._dimensions, 'component')}, but has {len(point.vector)}")
+        if self._metric == "cosine" and not any(point.vector):
+            raise ConfigError("the vector is zero, so it has no cosine")
+
+    def _in_rows(self, error: ClusterError) -> str:
+        """Rewords an error of `put_many` for the command line."""
+        cause = _cause(error)
+        # With a file for bad rows, each block is a batch of its own.
+        done, unknown = 0 if self._options.bad_rows is None else self._tally.points, 0
+        if error.batch is not None:
+            done, unknown = done + error.batch.done, len(error.batch.unknown)
+            if (position := error.batch.bad_index) is not None:
+                cause = f"{cause.replace(f'points[{position}]', self._dataset.name_row(position), 1)}; {REMEDY}"
+        if not done and not unknown:
+            return cause if error.batch is None else f"{cause}; nothing was imported"
+        more = f", and possibly up to {unknown} more" if unknown else ""
+        return f"{cause}; imported {counted(done, 'point')}{more}; it is safe to repeat the import"
 
 
-def _in_rows(error: ClusterError, file: str) -> str:
-    """Rewords an error of `put_many` for the command line."""
-    if error.batch is None:
-        return str(error)
-    cause = str(error).removesuffix(f"; {error.batch.summary}")
-    cause = re.sub(r"\bpoints\[(\d+)\]", lambda found: f"{file}: row {found[1]}", cause, count=1)
-    cause = re.sub(r"\bmetadata\[('[^']*')\]", r"column \1", cause, count=1)
-    if not error.batch.done and not error.batch.unknown:
-        return f"{cause}; nothing was imported"
-    more = f", and possibly up to {len(error.batch.unknown)} more" if error.batch.unknown else ""
-    return f"{cause}; imported {_counted(error.batch.done, 'point')}{more}; it is safe to repeat the import"
+def _cause(error: ClusterError) -> str:
+    cause = str(error) if error.batch is None else str(error).removesuffix(f"; {error.batch.summary}")
+    return re.sub(r"\bmetadata\[('[^']*')\]", r"column \1", cause, count=1)
 
 
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}" + ("" if count == 1 else "s")
+def _shown(point: Point) -> str:
+    components = list(map(str, shortened(list(point.vector[:_SHOWN_COMPONENTS]), 4)))
+    if len(point.vector) > _SHOWN_COMPONENTS:
+        components.append(f"and {len(point.vector) - _SHOWN_COMPONENTS} more")
+    metadata = checked_json("metadata", point.metadata, plain_cell).decode()
+    return f"id {point.id!r}, vector [{', '.join(components)}], metadata {metadata}"

@@ -16,7 +16,7 @@ from ..ids import PointId, id_text
 from ..model import Route
 from ..model.collections import DEFAULT_COLLECTION
 from ..paths import Consistency
-from ..records import Columns, Frame, Record
+from ..records import Columns, Frame, PolarsFrame, Record
 from ..vectors import Vectors
 from .mirror import Mirror, awaited, paged
 from .watch import AsyncWatch
@@ -55,7 +55,11 @@ class AsyncVectors(Mirror):
     scroll = paged(Vectors.scroll)
 
     async def put_many(
-        self, points: Union[Iterable[Record], AsyncIterable[Record], Frame], *, id_column: str = "id", vector_column: str = "vector"
+        self,
+        points: Union[Iterable[Record], AsyncIterable[Record], Frame, PolarsFrame],
+        *,
+        id_column: str = "id",
+        vector_column: str = "vector",
     ) -> int:
         """Like `Vectors.put_many`. A plain iterable is consumed on a worker thread, and an async iterable by the calling task."""
         if not isinstance(points, AsyncIterable) or isinstance(points, Iterable):
