@@ -166,7 +166,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "system_memory",
         ],
     ),
-    ("unstable", &["agent", "copies", "disk", "key_map", "replica", "storage"]),
+    ("unstable", &["agent", "copies", "disk", "gateway", "key_map", "node", "replica", "storage"]),
 ];
 
 /// The modules of src that hold no I/O of any kind, and the exceptions within.

@@ -45,6 +45,7 @@ class Live(Case):
     def test_an_open_cluster_has_clean_and_documented_metrics(self):
         cluster = Cluster(self, secure=False, data_nodes=3)
         self.scrape("open.yml", cluster.addresses)
+        wait_for("a search", lambda: cluster.data[0].text("/v1/search", "POST", {"vector": [1, 2, 3], "k": 1}))
         for node in cluster.control + cluster.data:
             self.check_metrics(node)
 

@@ -15,6 +15,7 @@
 //! A *stale* read or search may return outdated data, so any in-sync copy can serve it. The gateway never waits for a control
 //! node once it has a map.
 
+mod accounts;
 mod damaged_rows;
 pub(crate) mod fence;
 mod forward;
@@ -24,12 +25,15 @@ mod min_in_sync;
 pub(crate) mod request_error;
 mod search;
 pub(crate) mod server_state;
+mod slow_search;
 mod stale;
+pub(crate) mod traffic;
 mod unavailable;
 mod write;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
@@ -50,6 +54,7 @@ use crate::peers::{Consistency, Peers, ReadCall};
 use crate::storage::collections::Collections;
 use crate::storage::node_store::NodeCopies;
 use crate::store::ShardStore;
+use accounts::Accounts;
 use damaged_rows::DamageReports;
 use fence::Scope;
 use forward::AbandonOnce;
@@ -97,6 +102,9 @@ pub(crate) struct Gateway<S: ShardStore> {
     server_state: ServerState,
     reachability: Reachability,
     pub(crate) limits: Limits,
+    pub(crate) accounts: Accounts,
+    /// A search that takes this long is logged.
+    pub(crate) slow_search_ms: AtomicU64,
 }
 
 /// The node to send a request for a shard to.
@@ -196,8 +204,20 @@ impl<S: ShardStore> Gateway<S> {
         reachability: Reachability,
     ) -> io::Result<Self> {
         let cores = limits::cores();
-        let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
-        Ok(Self { node, router, copies, lease, peers, threads, server_state, reachability, limits })
+        let (threads, limits) = (StoreThreads::start(cores)?, Limits::new());
+        Ok(Self {
+            node,
+            router,
+            copies,
+            lease,
+            peers,
+            threads,
+            server_state,
+            reachability,
+            limits,
+            accounts: Accounts::new(cores),
+            slow_search_ms: AtomicU64::new(slow_search::DEFAULT_THRESHOLD_MS),
+        })
     }
 
     pub(crate) fn collections(&self) -> &Collections<S> {
@@ -220,7 +240,7 @@ impl<S: ShardStore> Gateway<S> {
         key: &Key,
         epoch: Option<Epoch>,
     ) -> Result<PointRead, RequestError> {
-        let _permit = self.limits.reads.take()?;
+        let _permit = self.account(scope.id()).limits.reads.take()?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
         let mut damage = DamageReports::default();

@@ -32,6 +32,7 @@
 
 mod admission;
 mod collection_handle;
+pub(crate) mod collection_metrics;
 mod compat;
 mod host;
 mod link_checks;

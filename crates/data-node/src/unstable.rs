@@ -3,13 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
 use crate::copies::{Copies, NodeStore, Outcome};
+pub use crate::gateway::traffic::RequestKind;
 pub use crate::key_map::KeyMap;
+pub use crate::node::collection_metrics::{RequestMeter, add_memory_shares};
+use crate::node::{DataNode, ShardStore};
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
 pub use crate::replica::output::{Output, Reply};
@@ -45,6 +49,11 @@ pub fn with_collections(agent: Agent, host: Arc<dyn CollectionHost>) -> Agent {
 /// Ends the tasks of `shards`. Does nothing, and returns false, while one of them is assigned or being split.
 pub async fn remove_copies<N: NodeStore>(copies: &Copies<N>, shards: &BTreeSet<ShardId>) -> bool {
     copies.remove(shards).await.is_some()
+}
+
+/// Makes `node` log the searches that take `threshold_ms` or longer.
+pub fn set_slow_search_ms<S: ShardStore>(node: &DataNode<S>, threshold_ms: u64) {
+    node.inner.gateway.slow_search_ms.store(threshold_ms, Ordering::Relaxed);
 }
 
 /// The file interface, for the databases of this workspace.

@@ -5,6 +5,7 @@ mod body;
 mod collections;
 mod cursor;
 mod list;
+mod metering;
 mod parsing;
 mod problem;
 mod request;

@@ -14,6 +14,7 @@ use ruvector_cluster_data_node::node::{
     self, DataDirError, DataNode, NodeConfig, NodeTask, OpenError, SecurityConfig, ShardStore,
 };
 use ruvector_cluster_data_node::security::NodeSecurity;
+use ruvector_cluster_data_node::unstable::set_slow_search_ms;
 use ruvector_cluster_process::data_node::{StartingListener, serve_started};
 use ruvector_cluster_process::supervisor;
 use ruvector_cluster_protocol::control::ControlError;
@@ -65,6 +66,8 @@ pub fn is_misconfigured(error: &node::NodeError) -> bool {
 pub struct Settings {
     /// Its identity and location.
     pub config: NodeConfig,
+    /// The value of `--slow-search`.
+    pub slow_search_ms: Option<u64>,
     security: SecurityConfig,
 }
 
@@ -86,7 +89,7 @@ impl Settings {
         }
         let mut security = access.map(SecurityConfig::new).unwrap_or_default();
         security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
-        Ok(Self { config, security })
+        Ok(Self { config, slow_search_ms: None, security })
     }
 }
 
@@ -113,7 +116,7 @@ fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
 /// [`ServerError`].
 pub async fn serve<S: ShardStore>(
     listener: TcpListener,
-    Settings { config, security }: Settings,
+    Settings { config, slow_search_ms, security }: Settings,
     store: impl Future<Output = S::Options>,
     routes: impl FnOnce(DataNode<S>) -> Router,
     shutdown: CancellationToken,
@@ -122,6 +125,9 @@ pub async fn serve<S: ShardStore>(
     let opening = listener.answer_probes_during(async { open(config, security, store.await).await });
     let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
     let (node, task) = opened?;
+    if let Some(threshold_ms) = slow_search_ms {
+        set_slow_search_ms(&node, threshold_ms);
+    }
     let credentials = node.credentials();
     let server = serve_started(listener, routes(node), credentials, task.closing());
     Ok(task.run(shutdown, server).await.map_err(with_option_names)?)

@@ -15,6 +15,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_data_node::node::{DataNode, MAX_VALUE_BYTES};
+use ruvector_cluster_data_node::unstable::add_memory_shares;
 use ruvector_cluster_server::http::{self, ApiError, KeyName, Operation, ResponseBudget};
 use ruvector_cluster_server::json;
 use serde::de::DeserializeOwned;
@@ -131,7 +132,12 @@ async fn ready(State(node): State<DataNode<Rows>>) -> Response {
 
 async fn metrics(State(node): State<DataNode<Rows>>, headers: HeaderMap) -> Response {
     let indexes = &node.store_options().indexes;
+    let memory = tokio::task::spawn_blocking(crate::memory::program_bytes).await.ok().flatten();
     let response = node.metrics_with(&headers, |scrape| {
+        if let Some(bytes) = memory {
+            scrape.gauge("node_program_memory_bytes", "Resident memory of the sidecar's program", bytes);
+            add_memory_shares(&node, scrape, bytes);
+        }
         scrape.gauge("node_index_backlog", "Rows that wait to be indexed", indexes.backlog());
         scrape.gauge(
             "node_program_up",

@@ -55,6 +55,9 @@ ruvector_cluster_server::node_options! {
         /// new copies when its cgroup gets close to that limit, but does not enforce it.
         #[arg(long, value_name = "SIZE", env = MEMORY_LIMIT_VARIABLE, value_parser = memory_limit)]
         pub memory_limit: Option<NonZeroU64>,
+        /// Log queries that take this long, with the slowest node, at most once a minute for each collection. 1s by default.
+        #[arg(long = "slow-search", value_name = "DURATION", value_parser = duration_ms)]
+        pub slow_search_ms: Option<u64>,
         #[command(flatten)]
         pub program: ProgramFlags,
     }

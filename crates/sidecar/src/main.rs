@@ -11,6 +11,7 @@ mod api;
 mod check;
 mod command_line;
 mod index;
+mod memory;
 mod node;
 mod program;
 mod protocol;

@@ -28,7 +28,9 @@ pub(crate) async fn run(mut flags: StoreFlags, shutdown: CancellationToken) -> R
         (format!("{LAYOUT_PREFIX}{}", flags.layout), flags.program.clone(), flags.listen);
     set_memory_limit(flags.memory_limit);
     let (labels, accept_data_loss) = (flags.labels.clone(), flags.accept_data_loss);
-    let settings = flags.settings(labels, accept_data_loss).map_err(ServerError::Options)?;
+    let slow_search_ms = flags.slow_search_ms;
+    let mut settings = flags.settings(labels, accept_data_loss).map_err(ServerError::Options)?;
+    settings.slow_search_ms = slow_search_ms;
     let listener = startup::listen(listen)?;
 
     // The directory's lock keeps a second sidecar away from this node's program.

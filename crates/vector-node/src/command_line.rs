@@ -4,6 +4,7 @@
 use std::num::NonZeroU64;
 
 use clap::Parser;
+use ruvector_cluster_process::arguments::duration_ms;
 use ruvector_cluster_server::flags::{MEMORY_LIMIT_VARIABLE, label, memory_limit};
 
 use crate::options::Options;
@@ -44,6 +45,9 @@ pub struct CommandLine {
     /// new copies when its cgroup gets close to that limit, but does not enforce it.
     #[arg(long, value_name = "SIZE", env = MEMORY_LIMIT_VARIABLE, value_parser = memory_limit)]
     pub memory_limit: Option<NonZeroU64>,
+    /// Log searches that take this long, with the slowest node, at most once a minute for each collection. 1s by default.
+    #[arg(long = "slow-search", value_name = "DURATION", value_parser = duration_ms)]
+    pub(crate) slow_search_ms: Option<u64>,
 }
 
 /// How a node searches its shards.
@@ -68,6 +72,7 @@ impl From<Options> for CommandLine {
             quantization: Quantization::default(),
             labels: Vec::new(),
             memory_limit: None,
+            slow_search_ms: None,
         }
     }
 }

@@ -94,13 +94,15 @@ pub async fn serve(
         quantization,
         labels,
         memory_limit,
+        slow_search_ms,
     } = line;
     // Without the flag, a limit that an embedding program has set stays.
     if memory_limit.is_some() {
         node::set_memory_limit(memory_limit);
     }
     let given = StoreOptions::new(options.dimensions as usize, metric);
-    let settings = options.settings(labels, accept_data_loss).map_err(NodeError::Options)?;
+    let mut settings = options.settings(labels, accept_data_loss).map_err(NodeError::Options)?;
+    settings.slow_search_ms = slow_search_ms;
     let store = check_directory(&settings.config, given)?;
     if store.is_named_only() && (metric, index, index_threshold, quantization) != Default::default() {
         tracing::warn!(

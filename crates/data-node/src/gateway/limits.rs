@@ -9,6 +9,9 @@
 //! its limit. Linearizable requests may use up their permits while they wait for a failed copy. So *stale* reads and searches,
 //! which accept outdated data and need not wait, have limits of their own. Forwarded requests of all kinds share one limit.
 //!
+//! Those limits on clients' requests apply to each collection, and the node admits half as many again in total. So the requests
+//! that wait for a broken collection leave permits for the others.
+//!
 //! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
 //! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits
 //! only for the dedicated threads, on that node and on other nodes. A request that runs on such a thread waits only for the
@@ -52,18 +55,29 @@ const LOOK_UPS: usize = 64;
 const HELD_KEYS: u32 = 32_768;
 
 /// A permit for one kind of request, released on drop.
-pub(crate) type Permit = OwnedSemaphorePermit;
+#[derive(Debug)]
+pub(crate) struct Permit {
+    _own: OwnedSemaphorePermit,
+    _shared: OwnedSemaphorePermit,
+}
 
-/// A bounded pool of permits for one kind of request.
+/// A bounded pool of permits for one kind of request. Together with its *siblings*, it has half as many again.
 #[derive(Clone)]
 pub(crate) struct Permits {
-    free: Arc<Semaphore>,
+    own: Arc<Semaphore>,
+    shared: Arc<Semaphore>,
+    count: usize,
     what: &'static str,
 }
 
 impl Permits {
     fn new(count: usize, what: &'static str) -> Self {
-        Self { free: Arc::new(Semaphore::new(count)), what }
+        let [own, shared] = [count, count + count / 2].map(|count| Arc::new(Semaphore::new(count)));
+        Self { own, shared, count, what }
+    }
+
+    fn sibling(&self) -> Self {
+        Self { own: Arc::new(Semaphore::new(self.count)), ..self.clone() }
     }
 
     /// Acquires a permit without waiting.
@@ -71,7 +85,7 @@ impl Permits {
     /// # Errors
     /// [`RequestError::Overloaded`] if all are taken.
     pub(crate) fn take(&self) -> Result<Permit, RequestError> {
-        self.free.clone().try_acquire_owned().map_err(|_| RequestError::Overloaded(self.what))
+        self.take_for(1)
     }
 
     /// Acquires one permit for each of `keys`, capped at the size of the pool.
@@ -80,7 +94,10 @@ impl Permits {
     /// [`RequestError::Overloaded`] if fewer are free.
     pub(crate) fn take_for(&self, keys: usize) -> Result<Permit, RequestError> {
         let count = u32::try_from(keys).unwrap_or(HELD_KEYS).min(HELD_KEYS);
-        self.free.clone().try_acquire_many_owned(count).map_err(|_| RequestError::Overloaded(self.what))
+        let take = |pool: &Arc<Semaphore>| {
+            pool.clone().try_acquire_many_owned(count).map_err(|_| RequestError::Overloaded(self.what))
+        };
+        Ok(Permit { _own: take(&self.own)?, _shared: take(&self.shared)? })
     }
 
     /// Waits for a permit, in FIFO order.
@@ -88,8 +105,14 @@ impl Permits {
     /// # Errors
     /// [`RequestError::Overloaded`] if none is free within [`PERMIT_WAIT`].
     pub(crate) async fn take_waiting(&self) -> Result<Permit, RequestError> {
-        let free = tokio::time::timeout(PERMIT_WAIT, self.free.clone().acquire_owned()).await;
-        free.ok().and_then(Result::ok).ok_or(RequestError::Overloaded(self.what))
+        let free = tokio::time::timeout(PERMIT_WAIT, self.acquire()).await;
+        free.ok().flatten().ok_or(RequestError::Overloaded(self.what))
+    }
+
+    async fn acquire(&self) -> Option<Permit> {
+        // The own permit comes first, so that a pool's queue never delays its siblings.
+        let own = self.own.clone().acquire_owned().await.ok()?;
+        Some(Permit { _own: own, _shared: self.shared.clone().acquire_owned().await.ok()? })
     }
 }
 
@@ -107,12 +130,16 @@ impl Running {
         }
     }
 
+    fn sibling(&self) -> Self {
+        Self { short: self.short.sibling(), long: self.long.sibling() }
+    }
+
     /// Runs a search under a `permit` for a short one. If it lasts, it passes that on, and counts as long. It may
     /// have much work, or wait for a primary.
     pub(crate) async fn run<T>(&self, permit: Permit, search: impl Future<Output = T>) -> T {
         let holding = async {
             tokio::time::sleep(LONG_SEARCH).await;
-            let _long = self.long.free.acquire().await;
+            let _long = self.long.acquire().await;
             drop(permit);
             std::future::pending().await
         };
@@ -124,8 +151,8 @@ impl Running {
     }
 }
 
-/// All limits of a node.
-pub(crate) struct Limits {
+/// The limits on clients' requests for one collection.
+pub(crate) struct ClientLimits {
     pub(crate) searches: Permits,
     /// Held while shards are being searched, but not between two attempts.
     pub(crate) running_searches: Running,
@@ -136,13 +163,9 @@ pub(crate) struct Limits {
     pub(crate) writes: Permits,
     /// One permit for each key being written.
     pub(crate) keys: Permits,
-    pub(crate) look_ups: Permits,
-    /// Requests that other nodes forward for their clients.
-    forwarded: Permits,
-    pub(crate) budgets: Budgets,
 }
 
-impl Limits {
+impl ClientLimits {
     /// Creates the limits for a machine with `cores` cores.
     pub(crate) fn new(cores: usize) -> Self {
         Self {
@@ -154,6 +177,35 @@ impl Limits {
             stale_reads: Permits::new(HELD_REQUESTS, "reads"),
             writes: Permits::new(HELD_REQUESTS, "writes"),
             keys: Permits::new(HELD_KEYS as usize, "writes"),
+        }
+    }
+
+    /// Creates the limits for another collection of the same node.
+    pub(crate) fn sibling(&self) -> Self {
+        Self {
+            searches: self.searches.sibling(),
+            running_searches: self.running_searches.sibling(),
+            reads: self.reads.sibling(),
+            stale_searches: self.stale_searches.sibling(),
+            running_stale_searches: self.running_stale_searches.sibling(),
+            stale_reads: self.stale_reads.sibling(),
+            writes: self.writes.sibling(),
+            keys: self.keys.sibling(),
+        }
+    }
+}
+
+/// The limits that all collections of a node share.
+pub(crate) struct Limits {
+    pub(crate) look_ups: Permits,
+    /// Requests that other nodes forward for their clients.
+    forwarded: Permits,
+    pub(crate) budgets: Budgets,
+}
+
+impl Limits {
+    pub(crate) fn new() -> Self {
+        Self {
             look_ups: Permits::new(LOOK_UPS, "requests for unknown collections"),
             forwarded: Permits::new(HELD_REQUESTS, "forwarded requests"),
             budgets: Budgets::default(),

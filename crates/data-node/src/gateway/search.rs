@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::damaged_rows::DamageReports;
 use super::local;
+use super::slow_search::{NodeWaits, SearchTimer};
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
 use crate::copies::{CopyStore as _, Outcome};
 use crate::gateway::fence::Scope;
@@ -215,11 +216,13 @@ impl<S: ShardStore> Gateway<S> {
         query: S::Query,
         options: &SearchOptions,
     ) -> Result<Searched<S::Found>, RequestError> {
+        let limits = &self.account(scope.id()).limits;
         let (held, running) = match options.consistency() {
-            Consistency::Linearizable => (&self.limits.searches, &self.limits.running_searches),
-            Consistency::Stale => (&self.limits.stale_searches, &self.limits.running_stale_searches),
+            Consistency::Linearizable => (&limits.searches, &limits.running_searches),
+            Consistency::Stale => (&limits.stale_searches, &limits.running_stale_searches),
         };
         let _permit = held.take()?;
+        let mut timer = SearchTimer::start(self, scope.id());
         let mut attempts = Attempts::new(scope, &self.server_state);
         let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
         let mut pending = self
@@ -230,7 +233,10 @@ impl<S: ShardStore> Gateway<S> {
             let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
             let permit = permit?;
             let asked = self.by_node(&pending, options, &mut routes, &mut attempts)?;
-            let calls = asked.values().map(|shards| self.search_node(shards, &query, options, &attempts));
+            timer.attempts += 1;
+            let calls = asked
+                .values()
+                .map(|shards| self.search_node(shards, &query, options, &attempts, &timer.waits));
             let answers = running.run(permit, join_all(calls)).await;
             for (shards, answer) in asked.values().zip(answers) {
                 for (shard, body) in routes.record(shards, answer?, &mut attempts) {
@@ -366,7 +372,9 @@ impl<S: ShardStore> Gateway<S> {
         query: &Arc<S::Query>,
         options: &SearchOptions,
         attempts: &Attempts,
+        waits: &NodeWaits,
     ) -> Result<NodeAnswer<S::Found>, RequestError> {
+        let _timer = waits.start(&at.node);
         let fence = attempts.scope.fence();
         if at.node == self.node {
             let search =

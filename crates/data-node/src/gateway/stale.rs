@@ -33,7 +33,7 @@ impl<S: ShardStore> Gateway<S> {
     /// # Errors
     /// [`RequestError`].
     pub(crate) async fn read_stale(&self, scope: &Scope, key: &Key) -> Result<PointRead, RequestError> {
-        let _permit = self.limits.stale_reads.take()?;
+        let _permit = self.account(scope.id()).limits.stale_reads.take()?;
         let mut attempts = Attempts::new(scope, &self.server_state);
         let mut shard = scope.view(&*self.map(&attempts).await?)?.shard_of_key(key);
         let mut damage = DamageReports::default();

@@ -64,6 +64,7 @@ impl<S: ShardStore> DataNode<S> {
         scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
         inner.for_agent.integrity.add_metrics(&mut scrape);
         inner.for_agent.indexes.add_metrics(&mut scrape);
+        self.add_collection_metrics(&mut scrape, &held);
         add(&mut scrape);
         response(request, scrape.text() + "# EOF\n")
     }

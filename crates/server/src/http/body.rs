@@ -6,15 +6,16 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use ruvector_cluster_data_node::node::{DataNode, PEER_PATH, ShardStore};
+use ruvector_cluster_data_node::unstable::RequestMeter;
 use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_security::Need;
 use serde::de::DeserializeOwned;
 use serde_ignored::Path;
 use serde_path_to_error::Track;
 
-use super::{ApiError, collections, parsing};
+use super::{ApiError, collections, metering, parsing};
 
 /// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
@@ -69,10 +70,24 @@ pub(super) async fn receive<S: ShardStore>(
     State(receiver): State<Arc<Receiver<S>>>,
     request: Request,
     next: Next,
+) -> Response {
+    let mut meter = metering::start(&receiver.node, &request);
+    let response = admit_and_run(&receiver, request, next, meter.as_mut()).await.into_response();
+    if let Some(meter) = meter {
+        metering::finish(meter, &response);
+    }
+    response
+}
+
+async fn admit_and_run<S: ShardStore>(
+    receiver: &Receiver<S>,
+    request: Request,
+    next: Next,
+    meter: Option<&mut RequestMeter<'_, S>>,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path();
-    let Receiver { node, classify, queries, forwarded_queries } = &*receiver;
+    let Receiver { node, classify, queries, forwarded_queries } = receiver;
     let operation = collections::operation_of(path).map_or(Operation::Other, classify);
     let received = match path {
         // Probes are unauthenticated, so they get no memory for a body.
@@ -85,6 +100,9 @@ pub(super) async fn receive<S: ShardStore>(
         "/v1/debug" => node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
         _ => node.receive(&parts, body.into_data_stream()).await?,
     };
+    if let Some(meter) = meter {
+        meter.received_bytes = received.len() as u64;
+    }
     // Other nodes send plain JSON.
     let has_json = parts.method == Method::POST || (parts.method == Method::DELETE && !received.is_empty());
     let is_from_client = has_json && !path.starts_with(PEER_PATH);

@@ -19,7 +19,7 @@ use super::problem::Repeat;
 use super::{ApiError, SHARD_EPOCH};
 
 /// The response header with the id of the collection that served the request.
-const COLLECTION_ID: &str = "x-collection-id";
+pub(super) const COLLECTION_ID: &str = "x-collection-id";
 /// In how many collections a request is tried. Each further one takes another change of its name.
 const MAX_TARGETS: usize = 8;
 /// How long a response that needed no shard waits for a primary to confirm the name.

@@ -9,6 +9,7 @@ mod indexes;
 mod input;
 mod limits;
 mod lost;
+mod metrics;
 mod model;
 mod search;
 mod updates;

@@ -47,7 +47,7 @@ async fn oversized_body_is_drained_and_rejected() {
 /// Without this limit, thirty concurrent batches of tiny points are all admitted, and all time out.
 #[test]
 fn key_limit_rejects_large_batches_but_not_small_writes() {
-    let limits = Limits::new(1);
+    let limits = ClientLimits::new(1);
     let mut held: Vec<Permit> = Vec::new();
     let refused = loop {
         match limits.keys.take_for(10_000) {
