@@ -12,6 +12,8 @@
 #                                            splits shards and cancels splits, except with --beside
 #   scripts/chaos.sh --sidecars ..           like --vector-nodes, but with ruvector-sidecar and a Python program; also kills and
 #                                            pauses that program, damages its files, and checks its indexes
+#   scripts/chaos.sh --broken-collection ..  with --vector-nodes or --sidecars: keeps one collection broken, and allows no
+#                                            failed request to another
 #   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
 #                                            in a directory of that name, plain or as .xz); with --vector-nodes, add
 #                                            --new-control-nodes to mix only the data nodes

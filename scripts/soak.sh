@@ -95,8 +95,8 @@ whole_part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=10
-if [ -n "$beside" ]; then kinds=11; fi
+failed=0 total_s=$((minutes * 60)) kinds=12
+if [ -n "$beside" ]; then kinds=13; fi
 chaos_s=$((total_s * 55 / 100 / kinds))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -110,6 +110,8 @@ part "chaos, broken links" chaos $chaos_s --vector-nodes --only link-broken,link
 part "chaos, stalled disks" chaos $chaos_s --vector-nodes --only disk-hang,disks-slow
 part "chaos, slow starts" chaos $chaos_s --vector-nodes --only slow-start
 part "chaos, index transfers" chaos $chaos_s --vector-nodes --only index-damage
+part "chaos, broken collection" chaos $chaos_s --vector-nodes --broken-collection
+part "chaos, broken index" chaos $chaos_s --sidecars --broken-collection
 part "damaged files" chaos $chaos_s --sweep 324
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"

@@ -53,7 +53,8 @@ share() {
     [ "$tier" = ci ] || return 0
     for ((at = $1; at < ${#names[@]}; at++)); do left_out[${names[(seed + at) % ${#names[@]}]}]=yes; done
 }
-share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link","a stalled disk"} "chaos without control nodes" "damaged files"
+share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link","a stalled disk","a broken collection"} \
+    "chaos without control nodes" "damaged files"
 share 1 simulation migrations model
 share 1 demo openapi dashboard deploy "default rustls"
 # A rolling upgrade covers the same steps.
@@ -170,6 +171,12 @@ stalled_disks() {
         scripts/chaos.sh --built "$built" --seed "$((seed + 8))" --vector-nodes --only disks-slow --seconds 1
 }
 
+# The seed's last digit has chosen this check, so its other digits choose the case.
+broken_collections() {
+    scripts/chaos.sh --built "$built" --seed "$((seed / 10))" --vector-nodes --broken-collection --seconds 1 &&
+        scripts/chaos.sh --built "$built" --seed "$((seed / 10))" --sidecars --broken-collection --seconds 1
+}
+
 other_checks() {
     local tested=(ruvector-cluster "${libraries[@]}" "${checkers[@]}") sample=()
     check "build of the tools" cargo build --locked --profile "$profile" --workspace --bins --tests
@@ -180,6 +187,7 @@ other_checks() {
     check "chaos with a broken link" scripts/chaos.sh --built "$built" --seed "$((seed + 4))" --vector-nodes \
         --only link-broken,link-one-way,link-lossy,link-mtu,cut-off-data --seconds 1
     check "chaos with a stalled disk" stalled_disks
+    check "chaos with a broken collection" broken_collections
     check overload cargo_test --test exclusive -- --skip upgrade::
     check "rolling restart" cargo_test --test exclusive rolling_restart
     if [ "$tier" = ci ]; then sample=(--sample "$seed"); fi

@@ -10,6 +10,9 @@ Query                  | Result
 {keys}                 | a hit for each of these keys that the index has
 {vector, k, metadata?} | the k nearest hits; with `metadata: true`, only points that have any
 {dump: true}           | {node, rows}: the whole index, and the node that has it
+
+For `--broken-collection`, the config {index: "broken"} fails `open`. A value with {fault: "apply"} fails `apply`, and one with
+{fault: "query"} slows the searches of its index.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import os
 import socket
 import sys
 import threading
+import time
 import zlib
 from pathlib import Path
 from typing import Any
@@ -28,6 +32,8 @@ NODE = sys.argv[1]
 BUG = sys.argv[2] if len(sys.argv) > 2 else None
 # Small pages, so that `stamps` needs its cursor.
 STAMPS_PER_PAGE = 16
+# Longer than the sidecar's call timeout.
+SLOW_QUERY_S = 7
 
 
 def has_bug(name: str, stamp: str) -> bool:
@@ -59,6 +65,8 @@ class Index:
         return {**page, "cursor": keys[-1]} if len(keys) == STAMPS_PER_PAGE else page
 
     def apply(self, put: list[dict[str, Any]], remove: list[str]) -> None:
+        if any(row["value"].get("fault") == "apply" for row in put):
+            raise ValueError("a row is broken")
         put = [row for row in put if not has_bug("drops-writes", row["stamp"])]
         remove = [key for key in remove if key in self.rows and not has_bug("drops-deletes", self.rows[key][0])]
         changes: list[tuple[str, str | None, Any]] = [(row["key"], row["stamp"], row["value"]) for row in put]
@@ -77,6 +85,8 @@ class Index:
             for key, (_, value) in self.rows.items()
             if "metadata" in value or not query.get("metadata")
         ]
+        if any(hit.get("fault") == "query" for hit in hits):
+            time.sleep(SLOW_QUERY_S)
         return sorted(hits, key=lambda hit: hit["score"])[: query["k"]]
 
 
@@ -91,6 +101,8 @@ class Session:
         if op == "validate":
             return {}
         if op == "open":
+            if (request["config"] or {}).get("index") == "broken":
+                raise ValueError("the config is broken")
             self.index = Index(request["dir"])
             return {}
         if self.index is None:

@@ -16,6 +16,8 @@
 //!
 //! `--sweep N` damages N files of control and data nodes, one after another (`sweep.rs`).
 //!
+//! `--broken-collection` keeps one collection broken, and allows no failed request to another (`isolation.rs`).
+//!
 //! On a violation, scripts/chaos.sh exits with 1 and keeps the data, logs and history.
 //!
 //! Without the script's `--release`, a long run may fail because hashing a control node's state exceeds a 3 s timeout.
@@ -31,6 +33,7 @@ mod expectations;
 mod faults;
 mod indexed;
 mod indexes;
+mod isolation;
 mod keys;
 mod links;
 mod monitor;
@@ -118,6 +121,9 @@ struct Options {
     /// Also create collections, switch an alias between them, and drop and purge them.
     #[arg(long, requires = "data_nodes", conflicts_with_all = ["beside", "sweep"])]
     collections: bool,
+    /// Instead of injecting other faults, keep one collection broken, and require every request to another one to succeed.
+    #[arg(long, requires = "data_nodes", conflicts_with_all = ["beside", "sweep", "only", "collections", "clients", "without_quorum"])]
+    broken_collection: bool,
     /// Enable TLS, tokens and roles.
     #[arg(long)]
     secure: bool,
@@ -265,6 +271,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     let summary = match (options.reopen, options.sweep) {
         (Some(cycles), _) => reopen::run(&config, cycles).await?,
         (None, Some(cases)) => sweep::run(&config, first..first + cases as usize, &options.files).await?,
+        (None, None) if options.broken_collection => isolation::run(&config).await?,
         (None, None) => run::run(&config).await?,
     };
     println!("{:<36}{}\n{summary}", "seed", config.seed);

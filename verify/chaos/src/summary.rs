@@ -7,6 +7,7 @@ use std::time::Duration;
 use ruvector_cluster_check::Violation;
 
 use crate::faults::{Faults, Harm, Kind, OutageCounts};
+use crate::isolation::Breakage;
 use crate::monitor::MonitorStats;
 use crate::sweep::CaseCounts;
 use ruvector_cluster_witness::recorder::History;
@@ -20,6 +21,8 @@ pub(crate) struct Summary {
     faults: BTreeMap<Kind, u64>,
     /// The cases of a sweep, by kind of file.
     pub(crate) damaged: BTreeMap<&'static str, CaseCounts>,
+    /// The cases of a run with `--broken-collection`.
+    pub(crate) broken: BTreeMap<Breakage, u64>,
     served_with_broken_links: usize,
     served_with_stalled_disk: usize,
     harmed_transfers: BTreeMap<Harm, u64>,
@@ -47,6 +50,7 @@ impl Summary {
             took,
             cycles: None,
             damaged: BTreeMap::new(),
+            broken: BTreeMap::new(),
             served_with_broken_links: faults.served_with_broken_links,
             served_with_stalled_disk: faults.served_with_stalled_disk,
             harmed_transfers: faults.harmed_transfers.clone(),
@@ -74,7 +78,7 @@ impl fmt::Display for Summary {
         for ((kind, outcome), count) in &self.history.counts {
             row(&format!("  {kind}, {outcome}"), count.to_string())?;
         }
-        let cases = self.damaged.values().map(|counts| &counts.cases);
+        let cases = self.damaged.values().map(|counts| &counts.cases).chain(self.broken.values());
         row("faults", self.faults.values().chain(cases).sum::<u64>().to_string())?;
         for (kind, CaseCounts { cases, refused }) in &self.damaged {
             let refusals =
@@ -84,13 +88,16 @@ impl fmt::Display for Summary {
         for (kind, count) in &self.faults {
             row(&format!("  {}", kind.name()), count.to_string())?;
         }
+        for (breakage, count) in &self.broken {
+            row(&format!("  broken collection, {breakage:?}"), count.to_string())?;
+        }
         for what in &self.skipped {
             row("  skipped", what.clone())?;
         }
         if let Some(cycles) = self.cycles {
             row("restarts per second", format!("{:.2}", cycles as f64 / self.took.as_secs_f64()))?;
         }
-        if self.damaged.is_empty() {
+        if self.damaged.is_empty() && self.broken.is_empty() {
             let opening = self.killed_opening;
             row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
             let OutageCounts { total, serving, served } = self.outages;

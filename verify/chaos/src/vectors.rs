@@ -109,6 +109,10 @@ impl VectorNodes {
         self.nodes.iter_mut().for_each(|node| node.args.extend(flags.iter().map(|flag| (*flag).to_owned())));
     }
 
+    pub(crate) fn add_flag_at(&mut self, at: usize, flag: &str) {
+        self.nodes[at].args.push(flag.to_owned());
+    }
+
     pub(crate) fn process(&mut self, node: usize) -> &mut NodeProcess {
         &mut self.nodes[node].process
     }
