@@ -17,6 +17,7 @@ mod maintenance;
 mod members;
 mod migrations;
 mod new_file;
+mod node_edit;
 mod nodes;
 mod output;
 mod probe;

@@ -31,6 +31,7 @@ mod remedy;
 pub(crate) mod restore;
 pub(crate) mod returns;
 pub(crate) mod rolled_back;
+pub(crate) mod rules;
 pub(crate) mod safe_to_stop;
 pub(crate) mod security;
 mod shards;

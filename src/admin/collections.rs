@@ -5,6 +5,7 @@ mod create;
 mod options;
 mod removal;
 pub(super) mod settlement;
+pub(super) mod warnings;
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
@@ -20,8 +21,8 @@ use super::output::{View, list, maybe, time};
 use super::target::Target;
 use super::terminal::Consent;
 use crate::text::{bytes, some};
-pub(super) use options::reference;
 use options::{Rules, Settings};
+pub(super) use options::{has_second_label, reference};
 use settlement::Settlement;
 
 #[derive(clap::Subcommand)]
@@ -139,7 +140,12 @@ impl Set {
             // Another collection may have the name by now.
             target_path = path_of(record.id);
         }
+        let replaced = match patch.placement.as_ref().filter(|_| !self.no_rules) {
+            Some(new) => Some((cluster.get::<Collection>(&target_path).await?.1.record.placement, new)),
+            None => None,
+        };
         let json = cluster.send(Call::write(Method::PATCH, target_path, &patch)?).await?;
+        replaced.iter().for_each(|(old, new)| warnings::print_removed(old, new));
         show(target, &self.settlement.wait_for_one(cluster, json).await?)
     }
 }
@@ -164,6 +170,7 @@ fn handle(record: &CollectionRecord) -> String {
 
 fn show(target: &Target, json: &Value) -> Result<(), Failure> {
     let collection: Collection = typed(json)?;
+    warnings::print(&collection);
     let mut below = Vec::from_iter(notes(&collection));
     if let Some(nodes) = collection.waiting_for.as_ref().filter(|nodes| !nodes.is_empty()) {
         below.push(format!("These primaries may not have its last change yet: {}.", some(nodes)));

@@ -1,9 +1,7 @@
 //! `nodes`: lists, updates and removes data nodes.
 
 use http::Method;
-use ruvector_cluster_protocol::control::Call;
-use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
-use ruvector_cluster_protocol::wire::PatchNodeRequest;
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use serde_json::json;
 
@@ -11,8 +9,8 @@ use super::connected::{Connected, filtered, typed};
 use super::drain::{self, Drain};
 use super::failure::Failure;
 use super::maintenance::Maintenance;
+use super::node_edit::Fields;
 use super::output::{View, list, maybe, time, word};
-use super::rebalance::pair;
 use super::repeated::Removal;
 use super::target::Target;
 use crate::text::{bytes, percent, some};
@@ -33,7 +31,7 @@ pub(super) enum Verb {
         /// The data node
         id: NodeId,
     },
-    /// Update a data node's capacity, rack, zone or labels; also update its own options, which apply when it registers again
+    /// Update a data node's capacity, rack, zone or labels; at a restart, its own options replace all but the labels
     Set {
         /// The data node
         id: NodeId,
@@ -63,23 +61,6 @@ pub(super) enum Verb {
     },
 }
 
-#[derive(clap::Args)]
-#[group(required = true)]
-pub(super) struct Fields {
-    /// Its relative weight: a node with capacity 2 gets twice as many copies as one with 1
-    #[arg(long, value_parser = Thousandths::parse, allow_negative_numbers = true)]
-    capacity: Option<Thousandths>,
-    /// Its rack; '' for none
-    #[arg(long)]
-    rack: Option<String>,
-    /// Its zone; '' for none
-    #[arg(long)]
-    zone: Option<String>,
-    /// Set one label, leaving the others unchanged; KEY= removes it
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
-    label: Vec<(String, String)>,
-}
-
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let cluster = target.connect().await?;
@@ -101,7 +82,7 @@ impl Verb {
                 target.output.print(&json, &View { below, ..view(&[node]).upright() })
             }
             Self::Set { id, fields } => {
-                let json = cluster.send(fields.call(&cluster, &format!("/v1/nodes/{id}")).await?).await?;
+                let json = fields.send(&cluster, &id).await?;
                 target.output.print(&json, &view(&[typed(&json)?]).upright())
             }
             Self::Drain(drain) => drain.run(target, &cluster).await,
@@ -130,28 +111,6 @@ impl Verb {
                 target.output.print(&json, &View::text(&text))
             }
         }
-    }
-}
-
-impl Fields {
-    async fn call(self, cluster: &Connected, path: &str) -> Result<Call, Failure> {
-        let mut patch =
-            PatchNodeRequest { capacity: self.capacity, zone: self.zone, rack: self.rack, labels: None };
-        if self.label.is_empty() {
-            return Ok(Call::write(Method::PATCH, path, &patch)?);
-        }
-        // The API replaces all labels.
-        let (_, NodeDetails { node, .. }) = cluster.get(path).await?;
-        let (mut labels, revision) = (node.labels, node.revision);
-        for (key, value) in self.label {
-            if value.is_empty() {
-                labels.remove(&key)
-            } else {
-                labels.insert(key, value)
-            };
-        }
-        patch.labels = Some(labels);
-        Ok(Call::write(Method::PATCH, path, &patch)?.if_match(revision))
     }
 }
 

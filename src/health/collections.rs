@@ -22,6 +22,7 @@ pub(crate) fn describe(
     row: &CollectionRow,
 ) -> Collection {
     let mut collection = Collection::default();
+    collection.warnings = super::rules::rule_warnings(state, row);
     collection.record = view::collections::record(state, row);
     let is_unused = row.id.is_default() && state.is_default_unused();
     collection.shards = if is_unused { 0 } else { state.shard_counts_in(row.id).total };

@@ -62,6 +62,15 @@ pub struct NodeRow {
 }
 
 impl NodeRow {
+    /// Returns its zone or its rack, if `level` is one of those words.
+    pub(crate) fn location(&self, level: &str) -> Option<&String> {
+        match level {
+            "zone" => self.zone.as_ref(),
+            "rack" => self.rack.as_ref(),
+            _ => None,
+        }
+    }
+
     /// Whether the verdict is `down`.
     pub fn is_down(&self) -> bool {
         match self.verdict {

@@ -94,6 +94,7 @@ impl Create {
         request.placement = self.rules.into_placement();
         let json = cluster.write(Method::POST, "/v1/collections", &request).await?;
         let (name, id) = (&self.name, typed::<Collection>(&json)?.record.id);
+        super::warnings::print(&typed(&json)?);
         let show = target.aimed(&format!("ruvector-cluster collections show @{id}"));
         if self.settlement.no_wait {
             let text = format!("{name} (@{id}) is being created. To see when it is active:\n  {show}");

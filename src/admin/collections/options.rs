@@ -41,10 +41,10 @@ type Rule = (String, BTreeSet<String>);
 
 #[derive(clap::Args)]
 pub(super) struct Rules {
-    /// Place copies only on data nodes whose label has one of these values; may be repeated
+    /// Place copies only on data nodes whose label, zone or rack has one of these values; may be repeated
     #[arg(long, value_name = "LABEL=VALUE,...", value_parser = rule)]
     require: Vec<Rule>,
-    /// Place no copies on data nodes whose label has one of these values; may be repeated
+    /// Place no copies on data nodes whose label, zone or rack has one of these values; may be repeated
     #[arg(long, value_name = "LABEL=VALUE,...", value_parser = rule)]
     exclude: Vec<Rule>,
 }
@@ -77,7 +77,20 @@ fn rule(text: &str) -> Result<Rule, &'static str> {
     if values.split(',').chain([label]).any(|word| word.trim() != word) {
         return Err("remove the spaces around the = and the commas");
     }
+    if label.contains(',') || has_second_label(values) {
+        return Err("commas separate the values of one label: repeat the option for each label");
+    }
+    if label.ends_with('!') || values.starts_with('=') {
+        return Err(
+            "a rule has a single =; use --require for the values to have, and --exclude for those to avoid",
+        );
+    }
     Ok((label.to_owned(), values.split(',').map(str::to_owned).collect()))
+}
+
+/// Whether what follows a label's `=` looks like `x,b=y`, the form in which `nodes list` prints several labels.
+pub(in crate::admin) fn has_second_label(value: &str) -> bool {
+    value.split_once(',').is_some_and(|(_, rest)| rest.contains('='))
 }
 
 fn split_limit(text: &str) -> Result<SplitLimit, String> {
@@ -121,7 +134,18 @@ mod tests {
 
     #[test]
     fn malformed_rule_is_refused() {
-        for text in ["disk", "=ssd", "disk=", "disk=ssd,", "disk =ssd", "disk=ssd, hdd"] {
+        for text in [
+            "disk",
+            "=ssd",
+            "disk=",
+            "disk=ssd,",
+            "disk =ssd",
+            "disk=ssd, hdd",
+            "a=x,b=y",
+            "a,b=y",
+            "a!=x",
+            "a==x",
+        ] {
             assert!(rule(text).is_err(), "{text}");
         }
     }

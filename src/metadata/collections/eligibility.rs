@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::metadata::node::NodeRow;
 use crate::metadata::state::Metadata;
 
+/// The first command version in which rules match a node's zone and rack.
+const MATCHES_LOCATIONS: u32 = 10;
+
 /// A collection's placement rules. Each maps a label to some values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -67,10 +70,11 @@ impl Rules {
         self.require.is_empty() && self.exclude.is_empty()
     }
 
-    /// Returns the first rule that excludes a node with these labels.
-    fn exclusion(&self, labels: &BTreeMap<String, String>) -> Option<Exclusion> {
-        let matching =
-            |label: &String, values: &BTreeSet<String>| labels.get(label).filter(|own| values.contains(*own));
+    /// Returns the first rule that excludes the node.
+    fn exclusion(&self, state: &Metadata, node: &NodeRow) -> Option<Exclusion> {
+        let matching = |label: &String, values: &BTreeSet<String>| {
+            state.value_for_rules(node, label).filter(|own| values.contains(*own))
+        };
         if let Some((label, values)) =
             self.require.iter().find(|(label, values)| matching(label, values).is_none())
         {
@@ -83,9 +87,15 @@ impl Rules {
 }
 
 impl Metadata {
+    /// Returns the value that a rule on `label` sees. A label named `zone` or `rack` takes precedence over the node's location.
+    pub(crate) fn value_for_rules<'a>(&self, node: &'a NodeRow, label: &str) -> Option<&'a String> {
+        let location = || node.location(label).filter(|_| self.command_version() >= MATCHES_LOCATIONS);
+        node.labels.get(label).or_else(location)
+    }
+
     /// Returns why `node` must not receive a copy of `collection`, whatever its liveness, intent and capacity.
     pub(crate) fn exclusion(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {
-        let rules = || self.tables.collections.get(&collection)?.placement.exclusion(&node.labels);
+        let rules = || self.tables.collections.get(&collection)?.placement.exclusion(self, node);
         self.inability(collection, node).or_else(rules)
     }
 
@@ -96,7 +106,7 @@ impl Metadata {
         rules: &Rules,
         node: &NodeRow,
     ) -> Option<Exclusion> {
-        self.inability(id, node).or_else(|| rules.exclusion(&node.labels))
+        self.inability(id, node).or_else(|| rules.exclusion(self, node))
     }
 
     fn inability(&self, collection: CollectionId, node: &NodeRow) -> Option<Exclusion> {

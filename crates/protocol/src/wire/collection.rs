@@ -46,7 +46,8 @@ impl CollectionState {
     }
 }
 
-/// Which data nodes may hold a collection's copies, by their labels.
+/// Which data nodes may hold a collection's copies, by their labels. For a node without a label `zone` or `rack`, those names
+/// mean its zone and its rack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -126,6 +127,9 @@ pub struct Collection {
     pub vectors: Option<u64>,
     /// Why a data node can't create its copies. Not replicated.
     pub error: Option<String>,
+    /// A sentence for each way in which its placement rules do less than they seem to, such as a value that no node has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The primaries that may not have the last change yet. Once this is empty, no new request is served by a name that the
     /// collection has lost. Not replicated, so a stale read may have null.
     pub waiting_for: Option<Vec<NodeId>>,

@@ -77,6 +77,8 @@ class Collection(CollectionRecord):
     error: Optional[str] = None
     #: The primaries that may not have its last change yet. Empty once that change has settled. Not replicated.
     waiting_for: Optional[tuple[str, ...]] = None
+    #: How its placement rules do less than they seem to, such as by a value that no node has.
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
