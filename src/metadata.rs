@@ -20,6 +20,7 @@ mod entry;
 mod events;
 mod holdings;
 pub(crate) mod integrity;
+pub(crate) mod labels;
 mod location;
 mod logged;
 pub(crate) mod members;

@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::{FullRegistration, Intent};
 
 use super::Refusal;
 use crate::health::must_stop;
-use crate::metadata::collections::{CollectionCommand, KNOWS_COLLECTIONS};
+use crate::metadata::collections::{CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS};
 use crate::metadata::{
     Command, DRAIN_OUTLASTS_MAINTENANCE, Metadata, Op, Register, Rejection, RejectionCode, Wish,
     end_the_drain,
@@ -107,6 +107,14 @@ pub(crate) fn plan_registration(
         lease_over_of,
         if_match,
     };
+    if let Some(kind) = request.kind.filter(|_| request.collections && state.command_version() >= KNOWS_KINDS)
+    {
+        return Op::Collection(CollectionCommand::RegisterKind {
+            register,
+            named_only: request.named_only,
+            kind,
+        });
+    }
     // In an older version, the leader records the node's support later, from its heartbeats.
     if request.collections && state.command_version() >= KNOWS_COLLECTIONS {
         return Op::Collection(CollectionCommand::Register { register, named_only: request.named_only });

@@ -4,6 +4,7 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
 use ruvector_cluster_protocol::wire::NodeHistory;
 
 use super::Refusal;
+use crate::metadata::labels::{MAX_OWNED, OWNS_LABELS};
 use crate::metadata::{Founded, KNOWS_RECOVERY, Metadata, RecoveryCommand};
 
 /// The most that one report can raise the generation and the epochs, so that a bad report can't exhaust their range. The epoch
@@ -32,6 +33,11 @@ pub(crate) fn check_history(history: &NodeHistory) -> Result<(), Refusal> {
             "field `roster.lacked` can list at most {MAX_LACKED} tokens and keys"
         )));
     }
+    if history.edited_labels.as_ref().is_some_and(|edited| edited.values.len() > MAX_OWNED) {
+        return Err(Refusal::invalid(format!(
+            "field `edited_labels.values` can have at most {MAX_OWNED} labels"
+        )));
+    }
     Ok(())
 }
 
@@ -42,6 +48,24 @@ pub(super) fn bounded_epoch(state: &Metadata, epoch: Epoch) -> Epoch {
 
 /// Returns the commands that a node's history requires.
 pub(crate) fn plan_history(state: &Metadata, node: &NodeId, history: NodeHistory) -> Vec<RecoveryCommand> {
+    let labels = plan_labels(state, node, &history);
+    // The labels come last, so that their rejection skips nothing else.
+    plan_safeguards(state, node, history).into_iter().chain(labels).collect()
+}
+
+/// Returns the command for labels that the node stored between the backup and the restore. It may return after the resume.
+fn plan_labels(state: &Metadata, node: &NodeId, history: &NodeHistory) -> Option<RecoveryCommand> {
+    let (edited, cluster_id) = history.edited_labels.as_ref().zip(history.cluster_id.as_ref())?;
+    let is_related = *cluster_id == state.founded()?.cluster_id || state.succeeds(cluster_id);
+    let is_missing = state.is_after_backup(edited.revision) && !state.has_issued(edited.revision);
+    // A cluster that was just restored from an older backup is about to raise its version. Until then, the node retries.
+    let is_supported = state.command_version() >= OWNS_LABELS || state.is_recovering();
+    (is_related && is_missing && is_supported)
+        .then(|| RecoveryCommand::Labels { node: node.clone(), values: edited.values.clone() })
+}
+
+/// Returns the commands that keep a restore from reusing numbers, reviving credentials or overlooking nodes.
+fn plan_safeguards(state: &Metadata, node: &NodeId, history: NodeHistory) -> Vec<RecoveryCommand> {
     let mut commands = Vec::new();
     let Some(own) = state.founded().filter(|_| takes_commands(state)) else { return commands };
     let confirms_store = state.confirms_store(node, &history);

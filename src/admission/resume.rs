@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::hashing::Cut;
-use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::recovery::bounded_epoch;
@@ -15,7 +15,7 @@ use crate::coordinator::{ResumePlan, cuts_to_restore, plan_resume};
 use crate::health::returns::Returns;
 use crate::health::{must_stop, restore};
 use crate::leader_view::LeaderView;
-use crate::metadata::collections::{CollectionCommand, KNOWS_SPLIT_AUTO};
+use crate::metadata::collections::{CollectionCommand, CollectionRow, KNOWS_SPLIT_AUTO};
 use crate::metadata::view;
 use crate::metadata::{
     LogEntry, MAX_BATCH, Metadata, Op, RecoveryCommand, Rejection, RejectionCode, Resume, SplitCommand,
@@ -45,6 +45,10 @@ pub(crate) struct ResumeOptions {
 pub(crate) struct Survey {
     /// Has only the nodes whose reports count.
     leader_view: LeaderView,
+    /// Removes the backup's collections that were purged later, if there are any.
+    purges: Option<Op>,
+    /// The records of purged collections, from nodes that missed the purge.
+    leftovers: Vec<CollectionRow>,
     /// Merges the data nodes' records of collections, if that changes anything.
     records: Option<Op>,
     /// The cuts that the backup lacks.
@@ -90,10 +94,16 @@ impl Survey {
             row.settings.split_auto &= state.command_version() >= KNOWS_SPLIT_AUTO;
             row
         });
-        let records = Op::Collection(CollectionCommand::Restore(records.collect()));
+        let purged = collections.remembered_purges(&leader_view);
+        let (leftovers, records): (Vec<_>, Vec<_>) =
+            records.partition(|row| purged.contains(&(row.id, row.created)));
+        let (purges, records) =
+            (plan_purges(state, &purged), Op::Collection(CollectionCommand::Restore(records)));
         let mut prepared = state.clone();
+        purges.iter().for_each(|command| preview(&mut prepared, command.clone()));
+        let unmerged = prepared.clone();
         preview(&mut prepared, records.clone());
-        let records = prepared.collections().ne(state.collections()).then_some(records);
+        let records = prepared.collections().ne(unmerged.collections()).then_some(records);
         let cuts = cuts_to_restore(&prepared, &leader_view);
         restoring(&cuts).for_each(|command| preview(&mut prepared, command));
         let mut plan = plan_resume(&prepared, &leader_view, &without);
@@ -102,7 +112,7 @@ impl Survey {
         }
         plan.missing.sort();
         refusals.extend(wrong_disks);
-        Self { leader_view, records, cuts, prepared, plan, refusals }
+        Self { leader_view, purges, leftovers, records, cuts, prepared, plan, refusals }
     }
 
     /// Returns the command that a resume commits even though it is refused, because shards have no copies. The operator can then
@@ -117,7 +127,14 @@ impl Survey {
     pub(crate) fn collection_changes(&self, revision: Revision) -> Vec<String> {
         let events =
             self.prepared.stored_events(revision).filter(|event| event.row.kind == "collection_restored");
-        events.map(|event| view::event_details(&self.prepared, event).event.detail).collect()
+        let changes = events.map(|event| view::event_details(&self.prepared, event).event.detail);
+        let leftovers = self.leftovers.iter().map(|CollectionRow { name, id, .. }| {
+            format!(
+                "{name} (@{id}) has files on a data node that missed its purge; after the resume, `collections drop @{id} \
+                 --purge` deletes them"
+            )
+        });
+        changes.chain(leftovers).collect()
     }
 
     /// Counts the full copies above the replication factor, which the resume drops.
@@ -140,7 +157,11 @@ impl Survey {
         let epoch = held.map(|held| held.epoch).chain(self.cuts.iter().map(|cut| cut.epoch)).max();
         let epoch = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering());
         let seen = epoch.map(|epoch| Op::Recovery(RecoveryCommand::EpochSeen(bounded_epoch(state, epoch))));
-        seen.into_iter().chain(self.records.clone()).chain(restoring(&self.cuts)).collect()
+        seen.into_iter()
+            .chain(self.purges.clone())
+            .chain(self.records.clone())
+            .chain(restoring(&self.cuts))
+            .collect()
     }
 }
 
@@ -155,6 +176,12 @@ pub(crate) fn plan_batches(plan: &ResumePlan, options: &ResumeOptions) -> impl I
         choices: choices.to_vec(),
         last: number == count,
     })
+}
+
+fn plan_purges(state: &Metadata, purged: &BTreeSet<(CollectionId, Revision)>) -> Option<Op> {
+    let rows = state.named_collections().filter(|row| purged.contains(&(row.id, row.created)));
+    let ids: Vec<CollectionId> = rows.map(|row| row.id).collect();
+    (!ids.is_empty()).then_some(Op::Collection(CollectionCommand::RestorePurges(ids)))
 }
 
 fn preview(state: &mut Metadata, command: Op) {

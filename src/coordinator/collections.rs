@@ -1,11 +1,11 @@
 //! The leader's part in collections. It records which data nodes support them, purges the dropped ones, and knows when a change
 //! has reached every primary.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId};
+use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision};
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::leader_view::{LeaderView, Now};
@@ -85,6 +85,13 @@ impl CollectionReports {
             unknown.for_each(|stored| orphans.entry(stored.id).or_default().push(node));
         }
         orphans
+    }
+
+    /// Returns the id and the `created` of each collection that a node in `view` remembers as purged.
+    pub(crate) fn remembered_purges(&self, view: &LeaderView) -> BTreeSet<(CollectionId, Revision)> {
+        let heard = self.iter().filter(|(node, _)| view.nodes.contains_key(*node));
+        let named = heard.flat_map(|(_, report)| report.purged()).filter(|purged| !purged.id.is_default());
+        named.filter_map(|purged| Some((purged.id, purged.created?))).collect()
     }
 
     /// Returns the newest record of each collection, among the nodes that `view` has heard.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::{
-    FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, Phase, Trouble, VerifyRequest,
+    EditedLabels, FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, Phase, Trouble, VerifyRequest,
 };
 
 use super::HeartbeatError;
@@ -44,6 +44,8 @@ pub struct Heartbeat<'a> {
     pub(super) trouble: Option<Trouble>,
     /// The node's collections that were purged. A purge is final, so this holds in every later state.
     purged: Vec<CollectionId>,
+    /// The operator's labels, for the node to store.
+    edited_labels: Option<EditedLabels>,
 }
 
 /// The result of an accepted heartbeat.
@@ -67,7 +69,7 @@ impl<'a> Heartbeat<'a> {
         let purged = stored.filter(|stored| state.has_purged(**stored)).map(|stored| stored.id).collect();
         let report = NodeReport::take_from(&mut request, state, received.boot_ms);
         let trouble = Some(bounded_trouble(state, std::mem::take(&mut request.trouble)));
-        Self { node, received, request, report, trouble, purged }
+        Self { node, received, request, report, trouble, purged, edited_labels: state.edited_labels(node) }
     }
 
     /// Records the listed copies and their load. Returns whether the next heartbeat must list all copies.
@@ -134,7 +136,7 @@ impl<'a> Heartbeat<'a> {
         row: &NodeRow,
         lease: HeartbeatResponse,
     ) -> FullHeartbeatResponse {
-        let Self { node, request, purged, .. } = self;
+        let Self { node, request, purged, edited_labels, .. } = self;
         let mut response = FullHeartbeatResponse::from(lease);
         response.without_quorum = state.without_quorum();
         if request.fenced_by_copies {
@@ -146,6 +148,7 @@ impl<'a> Heartbeat<'a> {
             state.running_verifications().filter(|row| copies_to_verify(state, row, node) > 0);
         response.verify = verifications.map(|row| VerifyRequest::new(row.id.0, row.shard)).collect();
         response.purged = purged;
+        response.edited_labels = edited_labels;
         response.urgent_moves = view.urgent_moves(state, &request);
         response
     }

@@ -18,6 +18,7 @@ mod collections;
 mod commit;
 mod idempotency;
 mod integrity;
+mod labels;
 mod members;
 mod migrations;
 mod node_effects;
@@ -136,7 +137,8 @@ fn apply_unchecked(
     }
     // Rows get their revisions only at the commit. Other operations return no stored rows.
     let result = match entry.op {
-        Op::Command(_) | Op::Collection(CollectionCommand::Register { .. }) => {
+        Op::Command(_)
+        | Op::Collection(CollectionCommand::Register { .. } | CollectionCommand::RegisterKind { .. }) => {
             result.map(|answer| as_stored(state, answer))
         }
         _ => result,

@@ -33,6 +33,10 @@ use super::state::{Metadata, counts_of};
 pub(crate) const KNOWS_COLLECTIONS: u32 = 9;
 /// The first command version with `split_auto`.
 pub(crate) const KNOWS_SPLIT_AUTO: u32 = 10;
+/// The first command version in which data nodes declare their kind.
+pub(crate) const KNOWS_KINDS: u32 = 10;
+/// The first command version in which a resume leaves out the collections that were purged after the backup.
+pub(crate) const RESTORES_PURGES: u32 = 10;
 /// The maximum number of named collections, including dropped ones.
 pub(crate) const MAX_COLLECTIONS: usize = 256;
 

@@ -21,6 +21,7 @@ use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum Message {
     NodeStopped { node: NodeId },
+    LabelsRestored { node: NodeId },
     SettingsChanged,
     VerificationStarted { id: Revision },
     VerificationDone { id: Revision, copies: u64, verified: u64, repaired: u64, left: UnresolvedRows },
@@ -37,6 +38,9 @@ impl Message {
     pub(super) fn render(&self) -> (&'static str, String) {
         match self {
             Self::NodeStopped { node } => ("node_down", format!("{node} stopped gracefully")),
+            Self::LabelsRestored { node } => {
+                ("restore_labels_recovered", format!("the labels of {node} were edited after the backup"))
+            }
             Self::SettingsChanged => ("settings_changed", "the cluster settings were changed".to_owned()),
             Self::VerificationStarted { id } => ("verification_started", format!("verification {id}")),
             Self::VerificationDone { id, copies, verified, repaired, left } => {
@@ -71,6 +75,8 @@ pub(super) enum Reason {
     MinInSyncAboveFactor { min_in_sync: u32, factor: u32 },
     MemoryWatermarkOutOfRange { value: Thousandths },
     TooManyVerifications { limit: usize },
+    TooManyLabels { labels: usize, limit: usize },
+    OtherKind { kind: String, other: NodeId, its_kind: String },
     DurationOutOfRange { name: String, value_ms: u64, min_ms: u64, max_ms: u64 },
     Collection(CollectionReason),
 }
@@ -98,6 +104,20 @@ impl Reason {
             }
             Self::TooManyVerifications { limit } => {
                 (Conflict, format!("{limit} verifications are running, which is the limit"))
+            }
+            Self::TooManyLabels { labels, limit } => {
+                let text = format!(
+                    "with the labels that an operator has set, the node would have {labels}, and the limit is {limit}"
+                );
+                (Invalid, text)
+            }
+            Self::OtherKind { kind, other, its_kind } => {
+                let text = format!(
+                    "this data node is of the kind {kind:?}, but {other} is registered as {its_kind:?}, and the two would \
+                     damage each other's collections. Check this node's program, layout and coordinators. If {other} was \
+                     the mistake, stop and remove it"
+                );
+                (Invalid, text)
             }
             Self::Collection(reason) => reason.render(),
         }

@@ -2,11 +2,12 @@
 //!
 //! The backup has no record of data nodes that joined later, of credentials that were revoked later, or of other restores that
 //! happened in the meantime. The data nodes remember these things, and report them. A false report grants no access, because a
-//! report can have only three effects:
+//! report can have only four effects:
 //!
 //! - It can raise a number that the cluster must not reuse, such as the generation or an epoch.
 //! - It can make the cluster wait for an additional data node before serving again.
 //! - It can revoke a credential.
+//! - It can change the node's own labels, except those that were edited since the restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +55,13 @@ pub enum RecoveryCommand {
         revision: Revision,
         /// The hashes of those tokens and keys.
         lacked: Vec<Digest>,
+    },
+    /// Repeats the edits of a data node's labels that the backup lacks.
+    Labels {
+        /// The data node.
+        node: NodeId,
+        /// The value of each edited label, or `None` if it was removed.
+        values: BTreeMap<String, Option<String>>,
     },
 }
 

@@ -27,6 +27,7 @@ use ruvector_cluster_protocol::wire::{Lineage, Phase};
 use super::bounds::MAX_HISTORY;
 use super::collections::CollectionRow;
 use super::events::{EventRow, StoredEvent};
+use super::labels::INHERITED;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
@@ -216,6 +217,10 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
         stores: backup.stores.emptied(),
         fenced: backup.fenced.emptied(),
         capable: backup.capable.emptied(),
+        kinds: backup.kinds.clone(),
+        owned_labels: backup
+            .owned_labels
+            .map(|owned| Arc::new(owned.keys().map(|key| (key.clone(), INHERITED)).collect())),
         named_only: backup.named_only.clone(),
         // Their revisions stay, since the data nodes' records are compared with them.
         collections: backup.collections.map(|row| {

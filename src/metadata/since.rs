@@ -8,14 +8,17 @@
 //! new variant to a new field: other programs construct the released variants, and a new field would break their code.
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
-use super::collections::{CollectionCommand, KNOWS_COLLECTIONS, KNOWS_SPLIT_AUTO, NewCollection};
+use super::collections::{
+    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_SPLIT_AUTO, NewCollection, RESTORES_PURGES,
+};
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
 use super::entry::Op;
 use super::integrity::{IntegrityChange, KNOWS_INTEGRITY};
+use super::labels::OWNS_LABELS;
 use super::members::RECORDS_MEMBERS;
-use super::recovery::KNOWS_RECOVERY;
+use super::recovery::{KNOWS_RECOVERY, RecoveryCommand};
 use super::restarts::{KNOWS_RESTARTS, RecordStart};
 use super::runtime_settings::{CHANGES_REPLICATION, KNOWS_LIMITS, KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
@@ -29,6 +32,7 @@ impl Op {
         match self {
             Self::Command(command) => command.since(),
             Self::RecordMembers(_) => RECORDS_MEMBERS,
+            Self::Recovery(RecoveryCommand::Labels { node: _, values: _ }) => OWNS_LABELS,
             Self::Recovery(_) => KNOWS_RECOVERY,
             Self::RaiseCheckpoints(RaiseCheckpoints { shards: _, stores: _, fenced }) => {
                 if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
@@ -63,6 +67,10 @@ impl Op {
                 | IntegrityChange::Finish { id: _, result: _ }
                 | IntegrityChange::Record { node: _, incarnation: _, copies: _ },
             ) => KNOWS_INTEGRITY,
+            Self::Collection(CollectionCommand::RegisterKind { register: _, named_only: _, kind: _ }) => {
+                KNOWS_KINDS
+            }
+            Self::Collection(CollectionCommand::RestorePurges(_)) => RESTORES_PURGES,
             Self::Collection(
                 CollectionCommand::Create(NewCollection { settings, .. })
                 | CollectionCommand::Update { settings, .. },

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use super::collections::{CollectionRow, Purged};
 use super::cow::CowMap;
 use super::integrity::IntegrityRow;
+use super::labels::OwnedKeys;
 use super::members::MembersRow;
 use super::restarts::{RestartRow, RestartSettings};
 use super::rows::{Row, RowId, value};
@@ -83,6 +84,10 @@ tables! {
     purged: () => Arc<Vec<Purged>> = "purged";
     /// The incarnation of a node that supports collections.
     capable: NodeId => Incarnation = "capable";
+    /// What a node stores in named collections, if it has declared that.
+    kinds: NodeId => String = "kind";
+    /// The keys of a node's labels that an operator has edited.
+    owned_labels: NodeId => Arc<OwnedKeys> = "owned_labels";
     /// The nodes that hold no copies of `default`.
     named_only: NodeId => () = "named_only";
     /// The collections that a token is limited to, by the token's name.

@@ -6,6 +6,8 @@ pub(crate) mod collections;
 pub(super) mod frozen;
 mod golden;
 mod integrity;
+mod kinds;
+mod labels;
 mod layouts;
 mod limits;
 mod messages;

@@ -21,6 +21,8 @@ pub(crate) struct ReportedCollections {
     pub(crate) notices: Vec<ConfigNotice>,
     /// Empty unless the cluster is suspended. `None` if they were omitted: only full heartbeats have them.
     records: Option<Arc<[CollectionRecord]>>,
+    /// The purges that the node remembers. They are retained like `records`.
+    purged: Option<Arc<[StoredCollection]>>,
 }
 
 impl ReportedCollections {
@@ -38,13 +40,31 @@ impl ReportedCollections {
             [] => None,
             listed => Some(listed.iter().take(MAX_LISTED).filter(is_valid).cloned().collect()),
         };
-        Self { stored: report.stored.iter().take(MAX_LISTED).copied().collect(), errors, notices, records }
+        let purged = match report.purged.as_slice() {
+            _ if !state.is_suspended() => Some(Arc::default()),
+            [] => None,
+            listed => Some(listed.iter().take(MAX_LISTED).copied().collect()),
+        };
+        Self {
+            stored: report.stored.iter().take(MAX_LISTED).copied().collect(),
+            errors,
+            notices,
+            records,
+            purged,
+        }
     }
 
     pub(super) fn inherit(&mut self, previous: &Self) {
         if self.records.is_none() {
             self.records.clone_from(&previous.records);
         }
+        if self.purged.is_none() {
+            self.purged.clone_from(&previous.purged);
+        }
+    }
+
+    pub(crate) fn purged(&self) -> &[StoredCollection] {
+        self.purged.as_deref().unwrap_or_default()
     }
 
     /// Returns the valid records that the node has stored.
@@ -57,5 +77,6 @@ impl ReportedCollections {
             && self.errors.is_empty()
             && self.notices.is_empty()
             && self.records().is_empty()
+            && self.purged().is_empty()
     }
 }

@@ -387,3 +387,41 @@ async fn restore_recovers_a_later_collection_with_its_split_and_its_alias() {
     assert_eq!((count(&nodes[1], "docs").await, count(&nodes[2], "v1").await), (Ok(30), Ok(10)));
     assert_eq!(create(&cluster, "v3", json!({})).await, 1 << 20);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_later_purges_and_label_edits() {
+    let (mut cluster, mut nodes) = start(3).await;
+    let old = create(&cluster, "old", json!({"num_shards": 1})).await;
+    let backup = cluster.folder().join("backup.snapshot");
+    back_up(&cluster.any(), &backup).await;
+    let before: ClusterView = cluster.any().get_as("/v1/cluster").await.unwrap();
+    let new = create(&cluster, "new", json!({"num_shards": 1})).await;
+    cluster.wait_for_healthy(3).await;
+    nodes[2].stop().await;
+    change(&cluster, "PATCH", "/v1/nodes/d1", json!({"labels": {"region": "us"}})).await;
+    for id in [old, new] {
+        change(&cluster, "DELETE", &format!("/v1/collections/@{id}?grace_ms=0"), json!({})).await;
+        wait_for("the purge", DEADLINE, async || {
+            (!has_files(&nodes[0], id)).then_some(()).ok_or("it has files")
+        })
+        .await;
+    }
+    nodes[0].stop().await;
+
+    lose_and_restore(&mut cluster, &backup, &before);
+    (0..3).for_each(|node| cluster.spawn(node));
+    nodes[0].spawn();
+    nodes[2].spawn();
+    cluster.wait_for_leader().await;
+    let resume = async || cluster.api(0).post_as::<Value>("/v1/cluster/resume", &json!({})).await;
+    let resumed = wait_for("the resume", DEADLINE, resume).await;
+    assert_eq!(
+        resumed["collections"][0],
+        format!("old (@{old}) was purged after the backup, and is left out")
+    );
+    let node: Value = cluster.api(0).get_as("/v1/nodes/d1").await.unwrap();
+    assert_eq!(node["labels"], json!({"region": "us"}));
+    let listed: Value = cluster.api(0).get_as("/v1/collections?dropped").await.unwrap();
+    assert_eq!(listed["collections"].as_array().unwrap().len(), 1, "only `default` is left: {listed}");
+    assert!(has_files(&nodes[2], old) && has_files(&nodes[2], new), "another node's report deletes no files");
+}

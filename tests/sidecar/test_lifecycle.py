@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from sidecars import SCRIPTED_INDEX, Response, SidecarCluster, SidecarTest, is_running, write_request
+from support.ports import PortPair
 from support.waiting import DEADLINE_S, wait_for
 
 
@@ -139,6 +140,17 @@ class Lifecycle(SidecarTest):
         self.assertFalse(is_running(orphan))
         self.cluster.wait_until_healthy()
         self.assertEqual((self.api.rows(), self.api.indexed()), (self.rows, self.rows))
+
+    def test_new_node_of_another_layout_is_kept_out(self) -> None:
+        args = [*self.node.args]
+        ports = PortPair()
+        self.addCleanup(ports.close)
+        changes = {"--layout": "another", "--node-id": "stray", "--listen": ports.addr, "--data-dir": f"{self.node.data_dir}-stray"}
+        for flag, value in changes.items():
+            args[args.index(flag) + 1] = value
+        done = subprocess.run(args, capture_output=True, text=True, timeout=DEADLINE_S)
+        self.assertEqual(done.returncode, 2, done.stderr)
+        self.assertIn("d1 is registered as", done.stderr)
 
     def test_data_directory_of_another_layout_is_refused(self) -> None:
         self.assertEqual(self.node.terminate(), 0)

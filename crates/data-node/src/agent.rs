@@ -51,7 +51,7 @@ use ruvector_cluster_protocol::control::{Backoff, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, Revision, ShardId};
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_protocol::wire::{
-    AssignedSplits, IndexBacklog, IntegrityReport, MemoryReport, SplitReport, VerifyRequest,
+    AssignedSplits, IndexBacklog, IntegrityReport, MemoryReport, SplitReport, StoredCollection, VerifyRequest,
 };
 use ruvector_cluster_protocol::wire::{
     Assignment, Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble,
@@ -71,7 +71,7 @@ pub use reports::{Outbox, Reporter};
 use collections::AssignedCollections;
 use install::Installer;
 use memory::Memory;
-pub(crate) use memory::recall_control_nodes;
+pub(crate) use memory::{recall_control_nodes, remember_purges};
 use seen::Seen;
 
 /// New assignments for a host to install.
@@ -289,6 +289,8 @@ struct Session<'a> {
     is_stored: AtomicBool,
     /// The collections that the last response to a heartbeat listed as purged.
     purged: watch::Sender<Vec<CollectionId>>,
+    /// The purges from before the session, if the cluster was ever restored.
+    earlier_purges: Vec<StoredCollection>,
 }
 
 impl Agent {
@@ -399,6 +401,7 @@ impl Agent {
             list_all: AtomicBool::new(false),
             is_stored: AtomicBool::new(false),
             purged: watch::Sender::default(),
+            earlier_purges: if registered.generation > 1 { self.memory.purges().await } else { Vec::new() },
         };
         tokio::select! {
             ended = session.heartbeats_until(shutdown) => ended,
@@ -407,7 +410,7 @@ impl Agent {
             never = session.store_incarnation() => match never {},
             never = session.log_outages() => match never {},
             never = session.maintain_collections() => match never {},
-            ended = session.remember_control_nodes() => ended,
+            ended = session.remember_responses() => ended,
         }
     }
 
@@ -439,11 +442,15 @@ impl Agent {
 }
 
 impl Session<'_> {
-    /// Persists the control nodes that heartbeat responses list. Never returns.
-    async fn remember_control_nodes(&self) -> Result<SessionEnd, AgentError> {
+    /// Persists the control nodes and the labels that heartbeat responses list. Never returns.
+    async fn remember_responses(&self) -> Result<SessionEnd, AgentError> {
+        let mut labels = self.agent.memory.watch_labels();
         loop {
             self.agent.memory.note_control_nodes(&self.agent.control).await;
-            tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
+            drop(
+                tokio::time::timeout(Duration::from_millis(self.heartbeat_interval_ms), labels.changed())
+                    .await,
+            );
         }
     }
 }

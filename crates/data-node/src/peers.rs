@@ -82,6 +82,8 @@ pub(crate) struct WriteCall {
     /// The database layout of the forwarding node; `None` from older builds.
     #[serde(default)]
     pub(crate) layout: Option<LayoutHash>,
+    /// The kind of the forwarding node, if it has one.
+    pub(crate) kind: Option<String>,
     /// The epoch that the writes were routed by.
     pub(crate) epoch: Option<Epoch>,
     /// The writes, in order. A primary before version 0.1.4 ignores their conditions.

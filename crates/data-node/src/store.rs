@@ -44,7 +44,7 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 ///
 /// | Purpose | Members |
 /// |---|---|
-/// | named collections | `COLLECTIONS`, `options_for`, `layout`, `config_notice` |
+/// | named collections | `COLLECTIONS`, `options_for`, `node_kind`, `layout`, `config_notice` |
 /// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
@@ -86,6 +86,12 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
         _config: &CollectionConfig,
     ) -> Result<Self::Options, StoreFault> {
         Err("this data node does not support named collections".into())
+    }
+
+    /// Names the format of the values in named collections, in 1 to 256 bytes. A cluster refuses a new node whose kind differs
+    /// from its other nodes', and those refuse its writes. So the name must never change. With `None`, nothing is checked.
+    fn node_kind(_options: &Self::Options) -> Option<String> {
+        None
     }
 
     /// Describes the options that must not change once data exists, such as "64 dimensions". The data directory is bound to this

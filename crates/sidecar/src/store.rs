@@ -72,6 +72,10 @@ impl ShardStore for Rows {
         Ok(Options { config: to_raw_value(config)?.into(), ..node.clone() })
     }
 
+    fn node_kind(options: &Options) -> Option<String> {
+        Some(options.layout.to_string())
+    }
+
     fn layout(options: &Options) -> String {
         options.layout.to_string()
     }

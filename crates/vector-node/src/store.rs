@@ -255,6 +255,10 @@ impl ShardStore for Points {
         })
     }
 
+    fn node_kind(_: &StoreOptions) -> Option<String> {
+        Some("vector-node".to_owned())
+    }
+
     /// Names the metric only if it is not Euclidean, since the directories of older versions name none.
     fn layout(StoreOptions { dimensions, metric, .. }: &StoreOptions) -> String {
         match metric {

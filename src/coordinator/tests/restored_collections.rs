@@ -109,6 +109,19 @@ fn collection_that_was_purged_later_loses_its_name_and_can_be_purged_again() {
 }
 
 #[test]
+fn remembered_purge_removes_the_collection_but_deletes_no_files() {
+    let mut cluster = Cluster::new();
+    let docs = cluster.create_active("docs");
+    cluster.ok(aliases(&[("current", None, Some("docs"))]));
+    let purges = CollectionCommand::RestorePurges(vec![CollectionId::DEFAULT, docs]);
+    cluster.refuses(purges.clone(), RejectionCode::Conflict, "only a suspended cluster");
+    let mut restored = Cluster::restored(&cluster);
+    restored.ok(purges);
+    assert_eq!((restored.id_of("current"), restored.state.shards().count()), (None, 2));
+    assert!(restored.unheld().is_empty() && !restored.state.is_purged(docs));
+}
+
+#[test]
 fn leftover_of_a_purge_before_the_backup_is_not_recovered() {
     let mut cluster = Cluster::new();
     let docs = cluster.create_active("docs");

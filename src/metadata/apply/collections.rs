@@ -1,6 +1,7 @@
 //! Applies the commands that create and change collections. The submodules have the other commands.
 
 mod aliases;
+mod kinds;
 mod purge;
 mod restore;
 mod support;
@@ -53,6 +54,10 @@ impl Tx<'_> {
             }
             CollectionCommand::PurgeOrphan { id } => self.purge_orphan(*id).map(done),
             CollectionCommand::Restore(records) => self.restore_collections(records).map(done),
+            CollectionCommand::RestorePurges(ids) => self.restore_purges(ids).map(done),
+            CollectionCommand::RegisterKind { register, named_only, kind } => {
+                self.register_kind(register, *named_only, kind)
+            }
             CollectionCommand::Register { register, named_only } => {
                 self.register_with_support(register, *named_only)
             }

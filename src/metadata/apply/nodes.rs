@@ -105,6 +105,7 @@ impl Tx<'_> {
             [id.as_str(), " was edited"].concat(),
         );
         self.with_changes(Edit::of_node(&before, &row));
+        self.own_changed_labels(&before, &row);
         // The event of a new location counts the copies that are too close, so it needs the new row in the state.
         let moved = ((&before.zone, &before.rack) != (&row.zone, &row.rack)).then(|| row.clone());
         let answer = if self.is_answer_read { Answer::Node { node: row.clone() } } else { Answer::Done };

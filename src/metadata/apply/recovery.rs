@@ -39,6 +39,7 @@ impl Tx<'_> {
             RecoveryCommand::CompareRoster { node, revision, lacked } => {
                 self.compare_roster(node, *revision, lacked)
             }
+            RecoveryCommand::Labels { node, values } => self.restore_labels(node, values),
             // The commands below only inform the resume, so late ones have no effect.
             _ if !self.state.is_suspended() => Ok(()),
             RecoveryCommand::EpochSeen(epoch) => self.epoch_seen(*epoch),

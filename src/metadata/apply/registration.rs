@@ -15,6 +15,8 @@ use super::tx::{About, Tx};
 use super::{check_match, reject};
 use crate::metadata::command::Register;
 use crate::metadata::events::Edit;
+use crate::metadata::labels::Labels;
+use crate::metadata::messages::Reason;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
@@ -52,13 +54,17 @@ impl Tx<'_> {
             self.event("node_registered", about, format!("{} joined at {}", request.node, request.addr));
             return Ok(Answer::Registered { node: row });
         };
+        let labels = self.state.labels_after_registration(&known, &request.labels);
+        if labels.len() > MAX_LABELS {
+            return Err(Reason::TooManyLabels { labels: labels.len(), limit: MAX_LABELS }.into());
+        }
         let same_store = known.store_id == request.store_id;
         if !same_store {
             self.check_replaceable(&known, request)?;
             self.note_store_change(&request.node, &known.store_id, &request.store_id);
         }
         self.record_registration(&known, &request.store_id);
-        let row = registered_again(&known, request);
+        let row = registered_again(&known, request, labels);
         let run = row.incarnation;
         self.put_node(row.clone());
         let keeps_roles = same_store || is_on(Mutant::WipedStoreKeepsSeat);
@@ -202,13 +208,13 @@ impl Tx<'_> {
 
 /// Returns the row after a re-registration. Omitted fields keep their values. The liveness verdict is unchanged until the node
 /// sends a heartbeat that is not behind on assignments.
-fn registered_again(known: &NodeRow, request: &Register) -> NodeRow {
+fn registered_again(known: &NodeRow, request: &Register, labels: Labels) -> NodeRow {
     NodeRow {
         addr: request.addr.clone(),
         store_id: request.store_id.clone(),
         zone: request.zone.clone().or_else(|| known.zone.clone()),
         rack: request.rack.clone().or_else(|| known.rack.clone()),
-        labels: if request.labels.is_empty() { known.labels.clone() } else { request.labels.clone() },
+        labels,
         capacity: request.capacity.unwrap_or(known.capacity),
         capacity_bytes: request.capacity_bytes.or(known.capacity_bytes),
         incarnation: Incarnation(known.incarnation.0 + 1),

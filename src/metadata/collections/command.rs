@@ -44,10 +44,18 @@ pub(crate) enum CollectionCommand {
     },
     /// Merges the data nodes' newest record of each collection into a suspended cluster.
     Restore(Vec<CollectionRow>),
+    /// Removes from a suspended cluster the collections that data nodes remember as purged. It deletes no files.
+    RestorePurges(Vec<CollectionId>),
     /// Registers a data node that supports collections. With `named_only`, it holds no copies of `default`.
     Register {
         register: Register,
         named_only: bool,
+    },
+    /// Like `Register`, but refuses a node whose `kind` differs from that of the other nodes.
+    RegisterKind {
+        register: Register,
+        named_only: bool,
+        kind: String,
     },
     /// Records that a data node supports collections. It registered before the cluster did.
     Enable {

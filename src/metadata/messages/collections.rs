@@ -24,6 +24,7 @@ pub(in crate::metadata) enum CollectionMessage {
     Undropped { name: String, id: CollectionId },
     Purged { name: String, id: CollectionId },
     OrphanPurged { id: CollectionId },
+    PurgeRestored { name: String, id: CollectionId },
     Recovered { name: String, id: CollectionId },
     RecordRestored { name: String, id: CollectionId },
     NodeEnabled { node: NodeId },
@@ -58,6 +59,10 @@ impl CollectionMessage {
             Self::OrphanPurged { id } => {
                 ("collection_purged", format!("the orphaned collection @{id} was purged"))
             }
+            Self::PurgeRestored { name, id } => (
+                "collection_restored",
+                format!("{name} (@{id}) was purged after the backup, and is left out"),
+            ),
             Self::Recovered { name, id } => {
                 ("collection_restored", format!("{name} (@{id}) is recovered from the data nodes"))
             }

@@ -17,11 +17,11 @@ pub(crate) struct Cluster {
     pub(crate) now_ms: u64,
 }
 
-fn id(name: &str) -> NodeId {
+pub(super) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-fn registration(name: &str, labels: &Value) -> Register {
+pub(super) fn registration(name: &str, labels: &Value) -> Register {
     Register {
         node: id(name),
         addr: format!("{name}:1"),
@@ -48,7 +48,7 @@ fn new(name: &str) -> NewCollection {
     }
 }
 
-fn rules(require: &Value, exclude: &Value) -> Rules {
+pub(super) fn rules(require: &Value, exclude: &Value) -> Rules {
     serde_json::from_value(json!({"require": require, "exclude": exclude})).unwrap()
 }
 
@@ -105,7 +105,7 @@ impl Cluster {
         Self { stored: state.local_rows().collect(), state, now_ms: backup.now_ms + 7 * 24 * 3_600_000 }
     }
 
-    fn apply(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
+    pub(super) fn apply(&mut self, op: impl Into<Op>) -> Result<Answer, Rejection> {
         let (before, entry) = (self.state.clone(), LogEntry::upgrading("client", op));
         let entry: LogEntry = serde_json::from_str(&serde_json::to_string(&entry).unwrap()).unwrap();
         let effects = apply_log_entry(&mut self.state, before.revision().0 + 1, self.now_ms, &entry);

@@ -31,6 +31,11 @@ pub trait CollectionHost: Send + Sync + 'static {
     /// Whether the node holds no copies of `default`.
     fn is_named_only(&self) -> bool;
 
+    /// Returns the kind that the node registers with.
+    fn kind(&self) -> Option<String> {
+        None
+    }
+
     /// Puts the records of all assigned collections into effect. Returns the collections whose copies can't be opened.
     async fn admit(&self, assigned: Vec<CollectionShards>) -> BTreeSet<CollectionId>;
 
@@ -161,6 +166,9 @@ impl Session<'_> {
             drop(tokio::time::timeout(interval, purged.changed()).await);
             let Some(mut applied) = self.installer.complete().await else { continue };
             let purged = purged.borrow_and_update().clone();
+            if !purged.is_empty() {
+                self.agent.memory.note_purges(&host.report().stored, &purged).await;
+            }
             host.release(&applied.collections.records.keys().copied().collect(), &purged).await;
             if !host.report().errors.is_empty() {
                 self.retry_held_back(&mut applied).await;

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::hashing::Cuts;
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{
+    FullHeartbeat, FullHeartbeatResponse, HeartbeatResponse, HeldShard, WithoutQuorum,
+};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -178,6 +180,7 @@ impl Session<'_> {
             && self.agent.lease.until_ms() == 0
         {
             report.records = host.records();
+            report.purged.clone_from(&self.earlier_purges);
         }
         // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();
@@ -198,36 +201,34 @@ impl Session<'_> {
         if let Some(times) = self.agent.failed_heartbeats.passed() {
             tracing::info!(%node, times, "heartbeats succeed again");
         }
-        let FullHeartbeatResponse {
-            lease: answer,
-            without_quorum,
-            suspected,
-            pending_revision,
-            verify,
-            purged,
-            urgent_moves,
-            peer_disk_ms,
-            stalled_disks,
-            ..
-        } = answered.body;
-        let is_poll_lost = pending_revision.is_some() && acknowledged.note_outdated(installed);
+        let is_poll_lost = answered.body.pending_revision.is_some() && acknowledged.note_outdated(installed);
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by) || is_poll_lost);
-        if !self.agent.generation_is_current(answer.generation).await {
+        let HeartbeatResponse { generation, assigned_revision, want_all, .. } = answered.body.lease;
+        if !self.agent.generation_is_current(generation).await {
             return Ok(None);
         }
+        self.follow(&request, answered.body, sent_ms);
+        acknowledged.set(now, full, want_all);
+        Ok((installed < assigned_revision).then_some((assigned_revision, answered.by)))
+    }
+
+    /// Puts the response to a heartbeat into effect.
+    fn follow(&self, request: &FullHeartbeat, response: FullHeartbeatResponse, sent_ms: u64) {
         if request.fenced_by_copies {
-            self.agent.lease.set_without_quorum(without_quorum);
-            self.agent.host.on_suspected(&suspected);
+            self.agent.lease.set_without_quorum(response.without_quorum);
+            self.agent.host.on_suspected(&response.suspected);
         }
-        self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
-        self.agent.host.on_verify(&verify);
-        self.agent.lease.set_urgent_moves(urgent_moves);
-        self.agent.lease.compare_disk(peer_disk_ms, stalled_disks);
-        if *self.purged.borrow() != purged {
-            self.purged.send_replace(purged);
+        self.agent.lease.granted(sent_ms, response.lease.lease_ms, response.lease.assigned_revision);
+        self.agent.host.on_verify(&response.verify);
+        self.agent.lease.set_urgent_moves(response.urgent_moves);
+        self.agent.lease.compare_disk(response.peer_disk_ms, response.stalled_disks);
+        if *self.purged.borrow() != response.purged {
+            self.purged.send_replace(response.purged);
         }
-        acknowledged.set(now, full, answer.want_all);
-        Ok((installed < answer.assigned_revision).then_some((answer.assigned_revision, answered.by)))
+        // A suspended cluster grants no lease, and its labels may still be the backup's.
+        if response.lease.lease_ms > 0 {
+            self.agent.memory.set_labels(response.edited_labels);
+        }
     }
 
     /// Builds a heartbeat that lists all copies. Every heartbeat starts from this one, including the last:

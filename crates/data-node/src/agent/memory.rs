@@ -1,5 +1,5 @@
 //! Persists what a data node knows about its cluster. This data is needed if the control nodes are replaced, or are restored from
-//! a backup. The data has three parts:
+//! a backup. The data has four parts:
 //!
 //! - The control nodes' addresses, as the data node has discovered them. After a restart, the data node also tries these
 //!   addresses, because the control nodes in its configuration may be gone.
@@ -8,6 +8,7 @@
 //! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. The
 //!   stored epoch is updated only after the large jump in epochs that a restore causes. The small rise at a failover is not
 //!   stored, and so needs no extra fsync.
+//! - The operator's decisions that a backup may lack: the edits of this node's labels, and the purges that it has carried out.
 //!
 //! Invariant: a new peer is persisted before any assignment that names the peer takes effect. So the peer's name is on disk
 //! before this node can send a write to that peer.
@@ -21,10 +22,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::control::ControlClient;
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
-use ruvector_cluster_protocol::wire::NodeHistory;
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, NodeId, Revision};
+use ruvector_cluster_protocol::wire::{EditedLabels, Lineage, NodeHistory, StoredCollection};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
 use super::AssignmentUpdate;
@@ -36,6 +37,9 @@ const FILE: &str = "cluster.json";
 /// Only a restore raises epochs by this much. Storing each epoch would add an fsync to every failover.
 const EPOCH_JUMP: u64 = 1 << 31;
 
+/// As many purges as the control nodes retain.
+const MAX_PURGES: usize = 1_000;
+
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -46,6 +50,9 @@ struct Stored {
     control_nodes: Vec<String>,
     epoch: Epoch,
     peers: BTreeMap<NodeId, Revision>,
+    edited_labels: Option<EditedLabels>,
+    /// Oldest first.
+    purged: Vec<StoredCollection>,
 }
 
 /// One data node's record of its cluster. Without a directory, it lasts only as long as the process.
@@ -54,6 +61,8 @@ pub(super) struct Memory {
     file: Option<PathBuf>,
     disk: Arc<DiskHealth>,
     state: Mutex<State>,
+    /// The latest labels. They are outside `state`, since a heartbeat must not wait for a write.
+    labels: watch::Sender<Option<EditedLabels>>,
 }
 
 #[derive(Default)]
@@ -73,7 +82,34 @@ pub(crate) fn recall_control_nodes(dir: &Path, control: &ControlClient) {
     read_json::<Stored>(&dir.join(FILE)).unwrap_or_default().inform(control);
 }
 
+/// Like [`Memory::note_purges`], for the purges that precede the agent. Blocks.
+pub(crate) fn remember_purges(
+    dir: &Path,
+    held: &[StoredCollection],
+    purged: &[CollectionId],
+) -> io::Result<()> {
+    let file = dir.join(FILE);
+    let mut stored = match read_json(&file) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
+            Stored::default()
+        }
+        read => read?,
+    };
+    if stored.add_purges(held, purged) { write_json(&file, &stored) } else { Ok(()) }
+}
+
 impl Stored {
+    /// Returns whether any is new. Without `created`, a collection could be mistaken for another one with the same id.
+    fn add_purges(&mut self, held: &[StoredCollection], purged: &[CollectionId]) -> bool {
+        let is_new = |one: &StoredCollection| {
+            purged.contains(&one.id) && one.created.is_some() && !self.purged.contains(one)
+        };
+        let new: Vec<_> = held.iter().copied().filter(is_new).collect();
+        self.purged.extend(&new);
+        self.purged.drain(..self.purged.len().saturating_sub(MAX_PURGES));
+        !new.is_empty()
+    }
+
     fn inform(&self, control: &ControlClient) {
         if self.seeds == control.seeds() && control.members().is_empty() {
             control.set_members(&self.control_nodes);
@@ -95,6 +131,7 @@ impl Memory {
         Self {
             file: Some(file),
             disk: Arc::default(),
+            labels: watch::Sender::new(stored.edited_labels.clone()),
             state: Mutex::new(State { stored, ..State::default() }),
         }
     }
@@ -109,7 +146,32 @@ impl Memory {
         let Stored { cluster_id, epoch, peers, .. } = self.state.lock().await.stored.clone();
         let mut history = NodeHistory::default();
         (history.cluster_id, history.epoch, history.peers) = (cluster_id, epoch, peers);
+        history.edited_labels = self.labels.borrow().clone();
         history
+    }
+
+    /// Replaces the operator's labels. The next write persists them.
+    pub(super) fn set_labels(&self, labels: Option<EditedLabels>) {
+        if *self.labels.borrow() != labels {
+            self.labels.send_replace(labels);
+        }
+    }
+
+    pub(super) fn watch_labels(&self) -> watch::Receiver<Option<EditedLabels>> {
+        self.labels.subscribe()
+    }
+
+    pub(super) async fn purges(&self) -> Vec<StoredCollection> {
+        self.state.lock().await.stored.purged.clone()
+    }
+
+    /// Stores which of the `held` collections were `purged`. Call this before their files are deleted.
+    pub(super) async fn note_purges(&self, held: &[StoredCollection], purged: &[CollectionId]) {
+        let mut state = self.state.lock().await;
+        if state.stored.add_purges(held, purged) {
+            state.is_unsaved = true;
+        }
+        self.save(&mut state).await;
     }
 
     /// Records the cluster that the node has registered with. Clears the history on joining a different cluster that was never
@@ -118,6 +180,11 @@ impl Memory {
         let mut state = self.state.lock().await;
         state.assigned_with.clear();
         if state.stored.cluster_id.as_deref() != Some(cluster_id) {
+            let is_unrelated = |former: &str| Lineage::of(former).origin != Lineage::of(cluster_id).origin;
+            if state.stored.cluster_id.as_deref().is_some_and(is_unrelated) {
+                state.stored.purged.clear();
+                self.set_labels(None);
+            }
             if generation <= 1 {
                 (state.stored.epoch, state.stored.peers) = Default::default();
             }
@@ -160,6 +227,9 @@ impl Memory {
 
     async fn save(&self, state: &mut State) {
         let Some(file) = &self.file else { return };
+        let labels = self.labels.borrow().clone();
+        state.is_unsaved |= labels != state.stored.edited_labels;
+        state.stored.edited_labels = labels;
         loop {
             if let Some(writing) = &mut state.writing {
                 let Some(written) = self.disk.unless_stalled(writing).await else { return };
@@ -250,6 +320,25 @@ mod tests {
         assert_eq!((peers, history.epoch), (vec![("d1", 5), ("d2", 9)], Epoch(1 << 40)));
         memory.note_cluster("another", 1).await;
         assert!(memory.history().await.peers.is_empty());
+    }
+
+    #[tokio::test]
+    async fn labels_and_purges_survive_a_restart_and_a_restore_but_reach_no_other_cluster() {
+        let (dir, control) = (tempfile::tempdir().unwrap(), client("127.0.0.1:1"));
+        let held = [(2, Some(5)), (4, Some(6)), (6, None), (8, Some(7))]
+            .map(|(id, created)| StoredCollection::new(CollectionId(id), created.map(Revision)));
+        let memory = Memory::open(dir.path(), &control);
+        memory.note_cluster("c1", 1).await;
+        memory.set_labels(Some(EditedLabels::default()));
+        memory.note_purges(&held, &[CollectionId(2)]).await;
+        remember_purges(dir.path(), &held, &[2, 4, 6].map(CollectionId)).unwrap();
+
+        let memory = Memory::open(dir.path(), &control);
+        memory.note_cluster(&Lineage::of("c1").restored_id(7, 0), 2).await;
+        assert_eq!(memory.purges().await, held[..2]);
+        assert!(memory.history().await.edited_labels.is_some());
+        memory.note_cluster(&Lineage::of("c2").restored_id(9, 0), 2).await;
+        assert!(memory.purges().await.is_empty() && memory.history().await.edited_labels.is_none());
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! Registers a data node with the control nodes, which starts a session.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlError};
@@ -25,9 +26,33 @@ pub(super) struct Registered {
     /// The fields of the request that the control node doesn't know.
     #[serde(default)]
     ignored: Vec<String>,
+    node: Option<RegisteredNode>,
+}
+
+#[derive(Deserialize)]
+struct RegisteredNode {
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
 }
 
 impl Agent {
+    /// Logs the configured labels that don't have the effect that they seem to have.
+    fn warn_of_labels(&self, registered: &RegisteredNode) {
+        for (key, configured) in &self.config.registration.labels {
+            let in_effect = registered.labels.get(key);
+            if in_effect != Some(configured) {
+                tracing::warn!(
+                    key,
+                    configured,
+                    in_effect,
+                    "an operator's edit overrides this label; `nodes set --label` changes it"
+                );
+            } else if configured.split_once(',').is_some_and(|(_, rest)| rest.contains('=')) {
+                tracing::warn!(key, configured, "this is a single label; for several, repeat --label");
+            }
+        }
+    }
+
     /// Registers once. A restored cluster receives the node's history before any heartbeat. So by the time it counts this node as
     /// returned, it knows which other nodes to wait for.
     async fn enter(&self, registration: &Call) -> Result<Registered, ControlError> {
@@ -35,6 +60,7 @@ impl Agent {
         if registered.ignored.iter().any(|field| field == "named_only") {
             return Err(self.named_only_is_unsupported());
         }
+        registered.node.iter().for_each(|node| self.warn_of_labels(node));
         if let Some(addr) = &registered.must_stop_addr {
             tracing::warn!(
                 node = %self.config.node, %addr,

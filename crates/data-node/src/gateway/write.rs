@@ -254,7 +254,8 @@ impl<S: ShardStore> Gateway<S> {
             return written.map_or_else(|_| Ok(all_unknown()), |written| written.map(Ok));
         }
         let (layout, fence) = (self.peers.layout_hash(), fence.cloned());
-        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec(), fence };
+        let kind = self.collections().kind.clone();
+        let call = WriteCall { layout, kind, epoch: Some(target.epoch), writes: writes.to_vec(), fence };
         let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
         let response = self.forward(&target.at, &[(shard, call.epoch)], AbandonOnce::Down, written).await;
         attempts.scope.check(response.as_ref())?;

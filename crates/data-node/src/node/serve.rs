@@ -90,6 +90,7 @@ impl<S: ShardStore> Inner<S> {
                     "writes" => {
                         let call: WriteCall = read(body)?;
                         self.check_layout(Some(shard), call.layout)?;
+                        self.check_kind(call.kind.as_deref())?;
                         self.check_throttle(shard, &call.writes)?;
                         to_json(&self.gateway.write_here(shard, call).await.map_err(fenced)?)
                     }
@@ -121,6 +122,17 @@ impl<S: ShardStore> Inner<S> {
             self.peers.layout().unwrap_or_default()
         );
         Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
+    }
+
+    /// A node forwards its clients' writes even before the control nodes have refused its registration.
+    fn check_kind(&self, theirs: Option<&str>) -> Result<(), BadRequest> {
+        match self.gateway.collections().kind.as_deref() {
+            Some(ours) if theirs.is_some_and(|theirs| theirs != ours) => {
+                let why = format!("this node is of the kind {ours:?}, but the sender is not");
+                Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn check_throttle(&self, shard: ShardId, writes: &[ClientWrite]) -> Result<(), BadRequest> {

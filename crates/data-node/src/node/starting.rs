@@ -19,8 +19,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{DataDir, ShardStore};
-use crate::agent::{HostError, recall_control_nodes};
+use crate::agent::{HostError, recall_control_nodes, remember_purges};
 use crate::copies::{Copies, NodeStore, Parts};
+use crate::storage::collections::Collections;
 use crate::storage::node_store::{Directory, NodeCopies};
 
 /// The pause between reports. Each costs the control nodes a commit.
@@ -56,8 +57,8 @@ pub(super) async fn open_copies<S: ShardStore>(
     let purged = start.announce(stored).await;
     let opening = async {
         if !purged.is_empty() {
-            let collections = directory.collections.clone();
-            let deleted = spawn_blocking(move || collections.delete_unopened(&purged)).await;
+            let (dir, collections) = (directory.dir.clone(), directory.collections.clone());
+            let deleted = spawn_blocking(move || purge(&dir, &collections, &purged)).await;
             deleted.map_err(|error| HostError(error.to_string()))?;
             start.copies_total.store(directory.shards().await?.len() as u64, Ordering::Relaxed);
         }
@@ -66,6 +67,18 @@ pub(super) async fn open_copies<S: ShardStore>(
     tokio::select! {
         opened = opening => opened,
         never = start.keep_reporting() => match never {},
+    }
+}
+
+/// Records the purges for a restore, and deletes the files. Blocks.
+fn purge<S: ShardStore>(dir: &DataDir, collections: &Collections<S>, purged: &[CollectionId]) {
+    let held = collections.stored();
+    let remember = || remember_purges(dir.path(), &held, purged);
+    let remembered = remember();
+    collections.delete_unopened(purged);
+    // A full disk may have space now.
+    if let Err(error) = remembered.or_else(|_| remember()) {
+        tracing::warn!(%error, "cannot record a purge, so this node can't report it after a restore");
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Collections<S: ShardStore> {
     /// The options of `default`.
     options: S::Options,
     is_named_only: bool,
+    /// The result of [`ShardStore::node_kind`].
+    pub(crate) kind: Option<String>,
     /// Never locked during I/O.
     state: RwLock<State<S>>,
     /// Locked to write a record. The write of a session that has ended may still be in flight.
@@ -74,7 +76,8 @@ impl<S: ShardStore> Collections<S> {
             state.by_id.insert(id, entry);
         }
         let is_named_only = S::layout(&options) == NAMED_ONLY_LAYOUT;
-        Ok(Self { files, options, is_named_only, state: RwLock::new(state), writing: Mutex::default() })
+        let kind = S::node_kind(&options);
+        Ok(Self { files, options, is_named_only, kind, state: RwLock::new(state), writing: Mutex::default() })
     }
 
     /// Returns the known shards of the named collections that can be opened.

@@ -129,6 +129,10 @@ pub struct FullRegistration {
     /// Whether the node holds no copies of `default`. It requires `collections`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub named_only: bool,
+    /// What the node stores in named collections, in up to 256 bytes. A cluster refuses a new node whose kind differs from its
+    /// other nodes'. It is ignored without `collections`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
     /// What the node has received from the control nodes. If they lack any of it, they were rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<SeenState>,
@@ -136,7 +140,7 @@ pub struct FullRegistration {
 
 impl From<RegisterRequest> for FullRegistration {
     fn from(node: RegisterRequest) -> Self {
-        Self { node, splits: false, collections: false, named_only: false, seen: None }
+        Self { node, splits: false, collections: false, named_only: false, kind: None, seen: None }
     }
 }
 

@@ -138,6 +138,9 @@ pub struct FullHeartbeatResponse {
     /// If this node's disk is slow: up to 64 other data nodes whose disks have stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stalled_disks: Vec<NodeId>,
+    /// The node's labels that an operator has changed. If the response grants a lease, the node stores them for a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_labels: Option<super::EditedLabels>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -152,6 +155,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             urgent_moves: Vec::new(),
             peer_disk_ms: None,
             stalled_disks: Vec::new(),
+            edited_labels: None,
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::api::handlers::rows;
 use crate::api::parameters::node_id;
 use crate::api::response::{self, HandlerResult};
 use crate::health::newest_copy;
-use crate::metadata::collections::KNOWS_COLLECTIONS;
+use crate::metadata::collections::KNOWS_KINDS;
 use crate::metadata::{Answer, RejectionCode, RequestKey, view};
 
 /// The body of a registration. It is parsed in two parts, since a flattened struct would hide which fields are wrong or unknown.
@@ -33,6 +33,7 @@ struct LaterFields {
     splits: Option<bool>,
     collections: Option<bool>,
     named_only: Option<bool>,
+    kind: Option<String>,
 }
 
 impl Extract for Registration {
@@ -40,14 +41,16 @@ impl Extract for Registration {
         let Write { caller, key, if_match, existence, body, mut ignored } =
             Write::<RegisterRequest>::extract(request)?;
         let mut body = FullRegistration::from(body);
-        let is_later =
-            |field: &String| matches!(field.as_str(), "splits" | "seen" | "collections" | "named_only");
+        let is_later = |field: &String| {
+            matches!(field.as_str(), "splits" | "seen" | "collections" | "named_only" | "kind")
+        };
         if ignored.iter().any(is_later) {
             ignored.retain(|field| !is_later(field));
             let later = Write::<LaterFields>::extract(request)?.body;
             (body.seen, body.splits) = (later.seen, later.splits.unwrap_or_default());
             body.collections = later.collections.unwrap_or_default();
             body.named_only = later.named_only.unwrap_or_default();
+            body.kind = later.kind;
         }
         Ok(Self(Write { caller, key, if_match, existence, body, ignored }))
     }
@@ -79,7 +82,7 @@ pub(crate) async fn register(
 ) -> HandlerResult {
     let id = node_id(&id)?;
     check_not_ahead(&app, &id, write.body.seen.as_ref()).await?;
-    if write.body.collections && app.state.borrow().command_version() < KNOWS_COLLECTIONS {
+    if write.body.collections && app.state.borrow().command_version() < KNOWS_KINDS {
         // The version selects the command, and a new leader may not have applied the upgrade yet.
         Box::pin(app.linearizable_state()).await?;
     }

@@ -1,7 +1,7 @@
 //! Applies the commands that drop, undrop and purge a collection. A purge is the only command that removes shards.
 //!
 //! A drop and a purge also work while the cluster is suspended. A collection that was purged after the backup has no copies, and
-//! would otherwise block the resume.
+//! blocks the resume if no data node remembers that purge.
 
 use std::sync::Arc;
 
@@ -82,15 +82,33 @@ impl Tx<'_> {
             (row.revision == if_revision && is_late) || is_on(Mutant::PurgeUnchecked)
         };
         let row = self.state.collection(id).filter(is_due).ok_or(CollectionReason::NotDue { id })?;
+        self.remove_collection(id);
+        self.record_purged(Purged { id, created: Some(row.created) });
+        self.emit(About::default(), CollectionMessage::Purged { name: row.name.clone(), id });
+        Ok(())
+    }
+
+    /// A data node's word must not delete other nodes' files. So the ids don't count as purged, and remaining files are orphans.
+    pub(super) fn restore_purges(&mut self, ids: &[CollectionId]) -> Result<(), Rejection> {
+        if !self.state.is_suspended() {
+            return Err(CollectionReason::NotSuspended.into());
+        }
+        for &id in ids.iter().filter(|id| !id.is_default()) {
+            if let Some(row) = self.state.collection(id) {
+                self.remove_collection(id);
+                self.emit(About::default(), CollectionMessage::PurgeRestored { name: row.name.clone(), id });
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_collection(&mut self, id: CollectionId) {
         for shard in self.state.shards_in(id).cloned().collect::<Vec<_>>() {
             self.remove_shard(id, shard);
         }
         self.rows.extend(self.state.tables.collections.delete(&id));
         self.collections.insert(id);
         self.is_decisive = true;
-        self.record_purged(Purged { id, created: Some(row.created) });
-        self.emit(About::default(), CollectionMessage::Purged { name: row.name.clone(), id });
-        Ok(())
     }
 
     fn remove_shard(&mut self, collection: CollectionId, mut shard: ShardRow) {

@@ -70,6 +70,7 @@ impl Tx<'_> {
 
     pub(in crate::metadata::apply) fn forget_support(&mut self, node: &NodeId) {
         self.rows.extend(self.state.tables.capable.delete(node));
+        self.rows.extend(self.state.tables.kinds.delete(node));
         self.rows.extend(self.state.tables.named_only.delete(node));
     }
 }

@@ -142,7 +142,7 @@ fn is_idempotent(op: &Op) -> bool {
     match op {
         // Each starts another incarnation or verification.
         Op::Command(Command::Register(_))
-        | Op::Collection(CollectionCommand::Register { .. })
+        | Op::Collection(CollectionCommand::Register { .. } | CollectionCommand::RegisterKind { .. })
         | Op::Integrity(IntegrityChange::Verify { .. }) => false,
         // A second drop restarts the grace period.
         Op::Collection(CollectionCommand::Drop { grace_ms, .. }) => *grace_ms == 0,

@@ -51,6 +51,14 @@ impl Generator<'_> {
                 CollectionCommand::PurgeOrphan { id: CollectionId(self.dice.below(8) as u32) }
             }
             CollectionKind::Restore => CollectionCommand::Restore(vec![self.record()]),
+            CollectionKind::RestorePurges => {
+                CollectionCommand::RestorePurges(vec![self.collection_where(|row| !row.id.is_default()).id])
+            }
+            CollectionKind::RegisterKind => CollectionCommand::RegisterKind {
+                register: register(state, self.dice),
+                named_only: false,
+                kind: format!("kind{}", self.dice.below(2)),
+            },
             CollectionKind::Register => {
                 let mut register = register(state, self.dice);
                 register.labels.extend(self.dice.maybe([("disk".to_owned(), "ssd".to_owned())]));

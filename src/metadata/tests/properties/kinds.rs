@@ -104,6 +104,7 @@ kinds! { RecoveryKind of RecoveryCommand:
     Secure, 5 = RecoveryCommand::Secure(_),
     RosterSeen, 5 = RecoveryCommand::RosterSeen(_),
     CompareRoster, 5 = RecoveryCommand::CompareRoster { .. },
+    Labels, 10 = RecoveryCommand::Labels { .. },
 }
 
 kinds! { SplitKind of SplitCommand:
@@ -130,6 +131,8 @@ kinds! { CollectionKind of CollectionCommand:
     Purge, 9 = CollectionCommand::Purge { .. },
     PurgeOrphan, 9 = CollectionCommand::PurgeOrphan { .. },
     Restore, 9 = CollectionCommand::Restore(_),
+    RestorePurges, 10 = CollectionCommand::RestorePurges(_),
+    RegisterKind, 10 = CollectionCommand::RegisterKind { .. },
     Register, 9 = CollectionCommand::Register { .. },
     Enable, 9 = CollectionCommand::Enable { .. },
     CreateToken, 9 = CollectionCommand::CreateToken { .. },

@@ -343,6 +343,10 @@ impl Generator<'_> {
                 let store_id = state.node(&node).map(|row| row.store_id.clone()).unwrap_or_default();
                 RecoveryCommand::StoreKept { node, store_id }
             }
+            RecoveryKind::Labels => RecoveryCommand::Labels {
+                node: self.node_where(|_| true),
+                values: [("disk".to_owned(), self.dice.maybe(["ssd".to_owned()]))].into(),
+            },
             RecoveryKind::Secure => RecoveryCommand::Secure(self.first_tokens()),
             RecoveryKind::RosterSeen => RecoveryCommand::RosterSeen(self.revision_since_backup()),
             RecoveryKind::CompareRoster => {

@@ -134,6 +134,10 @@ impl<S: ShardStore> CollectionHost for Host<S> {
         self.collections.is_named_only
     }
 
+    fn kind(&self) -> Option<String> {
+        self.collections.kind.clone()
+    }
+
     async fn admit(&self, assigned: Vec<CollectionShards>) -> BTreeSet<CollectionId> {
         let (mut refused, mut errors) = (BTreeSet::new(), BTreeMap::new());
         for CollectionShards { record, shards } in assigned {

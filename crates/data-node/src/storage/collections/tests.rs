@@ -43,6 +43,9 @@ impl ShardStore for Rows {
     fn options_for(_: &String, config: &CollectionConfig) -> Result<String, StoreFault> {
         Ok(config.get("kind").ok_or("field `kind` is missing")?.to_string())
     }
+    fn node_kind(_: &String) -> Option<String> {
+        Some("rows".to_owned())
+    }
     fn layout(options: &String) -> String {
         options.clone()
     }
@@ -352,6 +355,16 @@ async fn primary_refuses_a_name_that_its_newer_record_lacks() {
 
     running.set_map(&record(8, &[])).await;
     assert!(matches!(live.follow_name().await, Err(RequestError::NoCollection(_))));
+}
+
+#[tokio::test]
+async fn write_from_a_node_of_another_kind_is_refused() {
+    let running = Running::start(tempfile::tempdir().unwrap(), record(1, &[])).await;
+    for (kind, status) in [(Some("vectors"), 421_u16), (Some("rows"), 200), (None, 200)] {
+        let call = json!({"writes": [], "kind": kind}).to_string();
+        let response = running.node.inner.answer(None, "shards/1/writes", call.as_bytes()).await;
+        assert_eq!(response.status().as_u16(), status, "{kind:?}");
+    }
 }
 
 #[tokio::test]

@@ -61,11 +61,25 @@ pub struct NodeHistory {
     pub peers: BTreeMap<NodeId, Revision>,
     /// How the cluster's roster differs from the one that the node had before the restore.
     pub roster: Option<FormerRoster>,
+    /// The `edited_labels` of the last heartbeat that granted the node a lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edited_labels: Option<EditedLabels>,
 }
 
 impl NodeHistory {
     /// Maximum number of entries in `peers`.
     pub const MAX_PEERS: usize = 1_000;
+}
+
+/// The labels of a data node that an operator has changed. Its registrations don't replace them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct EditedLabels {
+    /// The node's revision when it had these values.
+    pub revision: Revision,
+    /// The value of each label, or null if the operator has removed it. At most 128.
+    pub values: BTreeMap<String, Option<String>>,
 }
 
 /// The roster (valid tokens and keys) that a data node had before a restore, compared with the restored one.

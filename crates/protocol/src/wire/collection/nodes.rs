@@ -42,6 +42,9 @@ pub struct CollectionsReport {
     /// incarnation is first granted a lease.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<CollectionRecord>,
+    /// The last 1,000 collections whose files the node has deleted because they were purged. They are sent when `records` are.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub purged: Vec<StoredCollection>,
 }
 
 /// A collection that a data node has files of.

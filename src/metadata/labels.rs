@@ -1,0 +1,58 @@
+//! Records which of a data node's labels belong to the operator.
+//!
+//! Labels come from a node's registration, and from edits. An edit takes over each key that it adds, changes or removes, until the
+//! node is deleted. A registration replaces only the other keys.
+//!
+//! The values stay in the node's row. So an edit of keys that the operator already owns stores nothing here.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::EditedLabels;
+
+use super::node::NodeRow;
+use super::state::Metadata;
+
+/// The first command version in which edits outlast registrations.
+pub(crate) const OWNS_LABELS: u32 = 10;
+/// The maximum number of owned keys per node: its 64 labels, and as many removed ones.
+pub(crate) const MAX_OWNED: usize = 128;
+/// Marks a key that was last edited before a restore. The data node may know a newer value.
+pub(super) const INHERITED: Revision = Revision(0);
+
+pub(super) type Labels = BTreeMap<String, String>;
+/// The operator's keys of one node, each with the revision of the edit that took it over.
+pub(super) type OwnedKeys = BTreeMap<String, Revision>;
+
+/// Sets a label, or removes it if `value` is `None`.
+pub(super) fn set_label(labels: &mut Labels, key: &str, value: Option<&String>) {
+    match value {
+        Some(value) => labels.insert(key.to_owned(), value.clone()),
+        None => labels.remove(key),
+    };
+}
+
+impl Metadata {
+    pub(super) fn owned_keys(&self, node: &NodeId) -> &OwnedKeys {
+        static NONE: OwnedKeys = OwnedKeys::new();
+        self.tables.owned_labels.get(node).map_or(&NONE, |keys| &**keys)
+    }
+
+    /// Returns a node's labels after it has registered with `declared`. If it declares none, all stay.
+    pub(super) fn labels_after_registration(&self, known: &NodeRow, declared: &Labels) -> Labels {
+        let mut labels = if declared.is_empty() { &known.labels } else { declared }.clone();
+        for key in self.owned_keys(&known.id).keys() {
+            set_label(&mut labels, key, known.labels.get(key));
+        }
+        labels
+    }
+
+    /// Returns the operator's labels, for the node to store.
+    pub(crate) fn edited_labels(&self, node: &NodeId) -> Option<EditedLabels> {
+        let (keys, row) = (self.tables.owned_labels.get(node)?, self.node(node)?);
+        let mut edited = EditedLabels::default();
+        edited.revision = row.revision;
+        edited.values = keys.keys().map(|key| (key.clone(), row.labels.get(key).cloned())).collect();
+        Some(edited)
+    }
+}
