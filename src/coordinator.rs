@@ -21,6 +21,7 @@ mod explain;
 mod heartbeat;
 pub(crate) mod minority;
 mod peer_disks;
+pub(crate) mod release;
 mod restored_cuts;
 mod resume;
 mod routine;

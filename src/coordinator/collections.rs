@@ -113,6 +113,10 @@ pub(crate) fn unsettled_primaries(state: &Metadata, view: &LeaderView, row: &Col
     if row.id.is_default() && !row.has_had_alias {
         return Vec::new();
     }
+    // A suspended cluster has no serving primary. The resume gives each new one the current row.
+    if state.is_suspended() {
+        return Vec::new();
+    }
     let has_row = |shard: &ShardRow| {
         let reported = shard.primary.as_ref().and_then(|primary| view.nodes.get(primary));
         reported.is_some_and(|reported| reported.installed_revision >= row.revision)
@@ -150,6 +154,7 @@ pub(super) fn due(
     expired
         .map(|row| CollectionCommand::Purge { id: row.id, if_revision: row.revision })
         .chain(enable)
+        .chain(super::release::due(state, view))
         .collect()
 }
 

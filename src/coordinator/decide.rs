@@ -80,7 +80,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, lanes: &[
             Lane::Urgent | Lane::Background if metadata.is_suspended() => {}
             Lane::Urgent => changes.extend(urgent_changes(metadata, leader_view, now)),
             Lane::Background => {
-                changes.extend(intents(metadata, now.wall_ms.max(metadata.log_time_ms())));
+                changes.extend(intents(metadata, leader_view, now.wall_ms.max(metadata.log_time_ms())));
                 changes.extend(strays(metadata, leader_view));
                 changes.extend(planned_changes(metadata, leader_view, now, &mut decision));
                 decision.ops.extend(automatic_splits(metadata, leader_view, now).into_iter().map(Op::Split));
@@ -209,9 +209,13 @@ fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now
 }
 
 /// Ends the drains that are complete and the maintenance windows that have expired.
-fn intents(metadata: &Metadata, now_ms: u64) -> Vec<Change> {
+fn intents(metadata: &Metadata, leader_view: &LeaderView, now_ms: u64) -> Vec<Change> {
     let change = |row: &NodeRow| match row.intent {
-        Intent::Draining => metadata.is_emptied(row).then(|| Change::Drained { node: row.id.clone() }),
+        Intent::Draining => {
+            let is_done =
+                metadata.is_emptied(row) && !super::release::delays_drain(metadata, leader_view, row);
+            is_done.then(|| Change::Drained { node: row.id.clone() })
+        }
         Intent::Maintenance => {
             let is_over = row.maintenance_until_ms.is_some_and(|until_ms| until_ms <= now_ms)
                 && metadata.provisional_maintenance_start_ms(row).is_none();

@@ -11,7 +11,9 @@ use ruvector_cluster_protocol::ids::{CollectionId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, Plan};
 
 use super::collections::{argument, has_named, label};
+use crate::coordinator::release;
 use crate::leader_view::{Fitness, LeaderView, Unreached};
+use crate::metadata::collections::Exclusion;
 use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};
 use crate::placement::{self, LoadMoves, PlanOptions, Room};
 use crate::text::{bytes_needed, share};
@@ -44,9 +46,18 @@ pub(crate) fn plan(
     let leaving: BTreeSet<ShardId> = leaving.collect();
     let held = state.shards_of(node).filter_map(|shard| state.shard(shard));
     let stays = |row: &&ShardRow| !leaving.contains(&row.id) && row.migration.is_none();
-    let stuck: Vec<&ShardRow> = held.filter(stays).collect();
+    let mut stuck: Vec<&ShardRow> = held.filter(stays).collect();
+    if !stuck.is_empty() && release::is_possible(state, leader_view) {
+        stuck.retain(|row| !state.collection_of(row.id).is_default());
+    }
     if stuck.is_empty() {
         return Ok(plan);
+    }
+    if state.is_suspended() {
+        let detail = format!(
+            "cannot drain {node}: no copy moves until the restored cluster is resumed. See `cluster resume --dry-run`"
+        );
+        return Err(Rejection { code: RejectionCode::Invalid, detail });
     }
     let detail = Shortage::of(state, leader_view, node, &plan, &stuck).describe();
     Err(Rejection { code: RejectionCode::Invalid, detail })
@@ -339,11 +350,7 @@ impl<'a> Shortage<'a> {
         if let Some(node) = first(Obstacle::LowMemory) {
             remedies.push(format!("give {node} more memory"));
         }
-        if let Some(node) = first(Obstacle::Excluded) {
-            remedies.push(format!(
-                "make {node} eligible, for example with `nodes set --label` or `collections set`"
-            ));
-        }
+        remedies.extend(self.remedy_for_exclusions());
         remedies.extend(self.remedies_for_full_nodes());
         let same_domain: BTreeSet<&str> =
             nodes(Obstacle::SameDomain).filter_map(|node| self.state.node(node)?.rack.as_deref()).collect();
@@ -357,6 +364,26 @@ impl<'a> Shortage<'a> {
         remedies
             .push(format!("add {node}{where_to} with free space for {}", bytes_needed(self.unplaced.bytes)));
         remedies
+    }
+
+    /// Labels and rules help only a node that a rule excludes.
+    fn remedy_for_exclusions(&self) -> Option<String> {
+        let collections = self.collections();
+        let nodes = self.obstacles.get(&Obstacle::Excluded)?.keys().filter_map(|node| self.state.node(node));
+        let excluded = nodes.filter_map(|node| {
+            Some((&node.id, collections.iter().find_map(|id| self.state.exclusion(*id, node))?))
+        });
+        let is_unable = |why: &Exclusion| matches!(why, Exclusion::NamedOnly | Exclusion::Unsupported);
+        Some(match excluded.min_by_key(|(_, why)| is_unable(why))? {
+            (node, Exclusion::NamedOnly) => format!(
+                "restart {node} with --dimensions; or delete the vectors of `default` if they are obsolete, since it needs no \
+                 node while it is empty and was never split"
+            ),
+            (node, Exclusion::Unsupported) => format!("upgrade {node}"),
+            (node, _) => {
+                format!("make {node} eligible, for example with `nodes set --label` or `collections set`")
+            }
+        })
     }
 
     fn remedies_for_full_nodes(&self) -> Vec<String> {

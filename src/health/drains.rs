@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase
 
 use super::Remedy;
 use super::collections::shard_label;
-use crate::coordinator::explain;
+use crate::coordinator::{explain, release};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::view::awaited;
 use crate::metadata::{Metadata, MigrationRow, view};
@@ -167,6 +167,13 @@ pub(crate) fn blocked(
     if !stuck.is_empty() {
         return stuck;
     }
+    if let Some(shard) = release::written_shard(state, leader_view, node) {
+        let detail = format!(
+            "`default` was written to while it was being released: `nodes undrain {node}` serves those rows again. Do that \
+             before you add another node for `default`"
+        );
+        return vec![BlockedShard { shard, detail }];
+    }
     if state.paused() {
         let detail = PAUSED.to_owned();
         return Vec::from_iter(state.shards_of(node).next().map(|shard| BlockedShard { shard, detail }));
@@ -177,7 +184,14 @@ pub(crate) fn blocked(
             waits.filter(|wait| !QUEUED.contains(&wait.code.as_str())).map(|wait| wait.detail).collect();
         (!waits.is_empty()).then(|| BlockedShard { shard, detail: waits.join("; ") })
     });
-    explained.collect()
+    let mut explained: Vec<BlockedShard> = explained.collect();
+    let of_default = explained.iter_mut().find(|one| state.collection_of(one.shard).is_default());
+    let staying = some(state.nodes_of_default().filter(|row| !row.is_leaving()).map(|row| &row.id));
+    if let Some(one) = of_default.filter(|_| !staying.is_empty() && release::is_possible(state, leader_view))
+    {
+        one.detail += &format!("; `default` is empty, and needs no node once you also drain {staying}");
+    }
+    explained
 }
 
 pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard]) -> Option<Finding> {

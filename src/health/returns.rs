@@ -78,8 +78,8 @@ impl Returns {
             let is_open = last.held.get(&row.id).map_or(last.held.is_empty(), is_open);
             Some(is_open && self.has_returned(state, leader_view, primary))
         };
-        let is_unused =
-            |row: &ShardRow| state.is_default_unused() && state.collection_of(row.id).is_default();
+        let is_default_unused = state.is_default_unused();
+        let is_unused = |row: &ShardRow| is_default_unused && state.collection_of(row.id).is_default();
         let expected = state.shards().filter(|row| is_active(state, row.id) && !is_unused(row));
         expected.filter(|row| serves(row) != Some(true)).count() as u64
     }

@@ -15,6 +15,7 @@
 //! Invariants of a state ([`check`]):
 //!
 //! 1. No node appears twice among a shard's copies. From its first assignment on, a shard has a primary and a nonzero epoch.
+//!    Only the release of an empty `default` takes the primary away again.
 //! 2. The in-sync set is sorted, includes the primary, and contains only copies of the shard.
 //! 3. A learner copy is in sync only if it is the target of a move, and that move is in `handing_over`.
 //! 4. An initializing shard has no migration and is not lost. A lost shard has no migration, and its in-sync set contains only
@@ -46,7 +47,8 @@
 //!     - The old primary restarted, and gave up its role because this copy has later writes.
 //!     - This copy was chosen when the cluster resumed after a restore.
 //! 14. At least one member of the in-sync set stays in the set. From command version 2 on, declaring a node down removes no
-//!     member at all. The whole set may be replaced in only three cases:
+//!     member at all. The whole set may be replaced in only four cases:
+//!     - The shard is released.
 //!     - The shard is initializing.
 //!     - An operator forced a copy to become primary.
 //!     - An operator accepted the loss of the shard's data.

@@ -11,6 +11,7 @@
 
 mod command;
 mod eligibility;
+mod unused_default;
 
 use std::sync::Arc;
 
@@ -31,6 +32,8 @@ use super::state::{Metadata, counts_of};
 
 /// The first command version with collections.
 pub(crate) const KNOWS_COLLECTIONS: u32 = 9;
+/// The first command version that releases an empty `default`, and ignores an unused one when the factor rises.
+pub(crate) const RELEASES_DEFAULT: u32 = 10;
 /// The first command version with `split_auto`.
 pub(crate) const KNOWS_SPLIT_AUTO: u32 = 10;
 /// The first command version in which data nodes declare their kind.

@@ -330,7 +330,7 @@ impl Metadata {
     }
 
     /// Returns the number of shards per status. Apply maintains the counts, so this takes constant time. The shards of
-    /// `default` don't count if all data nodes hold only named collections.
+    /// `default` don't count while it is unused.
     pub fn shard_counts(&self) -> ShardCounts {
         let unused = if self.is_default_unused() { u64::from(self.num_shards()) } else { 0 };
         let ShardCounts { total, unassigned, .. } = self.counts;

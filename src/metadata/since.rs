@@ -9,7 +9,8 @@
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::collections::{
-    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_SPLIT_AUTO, NewCollection, RESTORES_PURGES,
+    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_SPLIT_AUTO, NewCollection, RELEASES_DEFAULT,
+    RESTORES_PURGES,
 };
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
@@ -93,6 +94,7 @@ impl Op {
                 | CollectionCommand::Enable { node: _, incarnation: _ }
                 | CollectionCommand::CreateToken { token: _, collections: _ },
             ) => KNOWS_COLLECTIONS,
+            Self::Collection(CollectionCommand::ReleaseDefault(_)) => RELEASES_DEFAULT,
         }
     }
 }

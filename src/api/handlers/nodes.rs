@@ -21,8 +21,9 @@ use crate::api::handlers::rows;
 use crate::api::local::read_queue::RowView;
 use crate::api::parameters::{Params, node_id};
 use crate::api::response::{self, HandlerResult, Page};
+use crate::coordinator::release;
 use crate::health::drain_plan;
-use crate::metadata::{Answer, Command, RejectionCode, RequestKey, Wish};
+use crate::metadata::{Answer, Command, Op, RejectionCode, RequestKey, Wish};
 
 pub(crate) use heartbeat::{LeaseRenewal, heartbeat};
 pub(crate) use registration::{Registered, register};
@@ -95,6 +96,13 @@ pub(crate) async fn delete(
     write: Write<NoBody>,
 ) -> HandlerResult {
     let node = node_id(&id)?;
+    let state = app.published();
+    let is_match = |wanted| state.node(&node).is_some_and(|row| row.revision == wanted);
+    if let Some(leader_view) = app.leader_view().filter(|_| write.if_match.is_none_or(is_match)) {
+        for command in release::before_removal(&state, &leader_view, &node) {
+            app.propose_for(&write.caller, None, Op::Collection(command)).await?;
+        }
+    }
     let (revision, _) = app
         .propose_for(&write.caller, write.key, Command::DeleteNode { node, if_match: write.if_match })
         .await?;

@@ -36,9 +36,10 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
     // Released tools decide from a node's list whether it is safe to stop, so that list covers all collections.
     let is_all = params.given("collection").map_or(node.is_some(), |name| name == "*");
     let collection = (!is_all).then(|| collection_in(&state, &params)).transpose()?;
+    let is_default_unused = state.is_default_unused();
     let is_selected = |id: &ShardId| {
         let own = state.collection_of(*id);
-        collection.is_none_or(|wanted| wanted == own) && !(own.is_default() && state.is_default_unused())
+        collection.is_none_or(|wanted| wanted == own) && !(own.is_default() && is_default_unused)
     };
     let ids: Box<dyn Iterator<Item = ShardId> + Send + '_> = match &node {
         Some(node) => Box::new(shards_of(&state, node)?),

@@ -2,6 +2,7 @@
 
 mod growth;
 mod lifecycle;
+mod unused_default;
 
 use std::collections::BTreeSet;
 

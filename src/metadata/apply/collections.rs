@@ -3,6 +3,7 @@
 mod aliases;
 mod kinds;
 mod purge;
+mod release;
 mod restore;
 mod support;
 mod tokens;
@@ -18,7 +19,7 @@ use super::check_match;
 use super::tx::{About, Tx, cut};
 use crate::metadata::collections::{
     CollectionCommand, CollectionRow, CollectionSettings, KNOWS_SPLIT_AUTO, MAX_COLLECTIONS, NewCollection,
-    Rules, SettingsChange,
+    RELEASES_DEFAULT, Rules, SettingsChange,
 };
 use crate::metadata::events::Edit;
 use crate::metadata::messages::{CollectionMessage, CollectionReason};
@@ -29,6 +30,8 @@ use validate::{MAX_SHARDS, check_name, check_rules, shortened};
 /// The `split_bytes` of a named collection, unless it or the cluster has another setting. That is about 650,000
 /// vectors of 384 dimensions.
 const DEFAULT_SPLIT_BYTES: u64 = 1 << 30;
+/// The first command version that refuses a `min_in_sync` for which a collection lacks the nodes.
+const CHECKS_WRITABLE: u32 = 10;
 
 impl Tx<'_> {
     pub(super) fn change_collections(&mut self, command: &CollectionCommand) -> Result<Answer, Rejection> {
@@ -39,6 +42,7 @@ impl Tx<'_> {
             CollectionCommand::Update { collection, settings, placement, if_match } => {
                 self.update_collection(collection, *settings, placement.as_ref(), *if_match).map(named)
             }
+            CollectionCommand::ReleaseDefault(shards) => self.release_default(shards).map(done),
             CollectionCommand::SetAliases(edits) => self.set_aliases(edits).map(done),
             CollectionCommand::Drop { collection, grace_ms, if_match } => {
                 self.drop_collection(collection, *grace_ms, *if_match).map(named)
@@ -99,6 +103,7 @@ impl Tx<'_> {
         self.require_eligible(id, &row.placement)?;
         // The cluster's factor is inherited even if nodes are missing, as it applies to `default`.
         new.settings.replication_factor.map_or(Ok(()), |factor| check_enough_nodes(factor, nodes))?;
+        self.check_writable(row.settings.min_in_sync, nodes)?;
         if unused.len() < row.num_shards as usize {
             return Err(CollectionReason::IdsUsedUp { left: unused.len() }.into());
         }
@@ -156,7 +161,13 @@ impl Tx<'_> {
         }
         let factor = new.settings.replication_factor;
         if factor > old.settings.replication_factor {
-            check_enough_nodes(factor, self.count_eligible(id, placement))?;
+            check_enough_nodes(factor, self.count_for_factor(id, placement))?;
+        }
+        if new.settings.min_in_sync > old.settings.min_in_sync && !id.is_default() {
+            // A down node counts, since an operator may prefer to refuse writes until it is back.
+            let staying = self.state.nodes().filter(|node| !node.is_leaving());
+            let eligible = staying.filter(|node| self.state.exclusion_under(id, placement, node).is_none());
+            self.check_writable(new.settings.min_in_sync, eligible.count())?;
         }
         if id.is_default() {
             return self.update_default(&old, new, change).map(|()| id);
@@ -249,9 +260,27 @@ impl Tx<'_> {
     }
 
     /// Counts the nodes that keep copies, and that may hold the collection under `rules`.
-    pub(super) fn count_eligible(&self, id: CollectionId, rules: &Rules) -> usize {
+    fn count_eligible(&self, id: CollectionId, rules: &Rules) -> usize {
         let nodes = self.state.nodes().filter(|node| keeps_copies(node));
         nodes.filter(|node| self.state.exclusion_under(id, rules, node).is_none()).count()
+    }
+
+    /// Counts the nodes for a higher replication factor. That of an unused `default` matters only to new collections.
+    pub(super) fn count_for_factor(&self, id: CollectionId, rules: &Rules) -> usize {
+        if id.is_default()
+            && self.state.command_version() >= RELEASES_DEFAULT
+            && self.state.is_default_unused()
+        {
+            return self.state.nodes().filter(|node| keeps_copies(node)).count();
+        }
+        self.count_eligible(id, rules)
+    }
+
+    fn check_writable(&self, min_in_sync: u32, nodes: usize) -> Result<(), Rejection> {
+        if min_in_sync as usize > nodes && self.state.command_version() >= CHECKS_WRITABLE {
+            return Err(CollectionReason::Unwritable { min_in_sync, nodes }.into());
+        }
+        Ok(())
     }
 
     fn require_eligible(&self, id: CollectionId, rules: &Rules) -> Result<(), Rejection> {

@@ -102,7 +102,7 @@ impl Tx<'_> {
             settings.check().map_err(|why| reject(RejectionCode::Invalid, why))?;
         }
         let rules = self.state.collection(CollectionId::DEFAULT).map(|row| row.placement.clone());
-        let nodes = self.count_eligible(CollectionId::DEFAULT, &rules.unwrap_or_default());
+        let nodes = self.count_for_factor(CollectionId::DEFAULT, &rules.unwrap_or_default());
         if is_higher && !self.state.is_suspended() && factor as usize > nodes {
             let detail = format!(
                 "replication_factor {factor} needs {factor} data nodes that are up, not draining or drained, and have a capacity \

@@ -14,7 +14,8 @@ pub(super) fn check_shard(state: &Metadata, row: &ShardRow, findings: &mut Findi
     let distinct = copies.iter().enumerate().all(|(at, copy)| !copies[..at].contains(copy));
     findings.require(distinct, 1, || format!("shard {id} lists a node twice: {row:?}"));
     let assigned = row.primary.is_some();
-    findings.require(assigned == (row.epoch.0 > 0), 1, || {
+    let is_released = row.is_released() && state.collection_of(id).is_default();
+    findings.require(assigned == (row.epoch.0 > 0) || is_released, 1, || {
         format!("shard {id} has epoch {}, but must have a primary exactly if its epoch is above 0", row.epoch)
     });
     findings.require(assigned || copies.is_empty(), 1, || format!("shard {id} has copies, but no primary"));

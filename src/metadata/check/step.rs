@@ -3,6 +3,7 @@
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
+use super::super::collections::CollectionCommand;
 use super::super::command::{Change, Command};
 use super::super::entry::Op;
 use super::super::migration::AWAITS_PRIMARY_REPORT;
@@ -84,7 +85,11 @@ pub(super) fn check_shard_step(
         || unchecked
         || command.is_some_and(|command| yields(command, id));
     findings.require(kept, 13, || format!("shard {id}: {was:?} became {now:?}"));
-    let stays = forced || was.in_sync.is_empty() || now.in_sync.iter().any(was_member);
+    let is_release = matches!(operation, Op::Collection(CollectionCommand::ReleaseDefault(_)));
+    findings.require(is_release || !other_primary || now.primary.is_some(), 1, || {
+        format!("shard {id} lost its primary")
+    });
+    let stays = forced || is_release || was.in_sync.is_empty() || now.in_sync.iter().any(was_member);
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
     let spares = before.command_version() < AWAITS_PRIMARY_REPORT
         || !is_verdict(operation)

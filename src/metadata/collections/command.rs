@@ -1,7 +1,7 @@
 //! The commands that change collections. A collection is given as the user named it, and is resolved when the command is
 //! applied, so that no other command can come between.
 
-use ruvector_cluster_protocol::ids::{CollectionId, Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Incarnation, NodeId, Revision, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::{CollectionRow, Rules};
@@ -62,6 +62,8 @@ pub(crate) enum CollectionCommand {
         node: NodeId,
         incarnation: Incarnation,
     },
+    /// Makes these empty shards of `default` unassigned, if they still have these epochs. Deletes no copy.
+    ReleaseDefault(Vec<(ShardId, Epoch)>),
     /// Adds a token that is limited to some collections.
     CreateToken {
         token: TokenRow,

@@ -129,11 +129,6 @@ impl Metadata {
         declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
     }
 
-    /// Whether data nodes are registered, and none of them holds `default`. Its shards then stay unassigned, and don't count.
-    pub(crate) fn is_default_unused(&self) -> bool {
-        self.nodes.len() > 0 && self.tables.named_only.len() == self.nodes.len()
-    }
-
     /// Whether labels can affect the placement of any collection.
     pub(crate) fn has_placement_rules(&self) -> bool {
         self.has_collections() && self.stored_collections().any(|row| !row.placement.is_empty())

@@ -18,6 +18,7 @@ const RULE_SYNTAX: &str = "a label has 1 to 64 bytes and needs at least one valu
 pub(in crate::metadata) enum CollectionMessage {
     Created { name: String, id: CollectionId, shards: u32 },
     Active { name: String, id: CollectionId },
+    DefaultReleased { shards: usize },
     Changed { name: String, id: CollectionId },
     AliasChanged { alias: String, from: Option<String>, to: Option<String> },
     Dropped { name: String, id: CollectionId, grace_ms: u64 },
@@ -40,6 +41,13 @@ impl CollectionMessage {
             Self::Active { name, id } => {
                 ("collection_active", format!("all shards of {name} (@{id}) are initialized"))
             }
+            Self::DefaultReleased { shards } => (
+                "collection_released",
+                format!(
+                    "`default` is empty, and its data nodes are leaving: released {}",
+                    counted(shards, "shard")
+                ),
+            ),
             Self::Changed { name, id } => ("collection_changed", format!("{name} (@{id}) was changed")),
             Self::AliasChanged { alias, from, to } => {
                 let text = match (from, to) {
@@ -91,6 +99,8 @@ pub(in crate::metadata) enum CollectionReason {
     InvalidRule { kind: String, label: String },
     NoEligibleNode { example: Option<(NodeId, Exclusion)> },
     TooFewNodes { factor: u32, nodes: usize },
+    Unwritable { min_in_sync: u32, nodes: usize },
+    ShardInUse { shard: ShardId },
     TooMany { limit: usize },
     IdsUsedUp { left: usize },
     AliasRepeated { alias: String },
@@ -128,6 +138,7 @@ impl CollectionReason {
             | Self::InvalidRule { .. }
             | Self::NoEligibleNode { .. }
             | Self::TooFewNodes { .. }
+            | Self::Unwritable { .. }
             | Self::IdsUsedUp { .. }
             | Self::AliasRepeated { .. }
             | Self::AliasEditEmpty { .. }
@@ -140,6 +151,7 @@ impl CollectionReason {
             | Self::NotDropped { .. }
             | Self::HasAliases { .. }
             | Self::TooMany { .. }
+            | Self::ShardInUse { .. }
             | Self::AliasElsewhere { .. }
             | Self::NodeCannotFence { .. }
             | Self::NotDue { .. }
@@ -176,10 +188,9 @@ impl CollectionReason {
             Self::NoEligibleNode { example: None } => {
                 "no data node can take copies: start one, or end a drain, and retry".to_owned()
             }
-            Self::TooFewNodes { factor, nodes } => format!(
-                "replication_factor {factor} needs {factor} data nodes that may hold this collection, are up, and are not \
-                 draining or drained, but the cluster has {nodes}"
-            ),
+            Self::TooFewNodes { factor, nodes } => too_few_nodes(*factor, *nodes),
+            Self::Unwritable { min_in_sync, nodes } => unwritable(*min_in_sync, *nodes),
+            Self::ShardInUse { shard } => format!("shard {shard} is in use, and can't be released"),
             Self::TooMany { limit } => format!(
                 "the cluster has {limit} collections, which is the limit; dropped ones count until purged"
             ),
@@ -219,6 +230,21 @@ impl CollectionReason {
             Self::NodeHoldsDefault { node, shard } => format!("{node} holds shard {shard} {KEEP_DEFAULT}"),
         }
     }
+}
+
+fn too_few_nodes(factor: u32, nodes: usize) -> String {
+    format!(
+        "replication_factor {factor} needs {factor} data nodes that may hold this collection, are up, and are not \
+         draining or drained, but the cluster has {nodes}"
+    )
+}
+
+fn unwritable(min_in_sync: u32, nodes: usize) -> String {
+    format!(
+        "the collection would refuse all writes: its min_in_sync would be {min_in_sync}, but it has {}. Start or add data \
+         nodes, change its rules, or give it a lower `min_in_sync` (--min-in-sync)",
+        counted(nodes, "eligible data node")
+    )
 }
 
 impl From<CollectionMessage> for Message {

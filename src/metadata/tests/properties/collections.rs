@@ -30,6 +30,12 @@ impl Generator<'_> {
                     if_match: self.dice.if_match(row.revision),
                 }
             }
+            CollectionKind::ReleaseDefault => {
+                let stays = |node| state.node(node).is_some_and(|row| !row.is_leaving() && !row.is_down());
+                let left = state.shards().filter(|row| row.primary.is_some() && !row.copies().any(stays));
+                let row = self.dice.of(left).or_else(|| self.dice.of(state.shards()));
+                CollectionCommand::ReleaseDefault(Vec::from_iter(row.map(|row| (row.id, row.epoch))))
+            }
             CollectionKind::SetAliases => {
                 CollectionCommand::SetAliases((0..=self.dice.below(2)).map(|_| self.alias_edit()).collect())
             }

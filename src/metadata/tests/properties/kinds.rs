@@ -125,6 +125,7 @@ kinds! { IntegrityKind of IntegrityChange:
 kinds! { CollectionKind of CollectionCommand:
     Create, 9 = CollectionCommand::Create(_),
     Update, 9 = CollectionCommand::Update { .. },
+    ReleaseDefault, 10 = CollectionCommand::ReleaseDefault(_),
     SetAliases, 9 = CollectionCommand::SetAliases(_),
     Drop, 9 = CollectionCommand::Drop { .. },
     Undrop, 9 = CollectionCommand::Undrop { .. },
