@@ -5,6 +5,7 @@
 //! Results go to stdout, and everything else goes to stderr.
 
 mod aliases;
+mod caveats;
 mod cluster;
 mod collections;
 mod connected;

@@ -8,6 +8,7 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde_json::{Value, json};
 
+use super::caveats;
 use super::collections::catalog::Catalog;
 use super::collections::settlement::Settlement;
 use super::collections::{path, reference};
@@ -58,7 +59,7 @@ pub(super) enum Verb {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
+        let cluster = target.connect_for_data().await?;
         let (alias, from, to, settlement) = match self {
             Self::List => return list(target, &cluster).await,
             Self::Create { alias, collection, settlement } => (alias, None, Some(collection), settlement),
@@ -74,10 +75,16 @@ impl Verb {
         if json.get("collections").is_some() && !settlement.no_wait {
             json["collections"] = settled.into();
         }
+        if matches!(to.as_deref(), Some("default" | "@0")) {
+            caveats::note_unused_default(&cluster, "Requests to this alias fail.").await;
+        }
         let mut text =
             to.map_or(format!("The alias {alias} is removed."), |to| format!("{alias} refers to {to}."));
         if settlement.no_wait {
             text += " The data nodes may not know that yet.";
+        }
+        if caveats::is_suspended(&cluster).await {
+            text += " The resume brings it back if a data node has a newer record with that alias.";
         }
         target.output.print(&json, &View::done(alias, &text))
     }

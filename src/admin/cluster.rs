@@ -7,11 +7,10 @@
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{Lineage, ResumeResponse};
+use ruvector_cluster_protocol::wire::{CollectionRecord, Lineage, ResumeResponse};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::collections::catalog::Catalog;
 use super::connected::{Connected, typed};
 use super::failure::Failure;
 use super::output::{View, list};
@@ -21,6 +20,7 @@ use super::tokens::Tokens;
 use super::waiting;
 use crate::config::parse_duration_ms;
 use crate::health::must_stop;
+use crate::text::some;
 
 const RESUME: &str = "/v1/cluster/resume";
 
@@ -75,9 +75,8 @@ struct Progress {
     /// A sentence for each collection that differs from the backup.
     #[serde(default)]
     collections: Vec<String>,
-    /// Whether the cluster has named collections. It is looked up only if some shards have no copy.
-    #[serde(skip)]
-    has_named: bool,
+    #[serde(default)]
+    unheld_collections: Vec<CollectionRecord>,
 }
 
 impl Progress {
@@ -127,8 +126,13 @@ impl Resume {
     async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let mut dry_run = self.request();
         dry_run["dry_run"] = true.into();
-        let (json, mut before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
-        before.has_named = before.resumed.unheld_total > 0 && Catalog::fetch(cluster).await?.has_named();
+        let (json, before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
+        let not_absent = some(self.without.iter().filter(|node| !before.must_stop.contains(node)));
+        if before.resumed.suspended && !not_absent.is_empty() {
+            note(&format!(
+                "Warning: --without does not exclude nodes that have reconnected, or are unknown: {not_absent}."
+            ));
+        }
         if let Some(count) = before.surplus_copies {
             let set = target.aimed("ruvector-cluster settings set replication_factor=N");
             note(&format!(
@@ -144,9 +148,11 @@ impl Resume {
             return target.output.print(&json, &View::text(&text));
         }
         if before.resumed.suspended {
-            self.confirm(target, &before)?;
+            self.confirm(&before)?;
+        } else {
+            note("Warning: the cluster is not suspended, so there is nothing to resume.");
         }
-        let json = cluster.write(Method::POST, RESUME, &self.request()).await?;
+        let json = self.send(target, cluster, &before).await?;
         let health = target.aimed("ruvector-cluster health");
         let unfinished =
             format!("the cluster has resumed, but some shards are not serving (`{health}` shows why)");
@@ -165,19 +171,64 @@ impl Resume {
         target.output.print(&json, &View::text(&text))
     }
 
-    /// Asks for consent before data is discarded. Fails early, with advice for the command line, if the cluster would reject the
-    /// resume.
-    fn confirm(&self, target: &Target, before: &Progress) -> Result<(), Failure> {
+    /// Asks for consent before data is discarded.
+    fn confirm(&self, before: &Progress) -> Result<(), Failure> {
         let ResumeResponse { missing, unheld_total, .. } = &before.resumed;
         if self.accept_data_loss || !self.without.is_empty() {
             let absent = list(self.without.iter().chain(missing.iter().filter(|_| self.accept_data_loss)));
             let warning = must_stop::warning(&before.must_stop);
             self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}.{warning}"))?;
         }
-        match self.obstacle(target, before) {
-            Some(obstacle) => Err(Failure::failed(format!("the cluster stays suspended.\n{obstacle}"))),
-            None => Ok(()),
+        Ok(())
+    }
+
+    /// Requests the resume. A refusal gets advice for the command line.
+    async fn send(&self, target: &Target, cluster: &Connected, before: &Progress) -> Result<Value, Failure> {
+        let write = async || cluster.write(Method::POST, RESUME, &self.request()).await;
+        let Some(obstacle) = self.obstacle(target, before).filter(|_| before.resumed.suspended) else {
+            return write().await;
+        };
+        // Although it is refused, this request merges the data nodes' records of collections. The advice needs those.
+        if before.resumed.missing.is_empty() && !before.resumed.unheld.is_empty() && !self.accept_data_loss {
+            match write().await {
+                // An older control node names the collections only in its refusal.
+                Err(failure)
+                    if before.unheld_collections.is_empty() && failure.to_string().contains("--purge") =>
+                {
+                    return Err(failure);
+                }
+                Err(failure) if failure.is("last_copy") => {}
+                result => return result,
+            }
         }
+        Err(Failure::failed(format!("the cluster stays suspended.\n{obstacle}")))
+    }
+
+    /// Says how to purge the collections that lack copies. Each line ends with a newline.
+    fn purge_steps(&self, target: &Target, progress: &Progress) -> String {
+        let line =
+            |arguments: String| format!("  {}\n", target.aimed(&format!("ruvector-cluster {arguments}")));
+        let mut text = String::new();
+        if self.dry_run && !progress.collections.is_empty() && !progress.unheld_collections.is_empty() {
+            let resume = self.command(target, &[], "");
+            text += &format!(
+                "Before any purge, take the changes above. This command does that, and is then refused:\n  {resume}\n"
+            );
+        }
+        for CollectionRecord { id, name, aliases, .. } in &progress.unheld_collections {
+            text += &format!(
+                "Some belong to {name} (@{id}). Only if it was purged after the backup, purge it again:\n"
+            );
+            for alias in aliases {
+                // An alias may look like an option.
+                text += &line(format!(
+                    "aliases remove{} {alias}",
+                    if alias.starts_with('-') { " --" } else { "" }
+                ));
+            }
+            text += &line(format!("collections drop @{id} --purge"));
+        }
+        text
     }
 
     /// Returns this command line without `--dry-run`, and with `gone` added to `--without`.
@@ -210,14 +261,10 @@ impl Resume {
                 self.command(target, missing, "")
             ))
         } else if !unheld.is_empty() && !self.accept_data_loss {
-            let purged = if progress.has_named {
-                " If their collection (see `shards list`) was purged after the backup, purge it again with `collections drop --purge`."
-            } else {
-                ""
-            };
+            let purges = self.purge_steps(target, progress);
             Some(format!(
                 "No reconnected data node has a full copy of these shards that is at least as recent as the backup: {}. Start the nodes \
-                 that held them.{purged} If those are permanently lost, resume with the remaining data, which may leave shards empty:\n  {}",
+                 that held them.\n{purges}If those nodes are permanently lost, resume with the remaining data, which may leave shards empty:\n  {}",
                 list(unheld),
                 self.command(target, &[], " --accept-data-loss")
             ))

@@ -15,6 +15,7 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde_json::Value;
 
+use super::caveats;
 use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
 use super::output::{View, list, maybe, time};
@@ -77,12 +78,12 @@ pub(super) struct Set {
     settlement: Settlement,
 }
 
-const CHANGES: [&str; 6] =
-    ["replication_factor", "min_in_sync", "split_bytes", "require", "exclude", "no_rules"];
+const CHANGES: [&str; 7] =
+    ["replication_factor", "min_in_sync", "split_bytes", "split_hot", "require", "exclude", "no_rules"];
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
+        let cluster = target.connect_for_data().await?;
         match self {
             Self::List { dropped } => {
                 let call = filtered("/v1/collections", &[("dropped", dropped.then(|| "true".to_owned()))]);
@@ -121,14 +122,15 @@ impl Verb {
 impl Set {
     async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let mut patch = PatchCollectionRequest::default();
-        let Settings { replication_factor, min_in_sync, split_bytes } = self.settings;
+        let Settings { replication_factor, min_in_sync, split_bytes, split_hot } = self.settings;
+        patch.split_hot = split_hot;
         (patch.replication_factor, patch.min_in_sync) = (replication_factor, min_in_sync);
         (patch.split_bytes, patch.split_auto) = split_bytes.map(|limit| limit.fields()).unwrap_or_default();
         patch.placement = Some(self.rules.into_placement())
             .filter(|rules| self.no_rules || *rules != PlacementRules::default());
         let mut target_path = path(&self.name);
+        let (_, Collection { record, .. }) = cluster.get(&target_path).await?;
         if let Some(new @ 1..) = replication_factor
-            && let (_, Collection { record, .. }) = cluster.get(&target_path).await?
             // The leader rejects an alias, and a factor below the minimum. So there would be nothing to confirm.
             && !record.aliases.contains(&self.name)
             && (min_in_sync.unwrap_or(record.min_in_sync)..record.replication_factor).contains(&new)
@@ -140,12 +142,11 @@ impl Set {
             // Another collection may have the name by now.
             target_path = path_of(record.id);
         }
-        let replaced = match patch.placement.as_ref().filter(|_| !self.no_rules) {
-            Some(new) => Some((cluster.get::<Collection>(&target_path).await?.1.record.placement, new)),
-            None => None,
-        };
         let json = cluster.send(Call::write(Method::PATCH, target_path, &patch)?).await?;
-        replaced.iter().for_each(|(old, new)| warnings::print_removed(old, new));
+        if let Some(new) = patch.placement.as_ref().filter(|_| !self.no_rules) {
+            warnings::print_removed(&record.placement, new);
+        }
+        caveats::note_change(target, cluster, &record, &typed::<Collection>(&json)?.record).await;
         show(target, &self.settlement.wait_for_one(cluster, json).await?)
     }
 }

@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use ruvector_cluster_protocol::wire::{DrainRequest, Intent};
 
+use super::caveats;
 use super::connected::Connected;
 use super::failure::Failure;
 use super::output::{View, list, time_left};
@@ -58,6 +59,7 @@ impl Drain {
                 target.output.print(&json, &View::done(id, &text))?;
             }
         }
+        caveats::note_pause(target, cluster).await;
         if self.wait.wait { self.wait_for_all(target, cluster).await } else { Ok(()) }
     }
 
@@ -65,6 +67,7 @@ impl Drain {
         let mut left = self.ids.as_slice();
         let unfinished =
             "the drain continues. Repeat this command to follow it, or cancel it with `nodes undrain`";
+        caveats::require_resumed(cluster, unfinished).await?;
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             while let [id, rest @ ..] = left {
                 let (json, details) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;

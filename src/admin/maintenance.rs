@@ -4,6 +4,8 @@
 //! of any shard. Second, stopping the node would leave each of its shards at most one copy short of
 //! the replication factor, and with at least `min_in_sync` copies. Each collection has its own values of both settings.
 
+mod blockers;
+
 use std::time::Duration;
 
 use http::Method;
@@ -16,6 +18,7 @@ use ruvector_cluster_protocol::wire::{
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::caveats;
 use super::collections::catalog::{Catalog, all_shards};
 use super::connected::{Connected, typed};
 use super::failure::Failure;
@@ -58,9 +61,15 @@ impl Maintenance {
         let (id, path) = (&self.id, format!("/v1/nodes/{}/maintenance", self.id));
         let Span::For { duration_ms } = self.span else {
             let json = cluster.write(Method::DELETE, &path, &json!({})).await?;
-            return target.output.print(&json, &View::done(id, &format!("{id} is not in maintenance.")));
+            let mut text = format!("{id} is not in maintenance.");
+            if matches!(typed::<NodeDetails>(&json)?.node.intent, Intent::Draining | Intent::Drained) {
+                text += &format!(" It still takes no copies, until `nodes undrain {id}`.");
+            }
+            return target.output.print(&json, &View::done(id, &text));
         };
         let mut json = cluster.write(Method::POST, &path, &MaintenanceRequest { duration_ms }).await?;
+        blockers::note_all(target, cluster, id).await;
+        caveats::note_pause(target, cluster).await;
         let mut next = "Don't stop it yet: with --wait this command returns once stopping it is safe.";
         if self.wait.wait {
             (json, next) = (
@@ -76,6 +85,7 @@ impl Maintenance {
         let (id, mut unchanged) = (&self.id, (u64::MAX, Instant::now()));
         let shards = async || all_shards(cluster, &Call::get("/v1/shards").query("node", id)).await;
         let unfinished = "maintenance continues, and it is not yet safe to stop the node";
+        caveats::require_resumed(cluster, unfinished).await?;
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             let (json, NodeDetails { node, .. }) = cluster.get(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
@@ -132,9 +142,6 @@ async fn missing_copies(cluster: &Connected, shards: &[ShardDetails]) -> Result<
     );
     if min_in_sync > 1 && remaining < min_in_sync as usize {
         text += &format!(". It would refuse writes, because min_in_sync is {min_in_sync}");
-        if min_in_sync == replication_factor {
-            text += ". Raise replication_factor, or lower min_in_sync";
-        }
     }
     Ok(Some(text))
 }

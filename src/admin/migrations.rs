@@ -56,7 +56,7 @@ pub(super) enum Verb {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
+        let cluster = target.connect_for_data().await?;
         let json = match self {
             Self::List { active, shard } => {
                 let call = filtered("/v1/migrations", &[("shard", shard.map(|shard| shard.to_string()))]);

@@ -2,6 +2,7 @@
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use serde_json::json;
 
@@ -63,7 +64,7 @@ pub(super) enum Verb {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
+        let cluster = target.connect_for_data().await?;
         let done = |json, id: &NodeId, outcome: &str| {
             target.output.print(&json, &View::done(id, &format!("{id} {outcome}.")))
         };
@@ -88,9 +89,17 @@ impl Verb {
             Self::Drain(drain) => drain.run(target, &cluster).await,
             Self::Undrain { ids } => {
                 for id in &ids {
+                    let (_, before) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;
                     let json =
                         cluster.write(Method::DELETE, &format!("/v1/nodes/{id}/drain"), &json!({})).await?;
-                    done(json, id, "is no longer drained")?;
+                    let outcome = match before.node.intent {
+                        Intent::Draining | Intent::Drained => "is no longer drained".to_owned(),
+                        Intent::Schedulable => "is not drained, so nothing was changed".to_owned(),
+                        Intent::Maintenance => format!(
+                            "is not drained, and stays in maintenance until `nodes maintenance {id} end`"
+                        ),
+                    };
+                    done(json, id, &outcome)?;
                 }
                 Ok(())
             }

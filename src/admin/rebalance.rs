@@ -63,7 +63,7 @@ pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
+        let cluster = target.connect_for_data().await?;
         let request = |dry_run, Moves { max_moves }| RebalanceRequest { dry_run, max_moves, strategy: None };
         let (path, text) = match self {
             Self::Plan { moves, changes } => {
@@ -84,7 +84,13 @@ impl Verb {
                 "/v1/rebalance/pause",
                 "Rebalancing is paused: no rebuilds, drains, balancing or automatic splits until `rebalance resume`.",
             ),
-            Self::Resume => ("/v1/rebalance/resume", "Rebalancing is resumed."),
+            Self::Resume if cluster.control.policy().await?.0.enabled => {
+                ("/v1/rebalance/resume", "Rebalancing is resumed.")
+            }
+            Self::Resume => (
+                "/v1/rebalance/resume",
+                "Rebalancing is resumed. Rebuilds and drains run, but balancing needs `rebalance policy set enabled=on`.",
+            ),
         };
         target.output.print(&cluster.write(Method::POST, path, &json!({})).await?, &View::text(text))
     }
@@ -166,7 +172,7 @@ pub(super) fn view(plan: &Plan, outcome: &str) -> View {
 }
 
 pub(super) async fn hotspots(target: &Target) -> Result<(), Failure> {
-    let (json, Hotspots { shards, nodes }) = target.connect().await?.get("/v1/hotspots").await?;
+    let (json, Hotspots { shards, nodes }) = target.connect_for_data().await?.get("/v1/hotspots").await?;
     let shards =
         shards.into_iter().map(|hot| (hot.id.to_string(), "shard", hot.load, hot.factor, hot.advice));
     let all = shards

@@ -1,6 +1,7 @@
 //! `settings`: shows and changes the cluster settings that are not fixed at bootstrap.
 
-use http::Method;
+mod change;
+
 use ruvector_cluster_process::arguments::{duration_ms, ratio_thousandths, size_bytes, switch};
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{RuntimeSettings, WithoutQuorum};
@@ -12,7 +13,6 @@ use super::failure::Failure;
 use super::output::View;
 use super::rebalance::pair;
 use super::target::Target;
-use super::terminal::Consent;
 use crate::text::{bytes, duration, share};
 
 const PATH: &str = "/v1/settings";
@@ -58,14 +58,8 @@ Settings:
   without_quorum=serve|stop  what data nodes do while the control cluster has no quorum
 
 The settings for copies and splits are those of the collection `default`, and the defaults for new collections.
-`collections set` changes those of another collection.")]
-    Set {
-        /// The settings to change, all at once
-        #[arg(required = true, value_name = "KEY=VALUE", value_parser = setting)]
-        settings: Vec<(&'static str, Value)>,
-        #[command(flatten)]
-        consent: Consent,
-    },
+Existing named collections keep their own, unless you pass --all-collections. `collections set` changes one of them.")]
+    Set(change::Change),
 }
 
 /// Parses `KEY=VALUE` into a field of the request. Like `rebalance policy set`, it ignores case and accepts `-` for `_`.
@@ -96,29 +90,22 @@ fn setting(text: &str) -> Result<(&'static str, Value), String> {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
-        let json = match self {
-            Self::Show => cluster.get::<RuntimeSettings>(PATH).await?.0,
-            Self::Set { settings, consent } => {
-                let request = Value::from_iter(settings);
-                if let Some(new @ 1..) = request[REPLICATION_FACTOR].as_u64()
-                    && let (_, current) = cluster.get::<RuntimeSettings>(PATH).await?
-                    && let Some(old) = current.replication_factor
-                    // The leader rejects a factor below the minimum, so there would be nothing to confirm.
-                    && Some(new) >= request[MIN_IN_SYNC].as_u64().or(current.min_in_sync.map(u64::from))
-                    && new < u64::from(old)
-                {
-                    let of = if Catalog::fetch(&cluster).await?.has_named() { " of `default`" } else { "" };
-                    consent.confirm(&format!(
-                        "Each shard{of} keeps only {new} of its {old} copies. The others are deleted."
-                    ))?;
-                }
-                cluster.write(Method::PATCH, PATH, &request).await?
+        let cluster = target.connect_for_data().await?;
+        match self {
+            Self::Set(change) => change.run(target, &cluster).await,
+            Self::Show => {
+                let (json, _) = cluster.get::<RuntimeSettings>(PATH).await?;
+                print(target, &json)?;
+                change::note_differences(&Catalog::fetch(&cluster).await?, &json);
+                Ok(())
             }
-        };
-        let rows = rows(&typed(&json)?);
-        target.output.print(&json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })
+        }
     }
+}
+
+fn print(target: &Target, json: &Value) -> Result<(), Failure> {
+    let rows = rows(&typed(json)?);
+    target.output.print(json, &View { columns: &["KEY", "VALUE", "MEANING"], rows, ..View::default() })
 }
 
 /// Omits the settings that an older control node lacks.

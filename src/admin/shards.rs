@@ -17,7 +17,7 @@ use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
 use super::target::Target;
 use super::terminal::Consent;
-use super::{repeated, splits, verify};
+use super::{caveats, repeated, splits, verify};
 use crate::health::{must_stop, newest_copy};
 use crate::text::bytes;
 
@@ -57,7 +57,7 @@ pub(super) enum Verb {
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
     },
-    /// Split a shard in two while it serves; `settings set split_bytes=SIZE` does that automatically
+    /// Split a shard in two while it serves; a collection's `split_bytes` does that automatically
     Split(splits::Split),
     /// Read, compare and repair all copies now; with --wait, exits with 3 unless all are then intact
     Verify(verify::Verify),
@@ -78,7 +78,7 @@ pub(super) enum Verb {
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let cluster = target.connect().await?;
+        let cluster = target.connect_for_data().await?;
         match self {
             Self::List { collection, node, rack, zone, status, splitting } => {
                 let filters = [
@@ -263,8 +263,12 @@ impl Keys {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let request = RouteRequest { keys: self.keys };
         let call = Call::write(Method::POST, "/v1/route", &request)?.unkeyed();
-        let call = self.collection.into_iter().fold(call, |call, name| call.query("collection", name));
-        let (json, RouteResponse { routes, .. }) = target.connect().await?.read(&call).await?;
+        let call = self.collection.iter().fold(call, |call, name| call.query("collection", name));
+        let cluster = target.connect_for_data().await?;
+        let (json, RouteResponse { routes, .. }) = cluster.read(&call).await?;
+        if self.collection.is_none() && routes.iter().all(|route| route.primary.is_none()) {
+            caveats::note_unused_default(&cluster, "Name a collection with --collection.").await;
+        }
         let row = |route: Route| {
             let (id, address) = route.primary.map(|primary| (primary.id, primary.addr)).unzip();
             let replicas = list(route.replicas.iter().map(|replica| &replica.id));

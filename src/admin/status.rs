@@ -51,6 +51,9 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
     let catalog = Catalog::fetch_with(&cluster, consistency).await.unwrap_or_default();
     if catalog.has_named() {
         json["collections"] = serde_json::json!(catalog.0);
+        if let Some(line) = summary.above.iter_mut().find(|line| line.starts_with("Settings:")) {
+            line.push_str(" (each named collection has its own factor)");
+        }
     }
     let views = [
         health::view(target, &status.health),

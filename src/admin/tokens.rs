@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::security::{
 };
 use ruvector_cluster_security::{Access, Role, Token, now_ms};
 
+use super::caveats;
 use super::failure::{Exit, Failure};
 use super::output::{View, time};
 use super::repeated::Removal;
@@ -84,6 +85,9 @@ impl Verb {
                     ),
                     _ => failure,
                 })?;
+                if let Some(patterns) = &request.collections {
+                    caveats::note_unmatched(&cluster, patterns).await;
+                }
                 print_secret(&Access::new(&cluster.urls, status.ca_pem, status.trust, Some(token)).to_json())
                     .map_err(|error| Failure::failed(format!("cannot print the token ({error}): {again}")))
             }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::hashing::Cut;
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision};
+use ruvector_cluster_protocol::wire::CollectionRecord;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::recovery::bounded_epoch;
@@ -137,11 +138,25 @@ impl Survey {
         changes.chain(leftovers).collect()
     }
 
-    /// Counts the full copies above the replication factor, which the resume drops.
+    /// Returns the named collections that have shards without a copy, with the changes from the data nodes.
+    pub(crate) fn unheld_collections(&self) -> Vec<CollectionRecord> {
+        let rows = self.plan.unheld.iter().filter_map(|shard| self.prepared.named_collection_of(*shard));
+        let by_id: BTreeMap<_, _> = rows.map(|row| (row.id, row)).collect();
+        by_id
+            .into_values()
+            .take(MAX_LISTED)
+            .map(|row| view::collections::record(&self.prepared, row))
+            .collect()
+    }
+
+    /// Counts the full copies of `default` above the replication factor, which the resume drops. A named collection gets its
+    /// factor from the data nodes.
     pub(crate) fn count_surplus(&self) -> u64 {
         let mut copies = BTreeMap::<_, usize>::new();
         let held = self.leader_view.nodes.values().flat_map(|last| last.held.values());
-        for held in held.filter(|held| !held.filling) {
+        let is_of_default =
+            |id| self.prepared.shard(id).is_some() && self.prepared.collection_of(id).is_default();
+        for held in held.filter(|held| !held.filling && is_of_default(held.id)) {
             *copies.entry(held.id).or_default() += 1;
         }
         copies

@@ -121,5 +121,8 @@ pub(crate) fn assess(
         }
     }
     health.extend(from_members.iter().cloned());
+    if health.leader.is_some() {
+        super::remedy::defer_until_resume(state, &mut health.reasons);
+    }
     health
 }

@@ -2,6 +2,7 @@
 //! problem.
 
 use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::ShardStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::collections;
@@ -50,11 +51,33 @@ impl<'a> Blockers<'a> {
         }
     }
 
+    /// Whether a shard on `nodes` has no in-sync copy to copy from. A drain is then refused.
+    fn lacks_source(&self, nodes: &[NodeId]) -> bool {
+        let state = self.state;
+        let mut rows =
+            nodes.iter().flat_map(|node| state.shards_of(node)).filter_map(|shard| state.shard(shard));
+        state.shard_counts().unavailable > 0
+            && rows.any(|row| state.shard_status(row) == ShardStatus::Unavailable)
+    }
+
     /// Returns the worst blocker among the collections on `nodes`.
     fn of_nodes(&self, nodes: &[NodeId]) -> Option<Blocker> {
         let rows =
             collections::on_nodes(self.state, nodes).into_iter().filter_map(|id| self.state.collection(id));
         rows.filter_map(|row| self.of_collection(&row)).max()
+    }
+}
+
+/// Replaces the remedies that a suspended cluster would refuse, or would wait for in vain.
+pub(super) fn defer_until_resume(state: &Metadata, findings: &mut [Finding]) {
+    const NEED_RESUME: [&str; 4] = ["health --wait", "nodes drain", "nodes remove", "shards verify"];
+    for finding in findings.iter_mut().filter(|_| state.is_suspended()) {
+        let arguments = finding.remedy.trim_start_matches("ruvector-cluster ");
+        if NEED_RESUME.iter().any(|command| arguments.starts_with(command)) {
+            finding.advice +=
+                &format!(" `{arguments}`, once the cluster is resumed. To see what the resume needs:");
+            finding.remedy = "ruvector-cluster cluster resume --dry-run".to_owned();
+        }
     }
 }
 
@@ -74,6 +97,9 @@ pub(crate) trait Remedy {
 
 impl Remedy for Finding {
     fn drain(self, first: &str, blockers: &Blockers<'_>) -> Self {
+        if blockers.lacks_source(&self.nodes) {
+            return self.remedy(&format!("{first}. Then"), "health --wait healthy");
+        }
         match blockers.of_nodes(&self.nodes) {
             None => self.remedy_for_nodes(
                 &format!("{first}. If that is not possible, move their copies to other nodes"),

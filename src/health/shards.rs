@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{self, Degraded, Unavailable}
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::{CollectionState, ShardCounts, ShardStatus};
 
-use super::collections::{has_named, in_use, is_active};
+use super::collections::{argument, has_named, in_use, is_active};
 use super::remedy::{Blocker, Blockers, RAISE_WATERMARK};
 use super::targets::Targets;
 use super::{Remedy, must_stop};
@@ -65,9 +65,13 @@ fn unavailable(state: &Metadata, affected: &Affected<'_>) -> Option<Finding> {
             finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
         );
     }
+    let stray = match state.has_named_only_nodes() && affected.rows().any(|row| row.id.is_default()) {
+        true => " If `default` is empty and not needed, `nodes remove` of its nodes releases it.",
+        false => "",
+    };
     let advice = format!(
         "Bring their in-sync nodes back with their disks. Only if those are permanently lost, see \
-         `shards force-primary --help`.{} To list the shards and nodes",
+         `shards force-primary --help`.{}{stray} To list the shards and nodes",
         must_stop::warning(must_stop::for_unavailable_shards(state))
     );
     Some(finding.remedy(&advice, "shards list --status unavailable"))
@@ -144,9 +148,15 @@ fn degraded(
 }
 
 fn too_few_nodes(state: &Metadata, row: &CollectionRow, targets: &Targets) -> String {
-    let (of, how) = match has_named(state) {
-        true => (format!(" of {}", row.name), "the factor with `collections set`"),
-        false => (String::new(), "replication_factor"),
+    let (of, how) = match (has_named(state), targets.of(row).max(1)) {
+        (true, factor) => {
+            // A factor below the minimum is refused.
+            let is_below = factor < row.settings.min_in_sync as usize;
+            let minimum = if is_below { format!(" --min-in-sync {factor}") } else { String::new() };
+            let set = format!("collections set {} --replication-factor {factor}{minimum}", argument(row));
+            (format!(" of {}", row.name), format!("the factor with `{set}`"))
+        }
+        (false, _) => (String::new(), "replication_factor".to_owned()),
     };
     format!(
         "The replication factor{of} is {}, but the number of data nodes that can receive a copy is {}. Repair the others, \

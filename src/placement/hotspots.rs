@@ -219,9 +219,11 @@ impl View<'_> {
         } else if self.metadata.split_policy_of(id).hot {
             format!("split_hot splits it if it has enough keys; `shards explain {id}` shows what delays that")
         } else if let Some(collection) = self.metadata.named_collection_of(id) {
-            let name = &collection.name;
+            // A dropped collection has no name, and a name may look like an option.
+            let has_name = !collection.is_dropped && !collection.name.starts_with('-');
+            let name = if has_name { collection.name.clone() } else { format!("@{}", collection.id) };
             format!(
-                "split it with `shards split {id}` or the setting split_hot of collection {name}, {otherwise}"
+                "split it with `shards split {id}` or `collections set {name} --split-hot on`, {otherwise}"
             )
         } else {
             format!("split it with `shards split {id}` or `settings set split_hot=on`, {otherwise}")

@@ -1,5 +1,6 @@
 //! The command line against real processes, as an operator uses it.
 
+mod advice;
 mod collections;
 mod commands;
 mod control_nodes;

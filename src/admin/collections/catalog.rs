@@ -32,6 +32,11 @@ impl Catalog {
         self.0.iter().any(|one| !one.record.id.is_default())
     }
 
+    /// Whether no data node holds `default`.
+    pub(in crate::admin) fn is_default_unused(&self) -> bool {
+        self.0.iter().any(|one| one.record.id.is_default() && one.shards == 0)
+    }
+
     /// Returns the record of a shard's collection, unless that is `default`, or was purged meanwhile.
     pub(in crate::admin) fn of_shard(&self, shard: &ShardDetails) -> Option<&CollectionRecord> {
         self.0.iter().map(|one| &one.record).find(|record| Some(record.id) == shard.collection)

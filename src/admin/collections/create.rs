@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::options::{Rules, Settings, reference};
 use super::path_of;
 use super::settlement::Settlement;
+use crate::admin::caveats;
 use crate::admin::connected::{Connected, typed};
 use crate::admin::failure::{Exit, Failure};
 use crate::admin::output::{View, counted};
@@ -86,7 +87,8 @@ impl Create {
 
     pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let mut request = CreateCollectionRequest::new(&self.name, self.config()?);
-        let Settings { replication_factor, min_in_sync, split_bytes } = self.settings;
+        let Settings { replication_factor, min_in_sync, split_bytes, split_hot } = self.settings;
+        request.split_hot = split_hot;
         (request.replication_factor, request.min_in_sync) = (replication_factor, min_in_sync);
         request.num_shards = self.shards;
         (request.split_bytes, request.split_auto) =
@@ -125,6 +127,7 @@ impl Create {
                 Err(Failure::failed(format!("{name} was created, but a data node reports an error: {error}")))
             }
             (_, None) => {
+                caveats::note_missing_copies(cluster, &record).await;
                 let (shards, factor) = (counted(shards, "shard"), record.replication_factor);
                 let text =
                     format!("{name} (@{id}) is active, with {shards} and a replication factor of {factor}.");

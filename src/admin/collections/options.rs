@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_process::arguments::size_bytes;
+use ruvector_cluster_process::arguments::{size_bytes, switch};
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::PlacementRules;
 
@@ -17,6 +17,9 @@ pub(super) struct Settings {
     /// Split the shards that are larger than this, such as 1GiB; with auto, the limit grows with the collection
     #[arg(long, value_name = "SIZE|auto|off", value_parser = split_limit)]
     pub(super) split_bytes: Option<SplitLimit>,
+    /// Split the shards that have more load than any node's share
+    #[arg(long, value_name = "on|off", value_parser = switch)]
+    pub(super) split_hot: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use super::catalog::Catalog;
 use super::options::reference;
 use super::settlement::Settlement;
 use super::{is_dropped, path};
+use crate::admin::caveats;
 use crate::admin::connected::{Connected, typed};
 use crate::admin::failure::Failure;
 use crate::admin::output::{View, counted, time};
@@ -54,6 +55,11 @@ impl Removal {
             found => found?.1,
         };
         let CollectionRecord { id, name, aliases, revision, .. } = &before.record;
+        if self.name == *name && !id.is_default() && caveats::is_suspended(cluster).await {
+            return Err(Failure::failed(format!(
+                "names may be outdated until the resume: use `@ID`. In the backup, {name} is @{id}"
+            )));
+        }
         // Otherwise the cluster refuses this revision and says why, so there is nothing to confirm.
         if !id.is_default() && aliases.is_empty() {
             self.consent.confirm(&self.consequences(&before))?;
@@ -65,6 +71,7 @@ impl Removal {
             self.settlement
                 .until(cluster, &[*id], &format!("{name} is dropped, but not purged yet"), |_| false)
                 .await?;
+            caveats::note_down_nodes(cluster).await;
             let state = if self.settlement.no_wait { "is being purged" } else { "is purged" };
             return target
                 .output
@@ -116,6 +123,10 @@ impl Removal {
         let was_purged = repeated::has_event(cluster, "collection_purged", is_purged).await?;
         let json = if was_purged && !(numbered.is_some() && is_orphan(cluster, name).await?) {
             json!({ "already_done": true })
+        } else if caveats::is_suspended(cluster).await {
+            return Err(Failure::failed(format!(
+                "{not_found}. If it is newer than the backup, `cluster resume` takes it from the data nodes first"
+            )));
         } else if numbered.is_some() && self.grace_ms() == Some(0) {
             self.consent.confirm(&format!(
                 "The cluster has no record of {name}. If it is an orphan, the data nodes delete its files. That can't be undone."

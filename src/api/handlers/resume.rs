@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
-use ruvector_cluster_protocol::wire::ResumeResponse;
 use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_protocol::wire::security::TokenDetails;
+use ruvector_cluster_protocol::wire::{CollectionRecord, ResumeResponse};
 use ruvector_cluster_raft::Leadership;
 
 use crate::admission::resume::{MAX_LISTED, ResumeOptions, Survey, nodes_to_stop, plan_batches, rejection};
@@ -45,9 +45,12 @@ pub(crate) struct Resumed {
     /// them: the writes that they acknowledge are lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     must_stop: Vec<NodeId>,
-    /// In a dry run before the resume: the number of full copies above the replication factor, which the resume drops.
+    /// In a dry run before the resume: the number of full copies of `default` above the replication factor, which the resume drops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     surplus_copies: Option<u64>,
+    /// In a dry run before the resume: the first 100 named collections that have shards without a full copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unheld_collections: Vec<CollectionRecord>,
     /// What the resume takes from the data nodes' records of collections: a sentence for each collection that differs from the backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     collections: Vec<String>,
@@ -75,6 +78,7 @@ pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeOptio
         collections = survey.collection_changes(state.revision());
         if options.dry_run {
             return ok(Resumed {
+                unheld_collections: survey.unheld_collections(),
                 surplus_copies: Some(survey.count_surplus()).filter(|count| *count > 0),
                 collections,
                 refusals: survey.refusals,
@@ -146,6 +150,7 @@ fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<R
         refusals: Vec::new(),
         not_serving: None,
         surplus_copies: None,
+        unheld_collections: Vec::new(),
         collections: Vec::new(),
         must_stop: nodes_to_stop(plan),
     })

@@ -150,7 +150,15 @@ fn too_few_nodes(state: &Metadata) -> Option<Finding> {
         format!("collections with fewer eligible data nodes than their replication factor: {}", some(texts));
     let advice = "Add data nodes that may hold them, label others with `nodes set`, or change the rules or the factor with \
                   `collections set`. To see the first collection";
-    Some(Finding::new(Healthy, "collection_lacks_nodes", detail).remedy(advice, &remedy))
+    let stray = match arguments[0] == "default" && state.has_named_only_nodes() {
+        true => format!(
+            "`default` is in use because of {}. If that is a mistake, drain them, and start them with empty directories and \
+             without --dimensions. Otherwise: ",
+            some(state.nodes_of_default().map(|node| &node.id))
+        ),
+        false => String::new(),
+    };
+    Some(Finding::new(Healthy, "collection_lacks_nodes", detail).remedy(&(stray + advice), &remedy))
 }
 
 fn misplaced(state: &Metadata) -> Option<Finding> {
@@ -216,8 +224,10 @@ fn dropped_without_deadline(state: &Metadata) -> Option<Finding> {
         "collections that use memory and disk, and are never purged, because a restore has cleared their deadline: {}",
         some(rows.iter().map(|row| label(row)))
     );
+    let is_name_taken = state.resolve_collection(&rows[0].name).is_some();
+    let rename = if is_name_taken { format!(" --name undropped-{first}") } else { String::new() };
     let advice = format!(
-        "`collections undrop @{first}` brings the first one back, and `collections drop @{first}` sets a new deadline. To see them"
+        "`collections undrop @{first}{rename}` brings the first one back, and `collections drop @{first}` sets a new deadline. To see them"
     );
     Some(
         Finding::new(Healthy, "dropped_without_deadline", detail)

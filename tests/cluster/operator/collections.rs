@@ -26,7 +26,7 @@ async fn start() -> (World, Vec<ScriptedNode>) {
 
 impl World {
     /// Runs each line once, and requires its exit code and a part of its output.
-    async fn run_all(&self, cases: &[(&str, i32, &str)]) {
+    pub(super) async fn run_all(&self, cases: &[(&str, i32, &str)]) {
         for (line, exit, part) in cases {
             self.run(line, *exit, &[part]).await;
         }

@@ -150,7 +150,7 @@ fn hot_shard_follows_the_split_policy_of_its_collection() {
     let on = SplitPolicyChange { hot: Some(true), ..SplitPolicyChange::default() };
     world.set_splits("default", on);
     let (divisible, advice) = found(&world);
-    assert!(divisible.is_empty() && advice.contains("split_hot of collection docs"), "{advice}");
+    assert!(divisible.is_empty() && advice.contains("`collections set docs --split-hot on`"), "{advice}");
     world.set_splits("docs", on);
     let (divisible, advice) = found(&world);
     assert!(divisible == [hot] && advice.contains("split_hot splits it"), "{advice}");

@@ -5,7 +5,7 @@ use crate::support::{DEADLINE, DataNode, wait_for};
 
 impl World {
     /// The only control node loses its disk, and starts from `backup`. Returns what the restore printed.
-    async fn lose_and_restore(&mut self, backup: &str) -> String {
+    pub(in crate::cluster::operator) async fn lose_and_restore(&mut self, backup: &str) -> String {
         self.cluster.kill(0);
         std::fs::remove_dir_all(self.cluster.data_dir(0)).unwrap();
         let flags = self.cluster.server_flags(0).join(" ");

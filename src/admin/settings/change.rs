@@ -1,0 +1,162 @@
+//! `settings set`. Each named collection has its own settings for copies and splits. So the command names those that it doesn't
+//! reach, or changes them too, one by one.
+
+use http::Method;
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, RuntimeSettings};
+use serde_json::{Value, json};
+
+use super::{
+    MIN_IN_SYNC, PATH, REPLICATION_FACTOR, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS, print, setting,
+};
+use crate::admin::caveats;
+use crate::admin::collections::catalog::Catalog;
+use crate::admin::connected::Connected;
+use crate::admin::failure::{Exit, Failure};
+use crate::admin::output::word;
+use crate::admin::target::Target;
+use crate::admin::terminal::{Consent, note};
+use crate::text::some;
+
+/// The settings that a collection copies when it is created.
+const INHERITED: [&str; 5] = [REPLICATION_FACTOR, MIN_IN_SYNC, SPLIT_BYTES, SPLIT_HOT, SPLIT_INTERVAL_MS];
+
+#[derive(clap::Args)]
+pub(in crate::admin) struct Change {
+    /// The settings to change, all at once
+    #[arg(required = true, value_name = "KEY=VALUE", value_parser = setting)]
+    settings: Vec<(&'static str, Value)>,
+    /// Also change the existing named collections, except dropped ones
+    #[arg(long)]
+    all_collections: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+impl Change {
+    pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
+        let request = Value::from_iter(self.settings.clone());
+        if inherited(&request).next().is_none() {
+            return print(target, &cluster.write(Method::PATCH, PATH, &request).await?);
+        }
+        let is_suspended = caveats::is_suspended(cluster).await;
+        if self.all_collections && is_suspended {
+            return Err(Failure::failed(
+                "nothing was done: collections can't be changed before `cluster resume`",
+            ));
+        }
+        let catalog = Catalog::fetch(cluster).await?;
+        self.confirm_fewer_copies(cluster, &catalog, &request).await?;
+        print(target, &cluster.write(Method::PATCH, PATH, &request).await?)?;
+        if inherited(&request).any(|(key, _)| key != MIN_IN_SYNC) {
+            caveats::note_pause(target, cluster).await;
+        }
+        if request.get(SPLIT_BYTES) == Some(&Value::Null)
+            && (catalog.has_named() || catalog.is_default_unused())
+        {
+            note(
+                "Warning: a new named collection still splits as it grows, unless it is created with --split-bytes off.",
+            );
+        }
+        if self.all_collections {
+            return change_collections(cluster, &catalog, &request).await;
+        }
+        if note_differences(&catalog, &request) {
+            let pairs: Vec<String> = inherited(&request).map(|(key, value)| pair(key, value)).collect();
+            let again =
+                target.aimed(&format!("ruvector-cluster settings set {} --all-collections", pairs.join(" ")));
+            let when = if is_suspended { ", after the resume" } else { "" };
+            note(&format!("To change them too{when}:\n  {again}"));
+        }
+        Ok(())
+    }
+
+    async fn confirm_fewer_copies(
+        &self,
+        cluster: &Connected,
+        catalog: &Catalog,
+        request: &Value,
+    ) -> Result<(), Failure> {
+        let Some(new @ 1..) = request[REPLICATION_FACTOR].as_u64() else { return Ok(()) };
+        let (_, current) = cluster.get::<RuntimeSettings>(PATH).await?;
+        // The leader rejects a factor below the minimum, so there would be nothing to confirm.
+        if Some(new) < request[MIN_IN_SYNC].as_u64().or(current.min_in_sync.map(u64::from)) {
+            return Ok(());
+        }
+        let of_default = if catalog.has_named() { " of `default`" } else { "" };
+        let default = current.replication_factor.filter(|_| !catalog.is_default_unused());
+        let others = named(catalog).filter(|_| self.all_collections);
+        let factors = (default.map(|old| (of_default.to_owned(), old)).into_iter())
+            .chain(others.map(|record| (format!(" of {}", record.name), record.replication_factor)));
+        let lines: Vec<String> = factors
+            .filter(|(_, old)| new < u64::from(*old))
+            .map(|(of, old)| {
+                format!("Each shard{of} keeps only {new} of its {old} copies. The others are deleted.")
+            })
+            .collect();
+        if lines.is_empty() { Ok(()) } else { self.consent.confirm(&lines.join("\n")) }
+    }
+}
+
+/// A collection that refuses the change doesn't keep it from the others.
+async fn change_collections(cluster: &Connected, catalog: &Catalog, request: &Value) -> Result<(), Failure> {
+    let patch = Value::from_iter(inherited(request).map(|(key, value)| (key, value.clone())));
+    let mut refusals = Vec::new();
+    // Even one that has these values gets a request, so that a retry uses the same idempotency keys.
+    for record in named(catalog) {
+        match cluster.write(Method::PATCH, &format!("/v1/collections/@{}", record.id), &patch).await {
+            Ok(_) => differences(record, request)
+                .into_iter()
+                .for_each(|old| note(&format!("Changed {}, which had {old}.", record.name))),
+            Err(failure) if failure.is("not_found") => {}
+            Err(failure) if failure.exit == Exit::Failed => {
+                refusals.push(format!("{}: {failure}", record.name))
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if refusals.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "the settings were changed, except in these collections:\n{}",
+        refusals.join("\n")
+    )))
+}
+
+/// Names the collections whose values differ from `settings`. Returns whether there are any.
+pub(super) fn note_differences(catalog: &Catalog, settings: &Value) -> bool {
+    let differing = some(
+        named(catalog)
+            .filter_map(|record| Some(format!("{} ({})", record.name, differences(record, settings)?))),
+    );
+    if !differing.is_empty() {
+        note(&format!(
+            "Warning: the settings for copies and splits apply to `default` and to new collections. These collections keep \
+             their own: {differing}."
+        ));
+    }
+    !differing.is_empty()
+}
+
+fn named(catalog: &Catalog) -> impl Iterator<Item = &CollectionRecord> {
+    let records = catalog.0.iter().map(|one| &one.record);
+    records.filter(|record| !record.id.is_default() && record.state != CollectionState::Dropped)
+}
+
+fn inherited(settings: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
+    INHERITED.into_iter().filter_map(|key| Some((key, settings.get(key)?)))
+}
+
+/// Formats the collection's values that differ from `settings`, if any do.
+fn differences(record: &CollectionRecord, settings: &Value) -> Option<String> {
+    let mut own = json!(record);
+    if record.split_auto {
+        own[SPLIT_BYTES] = "auto".into();
+    }
+    let differing = inherited(settings).filter(|(key, value)| own[*key] != **value);
+    differing.map(|(key, _)| pair(key, &own[key])).reduce(|all, one| all + " " + &one)
+}
+
+fn pair(key: &str, value: &Value) -> String {
+    format!("{key}={}", if value.is_null() { "off".to_owned() } else { word(value) })
+}
