@@ -26,6 +26,7 @@ mod restored_cuts;
 mod resume;
 mod routine;
 mod security;
+mod shared_faults;
 pub(crate) mod splits;
 pub(crate) mod storage_reports;
 mod unfit_primaries;

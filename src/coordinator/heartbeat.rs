@@ -150,6 +150,7 @@ impl<'a> Heartbeat<'a> {
         response.purged = purged;
         response.edited_labels = edited_labels;
         response.urgent_moves = view.urgent_moves(state, &request);
+        response.shared_faults = super::shared_faults::of(state, view, node);
         response
     }
 }

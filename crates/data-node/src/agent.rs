@@ -27,6 +27,7 @@
 pub(crate) mod collections;
 mod config;
 pub(crate) mod disk_health;
+pub(crate) mod fault_verdicts;
 mod heartbeat;
 mod install;
 mod lease;

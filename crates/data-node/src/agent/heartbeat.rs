@@ -222,6 +222,7 @@ impl Session<'_> {
         self.agent.host.on_verify(&response.verify);
         self.agent.lease.set_urgent_moves(response.urgent_moves);
         self.agent.lease.compare_disk(response.peer_disk_ms, response.stalled_disks);
+        self.agent.lease.faults().on_response(&request.trouble.failing, &response.shared_faults);
         if *self.purged.borrow() != response.purged {
             self.purged.send_replace(response.purged);
         }

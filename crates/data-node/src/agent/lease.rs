@@ -14,6 +14,7 @@ use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::sync::Notify;
 
 use super::disk_health::DiskHealth;
+use super::fault_verdicts::FaultVerdicts;
 
 /// The maximum number of grants that wait for assignments. Usually there are few: one per heartbeat until the node has caught up,
 /// and only the newest for each revision. Beyond this limit the oldest is dropped, which can only shorten the lease.
@@ -101,6 +102,7 @@ pub struct LeaseWatch {
     /// The shards whose move to this node must not wait for its index, as of the last heartbeat.
     urgent_moves: Arc<RwLock<Vec<ShardId>>>,
     disk: Arc<DiskHealth>,
+    faults: Arc<FaultVerdicts>,
 }
 
 impl LeaseWatch {
@@ -115,6 +117,7 @@ impl LeaseWatch {
             min_in_sync_by_shard: Arc::default(),
             urgent_moves: Arc::default(),
             disk: Arc::default(),
+            faults: Arc::default(),
         }
     }
 
@@ -191,6 +194,10 @@ impl LeaseWatch {
 
     pub(crate) fn set_min_in_sync_by_shard(&self, copies: BTreeMap<ShardId, u32>) {
         *self.min_in_sync_by_shard.write().unwrap_or_else(PoisonError::into_inner) = copies;
+    }
+
+    pub(crate) fn faults(&self) -> &FaultVerdicts {
+        &self.faults
     }
 
     /// Whether the leader has said that the move of `shard` must not wait for its index.

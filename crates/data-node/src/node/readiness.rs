@@ -4,17 +4,21 @@
 //! replica that is out of sync matters only to the second question, since its shard serves without it. If every such
 //! replica counted, one broken link would take both of its ends out of the load balancer. So it counts only until the
 //! node has caught up after its start, and while its shard lacks an in-sync majority.
+//!
+//! Readiness is about the node. A fault that it shares with a collection's other nodes doesn't count, or one bad row would leave
+//! all collections without a ready node.
 
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_protocol::map::{CompactMap, NodeView, ShardView};
-use ruvector_cluster_protocol::wire::{CollectionState, NodeStatus};
+use ruvector_cluster_protocol::map::{CollectionView, CompactMap, NodeView, ShardView};
+use ruvector_cluster_protocol::wire::{CollectionState, CopyFault, NodeStatus};
 use tokio::time::Instant;
 
 use super::DataNode;
 use crate::agent::ShardHost;
+use crate::agent::fault_verdicts::Verdict;
 use crate::store::ShardStore;
 
 /// How often a node checks whether it has caught up, until it has.
@@ -36,10 +40,23 @@ enum Replicas {
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
     has_caught_up: bool,
+    /// Whether a probe has found the node ready.
+    was_ready: bool,
     needed_since: Option<Instant>,
 }
 
 impl Readiness {
+    /// Returns whether a failing copy of an active collection makes the node unready.
+    fn counts(&self, cause: CopyFault, verdict: Option<Verdict>) -> bool {
+        match (cause, verdict) {
+            (CopyFault::DiskFull | CopyFault::Stalled, _) | (_, Some(Verdict::Own)) => true,
+            (_, Some(Verdict::Shared)) => false,
+            // A shared fault begins on all nodes at once, so a ready node waits for the verdict. After a start, a moment of
+            // readiness would let a rolling restart go on.
+            (_, None) => !self.was_ready,
+        }
+    }
+
     /// Returns whether the node may be ready with such replicas.
     fn observe(&mut self, replicas: Replicas, now: Instant) -> bool {
         self.has_caught_up |= replicas == Replicas::InSync;
@@ -49,9 +66,15 @@ impl Readiness {
 }
 
 impl<S: ShardStore> DataNode<S> {
-    /// Whether the node may serve, has caught up, has no failing copy and no stalled disk, and is not cut off from the other data nodes
+    /// Whether the node may serve, has caught up, has no fault of its own, and is not cut off from the other data nodes
     /// (docs/operating/data-nodes.md, "Readiness").
     pub fn is_ready(&self) -> bool {
+        let is_ready = self.check_readiness();
+        self.readiness().was_ready |= is_ready;
+        is_ready
+    }
+
+    fn check_readiness(&self) -> bool {
         let inner = &self.inner;
         let Some(map) = self.router().cache().get().filter(|_| inner.lease.may_serve()) else { return false };
         let (has_lease, mut replicas) = (inner.lease.expired_for_ms().is_none(), Replicas::InSync);
@@ -60,9 +83,18 @@ impl<S: ShardStore> DataNode<S> {
         let is_relayed = |node: NodeView<'_>| {
             node.addr().is_some_and(|addr| inner.for_agent.reachability.relay_for(node.id, addr).is_some())
         };
+        let failing: BTreeMap<_, _> =
+            inner.for_agent.trouble().failing.into_iter().map(|copy| (copy.shard, copy.cause)).collect();
+        let is_down = |node: NodeView<'_>| node.status() == Some(NodeStatus::Down);
         for shard in active_shards(&map)
             .filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own))
         {
+            // A copy whose index fails still opens and catches up.
+            if inner.lease.faults().of(shard.id) == Some(Verdict::Shared)
+                && failing.get(&shard.id) != Some(&CopyFault::Index)
+            {
+                continue;
+            }
             if shard.in_sync().any(is_own) {
                 // Without a lease the map may be outdated. A primary that stops is the only sign of its successor.
                 let must_serve = !has_lease && shard.primary().is_some_and(is_own);
@@ -71,16 +103,20 @@ impl<S: ShardStore> DataNode<S> {
                 if !copy.is_some_and(|copy| copy.serving || !must_serve) {
                     return false;
                 }
-            } else if !shard.primary().is_some_and(is_relayed) {
-                // Behind a relay, the replica can't catch up, so there is nothing to wait for.
+            } else if !shard.primary().is_some_and(is_relayed) && !shard.in_sync().all(is_down) {
+                // Behind a relay or without a source, the replica can't catch up, so there is nothing to wait for.
                 let has_majority = 2 * shard.in_sync().count() > 1 + shard.replicas().count();
                 replicas = replicas.max(if has_majority { Replicas::Behind } else { Replicas::Needed });
             }
         }
         // Only the control cluster can take a replica back into the in-sync set, so a node without it doesn't wait.
         let has_caught_up = !has_lease || self.readiness().observe(replicas, Instant::now());
-        let has_storage = !inner.lease.disk().is_unusable() && inner.for_agent.trouble().failing.is_empty();
-        has_caught_up && has_storage && !self.is_cut_off(&map)
+        let has_own_fault = failing.iter().any(|(shard, cause)| {
+            let collection = map.collection_of(*shard).and_then(|id| map.collection_by_id(id));
+            collection.as_ref().is_some_and(is_active)
+                && self.readiness().counts(*cause, inner.lease.faults().of(*shard))
+        });
+        has_caught_up && !has_own_fault && !inner.lease.disk().is_unusable() && !self.is_cut_off(&map)
     }
 
     fn readiness(&self) -> MutexGuard<'_, Readiness> {
@@ -103,7 +139,7 @@ impl<S: ShardStore> DataNode<S> {
     pub(super) async fn watch_catching_up(&self) {
         while !self.readiness().has_caught_up {
             tokio::time::sleep(CATCH_UP_POLL).await;
-            self.is_ready();
+            self.check_readiness();
         }
     }
 }
@@ -111,16 +147,31 @@ impl<S: ShardStore> DataNode<S> {
 /// Iterates over the shards that serve requests. A collection with an invalid config stays `creating`, and must not take its
 /// nodes out of the load balancer.
 fn active_shards(map: &CompactMap) -> impl Iterator<Item = ShardView<'_>> {
-    let active = map.collections().filter(|one| {
-        one.id.is_default() || one.record.is_some_and(|record| record.state == CollectionState::Active)
-    });
-    active.flat_map(|collection| collection.shards())
+    map.collections().filter(is_active).flat_map(|collection| collection.shards())
+}
+
+fn is_active(collection: &CollectionView<'_>) -> bool {
+    collection.id.is_default()
+        || collection.record.is_some_and(|record| record.state == CollectionState::Active)
 }
 
 #[cfg(test)]
 mod tests {
     use super::Replicas::{Behind, InSync, Needed};
     use super::*;
+
+    #[test]
+    fn shared_fault_never_makes_a_ready_node_unready() {
+        let (starting, ready) = (Readiness::default(), Readiness { was_ready: true, ..Readiness::default() });
+        for (cause, verdict, counts) in [
+            (CopyFault::Index, None, (true, false)),
+            (CopyFault::Index, Some(Verdict::Own), (true, true)),
+            (CopyFault::OpenFiles, Some(Verdict::Shared), (false, false)),
+            (CopyFault::DiskFull, None, (true, true)),
+        ] {
+            assert_eq!((starting.counts(cause, verdict), ready.counts(cause, verdict)), counts, "{cause:?}");
+        }
+    }
 
     #[test]
     fn replica_out_of_sync_counts_after_a_start_and_in_a_lasting_minority() {

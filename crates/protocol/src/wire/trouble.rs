@@ -141,6 +141,10 @@ pub struct FullHeartbeatResponse {
     /// The node's labels that an operator has changed. If the response grants a lease, the node stores them for a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited_labels: Option<super::EditedLabels>,
+    /// The node's shards with a fault for which every live node with an in-sync copy has a fault in the same collection. They
+    /// should not make the node unready, since no other node would do better.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_faults: Vec<ShardId>,
 }
 
 impl From<HeartbeatResponse> for FullHeartbeatResponse {
@@ -156,6 +160,7 @@ impl From<HeartbeatResponse> for FullHeartbeatResponse {
             peer_disk_ms: None,
             stalled_disks: Vec::new(),
             edited_labels: None,
+            shared_faults: Vec::new(),
         }
     }
 }

@@ -109,7 +109,7 @@ impl Faults {
     }
 }
 
-/// Checks that the node is ready. A sidecar is ready only while its program runs and all its indexes can serve queries.
+/// Checks that the node is ready. A sidecar is ready only while its program runs and no index fails on it alone.
 pub(super) async fn check_ready(addr: &str) -> Result<(), String> {
     let client = VectorClient::new(crate::secure::credentials()).map_err(|error| error.to_string())?;
     client.get(addr, "/readyz").await.map(drop).map_err(|failure| format!("{addr}: {}", failure.reason))
