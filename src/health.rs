@@ -27,6 +27,7 @@ mod memory;
 mod min_in_sync;
 pub(crate) mod must_stop;
 pub(crate) mod newest_copy;
+pub(crate) mod redaction;
 mod remedy;
 pub(crate) mod restore;
 pub(crate) mod returns;

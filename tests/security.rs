@@ -5,6 +5,7 @@ mod certificates;
 mod clients;
 mod clocks;
 mod embedded;
+mod limited_tokens;
 mod restored;
 mod roles;
 mod rotation;

@@ -7,18 +7,21 @@ mod removal;
 pub(super) mod settlement;
 pub(super) mod warnings;
 
+use std::cmp::Reverse;
+
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::{
-    Collection, CollectionRecord, CollectionState, PatchCollectionRequest, PlacementRules, UndropRequest,
+    Collection, CollectionRecord, CollectionState, HealthStatus, PatchCollectionRequest, PlacementRules,
+    UndropRequest,
 };
 use serde_json::Value;
 
 use super::caveats;
 use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
-use super::output::{View, list, maybe, time};
+use super::output::{View, list, maybe, time, word};
 use super::target::Target;
 use super::terminal::Consent;
 use crate::text::{bytes, some};
@@ -28,7 +31,7 @@ use settlement::Settlement;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List the collections
+    /// List the collections, those with the worst health first
     List {
         /// Also list the dropped collections that are not purged yet
         #[arg(long)]
@@ -173,6 +176,8 @@ fn show(target: &Target, json: &Value) -> Result<(), Failure> {
     let collection: Collection = typed(json)?;
     warnings::print(&collection);
     let mut below = Vec::from_iter(notes(&collection));
+    let reasons = collection.health.iter().flat_map(|health| &health.reasons);
+    below.extend(reasons.flat_map(|reason| super::health::lines(target, reason)));
     if let Some(nodes) = collection.waiting_for.as_ref().filter(|nodes| !nodes.is_empty()) {
         below.push(format!("These primaries may not have its last change yet: {}.", some(nodes)));
     }
@@ -181,20 +186,34 @@ fn show(target: &Target, json: &Value) -> Result<(), Failure> {
 
 /// Builds the table of collections. It omits `default` if no data node holds it.
 pub(super) fn view(collections: &[Collection]) -> View {
-    let shown = || collections.iter().filter(|one| one.shards > 0 || !one.record.id.is_default());
-    View { below: shown().flat_map(notes).collect(), ..table(shown().map(row).collect()) }
+    let mut shown: Vec<_> =
+        collections.iter().filter(|one| one.shards > 0 || !one.record.id.is_default()).collect();
+    shown.sort_by_key(|one| worst_first(one));
+    let below = shown.iter().copied().flat_map(notes).collect();
+    View { below, ..table(shown.into_iter().map(row).collect()) }
+}
+
+/// Returns a sort key. An outage comes before a creation, and dropped collections come last.
+pub(super) fn worst_first(one: &Collection) -> (bool, Reverse<Option<HealthStatus>>, bool, bool) {
+    let status = one.health.as_ref().map(|health| health.status);
+    (
+        is_dropped(&one.record),
+        Reverse(status),
+        one.error.is_none(),
+        one.record.state != CollectionState::Active,
+    )
 }
 
 fn table(rows: Vec<Vec<String>>) -> View {
     View {
-        columns: &["COLLECTION", "STATE", "ALIASES", "SHARDS", "FACTOR", "VECTORS", "RULES"],
+        columns: &["COLLECTION", "STATE", "HEALTH", "ALIASES", "SHARDS", "FACTOR", "VECTORS", "RULES"],
         wide_columns: &["ID", "MIN-IN-SYNC", "SPLIT-BYTES", "CONFIG"],
         rows,
         ..View::default()
     }
 }
 
-fn row(Collection { record, shards, vectors, .. }: &Collection) -> Vec<String> {
+fn row(Collection { record, shards, vectors, health, .. }: &Collection) -> Vec<String> {
     let PlacementRules { require, exclude, .. } = &record.placement;
     let rules = [("require", require), ("exclude", exclude)].into_iter().flat_map(|(kind, rules)| {
         rules.iter().map(move |(label, values)| format!("{kind} {label}={}", list(values)))
@@ -202,6 +221,7 @@ fn row(Collection { record, shards, vectors, .. }: &Collection) -> Vec<String> {
     vec![
         handle(record),
         record.state.name().to_owned(),
+        maybe(health.as_ref().map(|health| word(&health.status))),
         list(&record.aliases),
         shards.to_string(),
         record.replication_factor.to_string(),

@@ -1,8 +1,10 @@
-//! `health`: shows the cluster's health, or waits until the cluster reaches a given health status.
+//! `health`: shows the health of the cluster or of one collection, or waits until it has a given status.
 
 use ruvector_cluster_protocol::wire::HealthStatus;
-use ruvector_cluster_protocol::wire::operator::HealthReport;
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 
+use super::collections::reference;
+use super::connected::filtered;
 use super::failure::{Exit, Failure};
 use super::output::{View, counted, list, word};
 use super::target::Target;
@@ -11,7 +13,10 @@ use crate::config::parse_duration_ms;
 
 #[derive(clap::Args)]
 pub(super) struct Health {
-    /// Wait until the cluster has this status or a better one
+    /// Show only this collection's health, and exit by it: a name, an alias or @ID
+    #[arg(long, value_name = "NAME", value_parser = reference)]
+    collection: Option<String>,
+    /// Wait for this status or a better one
     #[arg(long, value_name = "STATUS", value_parser = ["healthy", "degraded"], num_args = 0..=1, default_missing_value = "healthy")]
     wait: Option<String>,
     /// How long to wait
@@ -21,16 +26,19 @@ pub(super) struct Health {
 
 impl Health {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let fetch = async || target.connect_to_survivor().await?.get::<HealthReport>("/v1/health").await;
+        let subject =
+            self.collection.as_ref().map_or("the cluster".to_owned(), |name| format!("collection {name}"));
+        let call = filtered("/v1/health", &[("collection", self.collection)]);
+        let fetch = async || target.connect_to_survivor().await?.read::<HealthReport>(&call).await;
         let Some(wanted) = self.wait else {
             let (json, health) = fetch().await?;
             target.output.print(&json, &view(target, &health))?;
-            return verdict(&health);
+            return verdict_on(&subject, &health);
         };
         let worst = if wanted == "healthy" { HealthStatus::Healthy } else { HealthStatus::Degraded };
         let mut last = Err(Failure::new(Exit::Unreachable, "no control node responded in time"));
         let waited =
-            waiting::until(Some(self.timeout), &format!("the cluster is not {wanted}"), async |progress| {
+            waiting::until(Some(self.timeout), &format!("{subject} is not {wanted}"), async |progress| {
                 last = fetch().await;
                 let (_, health) = last.as_ref().map_err(Failure::clone)?;
                 if health.status > worst {
@@ -54,10 +62,14 @@ impl Health {
 
 /// Maps a health report to the command's exit status.
 pub(super) fn verdict(health: &HealthReport) -> Result<(), Failure> {
+    verdict_on("the cluster", health)
+}
+
+fn verdict_on(subject: &str, health: &HealthReport) -> Result<(), Failure> {
     match (&health.leader, health.status) {
         (None, _) => Err(Failure::new(Exit::Unreachable, "the cluster has no leader")),
         (_, HealthStatus::Healthy) => Ok(()),
-        (_, status) => Err(Failure::new(Exit::Unhealthy, format!("the cluster is {}", word(&status)))),
+        (_, status) => Err(Failure::new(Exit::Unhealthy, format!("{subject} is {}", word(&status)))),
     }
 }
 
@@ -85,15 +97,21 @@ pub(super) fn view(target: &Target, health: &HealthReport) -> View {
         counted(shards.total, "shard")
     ));
     for reason in &health.reasons {
-        let weight =
-            if reason.status == HealthStatus::Healthy { "notice".to_owned() } else { word(&reason.status) };
         view.above.push(String::new());
-        view.above.push(format!("{weight} [{}] {}", reason.code, reason.detail));
-        if !reason.remedy.is_empty() {
-            view.above.push(format!("  {}", reason.advice));
-            view.above.push(format!("      {}", target.aimed(&reason.remedy)));
-        }
+        view.above.extend(lines(target, reason));
         view.rows.push(vec![reason.code.clone()]);
     }
     view
+}
+
+/// Shows a reason with its remedy.
+pub(super) fn lines(target: &Target, reason: &Finding) -> Vec<String> {
+    let weight =
+        if reason.status == HealthStatus::Healthy { "notice".to_owned() } else { word(&reason.status) };
+    let mut lines = vec![format!("{weight} [{}] {}", reason.code, reason.detail)];
+    if !reason.remedy.is_empty() {
+        lines.push(format!("  {}", reason.advice));
+        lines.push(format!("      {}", target.aimed(&reason.remedy)));
+    }
+    lines
 }

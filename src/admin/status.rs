@@ -3,7 +3,7 @@
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails, VectorCount};
-use ruvector_cluster_protocol::wire::{CollectionState, Intent, NodeStatus};
+use ruvector_cluster_protocol::wire::{Intent, NodeStatus};
 
 use super::collections::catalog::{Catalog, all_shards};
 use super::failure::{Exit, Failure};
@@ -96,7 +96,7 @@ fn named_collections(target: &Target, catalog: Catalog) -> View {
     if hidden == 0 || target.output == Mode::Wide {
         return collections::view(&all);
     }
-    all.sort_by_key(|one| (one.error.is_none(), one.record.state == CollectionState::Dropped));
+    all.sort_by_key(collections::worst_first);
     let mut view = collections::view(&all[..MAX_COLLECTIONS]);
     view.below.push(format!("... and {hidden} more: `collections list --dropped` shows all."));
     view

@@ -3,7 +3,8 @@
 //! 1. `observe` assigns the request id.
 //! 2. A request that is meant for another cluster is rejected (`local/foreign_nodes.rs`).
 //! 3. `cross_origin` rejects writes from web pages of other origins.
-//! 4. `authorization` checks the caller's permission.
+//! 4. `authorization` checks the caller's permission. For a token with a list of collections, `limited_token` later
+//!    filters the response.
 //! 5. The query string is checked against the route's list of parameters.
 //! 6. `body` reads and decodes the request body.
 //! 7. `to_leader` forwards the request if only the leader can serve it. Otherwise the handler runs.
@@ -17,6 +18,7 @@
 mod authorization;
 mod body;
 mod cross_origin;
+mod limited_token;
 mod observe;
 mod to_leader;
 

@@ -158,6 +158,9 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         "splitting" => (switch, "Only shards with a split in progress"),
         "after" => (generator.subschema_for::<Time>().into(), "Only events at or after this time"),
         "before" => (generator.subschema_for::<Time>().into(), "Only events before this time"),
+        "collection" if route.path == "/v1/health" => {
+            (text, "Only this collection: a name, an alias or `@ID`")
+        }
         "collection" => {
             (text, "A name, an alias or `@ID`, by default `default`. `*` lists the shards of all collections")
         }

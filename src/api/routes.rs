@@ -170,8 +170,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/hotspots",                  Reader,   Leader(LeaderRead),   NOTHING, () => Hotspots, hotspots::hotspots;
 
     // The control cluster.
-    /// Returns the cluster's health, with a remedy for each problem
-    GET    "/v1/health",                    Routing,  Any,                  Only(&["wait_for", "wait_ms", "consistency"]), () => HealthReport, health::health;
+    /// Returns the health of the cluster or of one collection, with a remedy for each problem
+    GET    "/v1/health",                    Routing,  Any,                  Only(&["collection", "wait_for", "wait_ms", "consistency"]), () => HealthReport, health::health;
     /// Returns health, control nodes and migration progress; works without a leader
     GET    "/v1/status",                    Reader,   Any,                  NOTHING, () => ClusterStatus, status::status;
     /// Returns this control node's settings and latest log lines

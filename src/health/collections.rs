@@ -1,5 +1,6 @@
 //! Describes a collection with what the leader has observed of it, and names collections in findings and their remedies.
 
+pub(crate) mod assessment;
 pub(super) mod findings;
 
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId};
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
@@ -71,8 +71,12 @@ impl Problem {
         Some(format!("{rows} of shard {} on {node} (ids: {ids}{kept})", copy.shard))
     }
 
-    fn finding(&self, state: &Metadata, reports: &StorageReports) -> Option<Finding> {
-        let copies: Vec<_> = reports.unresolved().filter(|(_, copy)| (self.rows)(copy).0 > 0).collect();
+    fn finding<'a>(
+        &self,
+        state: &Metadata,
+        copies: impl Iterator<Item = (&'a NodeId, &'a CopyIntegrity)>,
+    ) -> Option<Finding> {
+        let copies: Vec<_> = copies.filter(|(_, copy)| (self.rows)(copy).0 > 0).collect();
         let remedy = format!("shards verify {} --wait", copies.first()?.1.shard);
         let active = || copies.iter().filter(|(_, copy)| is_active(state, copy.shard));
         let has_primary = active().any(|(node, copy)| {
@@ -98,12 +102,19 @@ pub(crate) fn findings(
     reports: &StorageReports,
     now_ms: u64,
 ) -> Vec<Finding> {
-    let unresolved = PROBLEMS.iter().filter_map(|problem| problem.finding(state, reports));
+    let unresolved = PROBLEMS.iter().filter_map(|problem| problem.finding(state, reports.unresolved()));
     unresolved
         .chain(damaged_files(state, reports))
         .chain(repaired(state, now_ms))
         .chain(blocked_compactions(view, reports))
         .collect()
+}
+
+/// Returns the findings about the rows of one collection.
+pub(super) fn in_collection(state: &Metadata, reports: &StorageReports, id: CollectionId) -> Vec<Finding> {
+    let is_own = |shard| state.shard(shard).is_some() && state.collection_of(shard) == id;
+    let copies: Vec<_> = reports.unresolved().filter(|(_, copy)| is_own(copy.shard)).collect();
+    PROBLEMS.iter().filter_map(|problem| problem.finding(state, copies.iter().copied())).collect()
 }
 
 /// Iterates over the copies of registered nodes that had damage in the last day, newest first.

@@ -1,6 +1,6 @@
 //! Counts, for each collection, the data nodes that can receive a new copy of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::Intent;
@@ -24,10 +24,19 @@ impl Targets {
         let open = state
             .nodes()
             .filter(|row| !row.is_down() && row.intent == Intent::Schedulable && row.capacity.0 > 0);
-        let fit =
-            open.filter(|row| troubles.failing(&row.id).next().is_none() && !leader_view.is_unfit(&row.id));
+        let fit = open.filter(|row| !leader_view.is_unfit(&row.id));
         let nodes: Vec<&NodeRow> = fit.filter(|row| !room.is_full(row)).collect();
-        let count = |id| nodes.iter().filter(|node| state.exclusion(id, node).is_none()).count();
+        // A failing copy keeps its node only from the copies of the same collection.
+        let failing: BTreeSet<_> = troubles
+            .nodes()
+            .flat_map(|node| troubles.failing(node).map(move |(shard, _)| (node, state.collection_of(shard))))
+            .collect();
+        let count = |id| {
+            nodes
+                .iter()
+                .filter(|node| state.exclusion(id, node).is_none() && !failing.contains(&(&node.id, id)))
+                .count()
+        };
         Self {
             of_default: count(CollectionId::DEFAULT),
             of_named: state.named_collections().map(|row| (row.id, count(row.id))).collect(),

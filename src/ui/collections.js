@@ -1,4 +1,4 @@
-// The table of collections. The watch keeps their records current, and a poll adds their vectors and errors.
+// The table of collections. The watch keeps their records current, and a poll adds their vectors and health.
 
 /** @import {Model} from "./model.js" */
 /** @import {CollectionRecord} from "./types.js" */
@@ -8,11 +8,37 @@ import { byName } from "./model.js";
 import { badge, heading, table } from "./parts.js";
 
 const WORST_FIRST = /** @type {const} */ (["unavailable", "unassigned", "degraded"]);
+const ROW_ORDER = ["unavailable", "creating", "degraded", UNKNOWN, "healthy", "dropped"];
 
 /** @param {CollectionRecord} record */
 function rules({ placement }) {
   const kinds = /** @type {const} */ (["require", "exclude"]);
   return kinds.flatMap((kind) => Object.entries(placement[kind] ?? {}).map(([label, values]) => `${kind} ${label}=${values.join(",")}`));
+}
+
+/** The leader's last assessment, unless the collection has changed its state since. @param {Model} model @param {CollectionRecord} record */
+function polledHealth(model, record) {
+  const polled = model.polled.get(record.id);
+  return polled?.state === record.state ? polled.health : null;
+}
+
+/** The watch shows a down node before the next poll does. @param {Model} model @param {CollectionRecord} record @param {number[]} shards */
+function status(model, record, shards) {
+  if (record.state !== "active") return record.state;
+  const polled = polledHealth(model, record)?.status ?? UNKNOWN;
+  const seen = new Set([polled, ...shards.map((id) => model.shardState(id))]);
+  if (seen.has("unavailable") || seen.has("unassigned")) return "unavailable";
+  return seen.has("degraded") ? "degraded" : polled;
+}
+
+/** @param {Model} model @param {CollectionRecord} record @param {string} current */
+function health(model, record, current) {
+  if (record.state !== "active") return null;
+  const tone = current === "unavailable" ? "bad" : current === "degraded" ? "warn" : "idle";
+  return [
+    current === UNKNOWN ? UNKNOWN : badge(tone, model.live ? current : `was ${current}`),
+    polledHealth(model, record)?.reasons.map(({ detail }) => h("div", "muted small", detail)),
+  ];
 }
 
 /** An active collection shows the state of its worst shards. @param {Model} model @param {CollectionRecord} record @param {number[]} shards */
@@ -40,11 +66,12 @@ export function collectionsView(model) {
     records.push(model.collections.get(0) ?? polledDefault);
     shardsOf.set(0, Object.keys(model.shards).map(Number).filter((shard) => !model.collectionOf.has(shard)));
   }
-  records.sort((a, b) => Number(a.state === "dropped") - Number(b.state === "dropped") || byName(a.name, b.name));
+  const rows = records.map((record) => ({ record, current: status(model, record, shardsOf.get(record.id) ?? []) }));
+  rows.sort((a, b) => ROW_ORDER.indexOf(a.current) - ROW_ORDER.indexOf(b.current) || byName(a.record.name, b.record.name));
   return [
     heading("Collections", count(records.length, "collection")),
     h("div", { class: "panel scroll", tabindex: 0, role: "group", "aria-label": "All collections" },
-      table(["Name", "Aliases", "State", "Shards", "Factor", "Rules", "Vectors", "Error"], records.map((record) => {
+      table(["Name", "Aliases", "State", "Shards", "Factor", "Rules", "Vectors", "Health", "Error"], rows.map(({ record, current }) => {
         const shards = shardsOf.get(record.id) ?? [];
         const { vectors, error } = model.polled.get(record.id) ?? {};
         return [
@@ -56,6 +83,7 @@ export function collectionsView(model) {
           number(record.replication_factor),
           rules(record).join("; "),
           vectors == null ? UNKNOWN : number(vectors),
+          health(model, record, current),
           error,
         ];
       }))),

@@ -31,7 +31,8 @@
  * @typedef {{id: number, name: string, aliases: string[], state: string, num_shards: number, replication_factor: number,
  *   placement: {require?: Record<string, string[]>, exclude?: Record<string, string[]>}, purge_at?: string}} CollectionRecord
  *
- * @typedef {CollectionRecord & {shards: number, vectors: number | null, error: string | null}} Collection
+ * @typedef {CollectionRecord & {shards: number, vectors: number | null, error: string | null,
+ *   health?: {status: string, reasons: Reason[]} | null}} Collection
  *
  * @typedef {{shards: Shard[], split_off?: (Shard & {id: number})[]}} MapShards
  *

@@ -47,9 +47,15 @@ async fn collection_is_created_changed_dropped_and_purged() {
         "id": 2, "name": "docs", "aliases": [], "state": "creating", "num_shards": 2, "replication_factor": 1, "min_in_sync": 1,
         "split_bytes": 1 << 30, "split_hot": false, "split_interval_ms": 600_000, "config": {"dimensions": 4}, "placement": {},
         "created": docs["revision"], "revision": docs["revision"], "shards": 2, "vectors": null, "error": null,
-        "waiting_for": docs["waiting_for"], "split_auto": true,
+        "waiting_for": docs["waiting_for"], "split_auto": true, "health": docs["health"],
     });
     assert_eq!(docs, expected);
+    assert_eq!(docs["health"]["status"], "unavailable");
+    for query in ["docs", "@2&consistency=stale"] {
+        let health = call(&api, "GET", &format!("/v1/health?collection={query}"), None, 200).await.body;
+        assert_eq!((&health["collection"], &health["reasons"]), (&docs["id"], &docs["health"]["reasons"]));
+    }
+    call(&api, "GET", "/v1/health?collection=", None, 404).await;
 
     let (tag, patch) =
         (format!("\"{}\"", docs["revision"]), json!({"placement": {"require": {"disk": ["ssd"]}}}));

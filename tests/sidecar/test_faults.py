@@ -101,6 +101,8 @@ class Faults(SidecarTest):
         self.api.write({key: {"do": "error"}})
         wait_for("health to name the row", lambda: f'"{key}"' in self.cluster.index_failures())
         self.assertIn("asked for an error", self.cluster.index_failures())
+        wait_for("the outage of the collection", lambda: self.cluster.client.health(collection="default").status == "unavailable")
+        wait_for("ready nodes despite the shared fault", lambda: all(one.api.is_ready() for one in self.cluster.sidecars.values()))
         self.api.write({key: self.rows[key]})
         self.assert_nothing_is_lost()
         self.assertEqual(self.primary.program_pid(), pid)

@@ -19,14 +19,14 @@ before(async () => {
 after(() => cluster.stop());
 
 /** Initializes the node's new shards, and sends a heartbeat in which each copy has 5 vectors. */
-async function play(collections = {}) {
+async function play(collections = {}, trouble = {}) {
   const { incarnation, revision, assignments } = await cluster.ask("GET", "nodes/d1/assignments");
   const reports = assignments.filter(({ founding }) => founding).map(({ shard, epoch, in_sync_version }) => ({
     shard, epoch, in_sync_set: { if_version: in_sync_version, members: [{ node: "d1", incarnation }] },
   }));
   if (reports.length > 0) await cluster.ask("POST", "nodes/d1/reports", { incarnation, reports });
   const shards = assignments.map(({ shard, epoch }) => ({ id: shard, epoch, position: 0, vectors: 5, size_bytes: 50 }));
-  await cluster.ask("POST", "nodes/d1/heartbeat", { incarnation, installed_revision: revision, shards, splits: {}, collections });
+  await cluster.ask("POST", "nodes/d1/heartbeat", { incarnation, installed_revision: revision, shards, splits: {}, collections, trouble });
 }
 
 test("the page follows a collection from its creation to its purge", async (t) => {
@@ -68,4 +68,18 @@ test("the page follows a collection from its creation to its purge", async (t) =
     return page.locator("#collections").isHidden();
   });
   await shows(page, card("d1"), /0 copies/);
+});
+
+test("a collection whose index fails is unavailable, and comes first", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  await cluster.ask("POST", "collections", { name: "apples", num_shards: 1, replication_factor: 1 });
+  const { id } = await cluster.ask("POST", "collections", { name: "orders", num_shards: 1, replication_factor: 1 });
+  await until(async () => {
+    await play();
+    return (await cluster.ask("GET", "collections")).collections.every(({ state }) => state !== "creating");
+  });
+  await shows(page, "#collections", /apples .* healthy .*orders .* healthy/);
+  await play({}, { failing: [{ shard: id, cause: "index", detail: MARKUP }] });
+  await shows(page, "#collections", /orders .* unavailable .*<img src=x .*apples .* healthy/);
+  assert.equal(await page.locator("main img").count(), 0);
 });

@@ -20,6 +20,7 @@ from ruvector_cluster import (
     StartProgress,
 )
 from support.scripted import Reply
+from test_collections import collection
 from test_map import shard
 from test_parts import MIGRATION
 from test_retry import HEALTH, Scripted
@@ -85,6 +86,14 @@ class Fields(Scripted):
         old = {"code": "c", "detail": "d"}
         health = self.told({**HEALTH, "reasons": [old, {**old, "remedy": "r", "status": "degraded", "nodes": ["d1"]}]}).health()
         self.assertEqual(health.reasons, (HealthReason("c", "d"), HealthReason("c", "d", "r", "degraded", ("d1",))))
+
+    def test_health_of_a_collection(self) -> None:
+        self.told(HEALTH).health(collection="default")
+        self.assertIn("collection=default", self.control.asked[-1].target)
+        self.assertRaises(ConfigError, self.told(HEALTH).health, collection="")
+        health = self.told(collection(4, "docs", health={**HEALTH, "status": "degraded"})).collection("docs").health
+        self.assertEqual(health and health.status, "degraded")
+        self.assertIsNone(self.told(collection(4, "docs")).collection("docs").health)
 
     def test_events(self) -> None:
         more = {"address": "::1", "changes": [{"field": "rack", "old": "a", "new": "b"}, {"field": "zone"}]}

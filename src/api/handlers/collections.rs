@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::{CollectionId, Revision};
 use ruvector_cluster_protocol::wire::{
-    AliasesRequest, AliasesResponse, Collection, CollectionState, CreateCollectionRequest,
+    AliasesRequest, AliasesResponse, Collection, CollectionHealth, CollectionState, CreateCollectionRequest,
     PatchCollectionRequest, UndropRequest,
 };
 use tokio::time::Instant;
@@ -23,6 +23,7 @@ use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::Peers;
 use crate::api::response::{self, HandlerResult, Page};
 use crate::coordinator;
+use crate::health::collections::assessment::{Assessor, has_health};
 use crate::health::collections::describe;
 use crate::metadata::collections::{CollectionCommand, CollectionRow};
 use crate::metadata::{Answer, Metadata, Op};
@@ -85,6 +86,23 @@ pub(crate) async fn get(
         tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
         pause = MAX_PAUSE.min(pause * 2);
     }
+}
+
+/// Returns a collection's health. A stale read on a follower uses only the replicated state. Returns `None` if the leader doesn't
+/// provide it.
+pub(super) async fn health(
+    app: &App,
+    row: Arc<CollectionRow>,
+    consistency: Consistency,
+) -> Option<CollectionHealth> {
+    if consistency == Consistency::Linearizable
+        && let Some(response) = Peers::new(app).collection(row.id).await.ok()?
+    {
+        return serde_json::from_slice::<Collection>(response.body()).ok()?.health;
+    }
+    let state = app.published();
+    let view = app.leader_view().or_else(|| (consistency == Consistency::Stale).then(Arc::default))?;
+    coordinator::aside(move || Assessor::new(&state, &view).assess(&row)).await.ok()
 }
 
 fn ends_wait(collection: &Collection, consistency: Consistency) -> bool {
@@ -203,8 +221,16 @@ async fn described(
     rows: Vec<Arc<CollectionRow>>,
 ) -> Result<Vec<Collection>, HttpError> {
     let (state, view, reports) = (Arc::clone(state), app.leader_view(), app.coordinator.collection_reports());
-    let describe_all =
-        move || rows.iter().map(|row| describe(&state, view.as_deref(), &reports, row)).collect();
+    let describe_all = move || {
+        let assessor = view.as_deref().map(|view| Assessor::new(&state, view));
+        let with_health = |row: &Arc<CollectionRow>| {
+            let mut collection = describe(&state, view.as_deref(), &reports, row);
+            collection.health =
+                assessor.as_ref().filter(|_| has_health(&state, row)).map(|one| one.assess(row));
+            collection
+        };
+        rows.iter().map(with_health).collect()
+    };
     let failed =
         |error| HttpError::new(ErrorCode::Internal, format!("cannot describe the collections: {error}"));
     let mut collections: Vec<Collection> = coordinator::aside(describe_all).await.map_err(failed)?;

@@ -18,12 +18,14 @@ use tokio::time::Instant;
 
 use crate::api::app::App;
 use crate::api::error::HttpError;
+use crate::api::handlers::collections;
 use crate::api::handlers::members;
 use crate::api::handlers::security;
 use crate::api::parameters::{Consistency, Params};
 use crate::api::peers::messages::SelfReport;
 use crate::api::response::{self, HandlerResult};
 use crate::health::cluster::{self, ControlCluster, LeaderReport};
+use crate::health::collections::assessment;
 use crate::health::control_links::ControlLinks;
 use crate::health::control_nodes;
 use crate::metadata::Metadata;
@@ -50,19 +52,39 @@ pub(crate) async fn health(State(app): State<Arc<App>>, params: Params) -> Handl
     let _permit = app.limits.stream_permit()?;
     let deadline = Instant::now() + wait;
     loop {
-        let (revision, health) = match consistency {
+        let (revision, mut health) = match consistency {
             Consistency::Stale => assess_locally(&app).await,
             Consistency::Linearizable => {
                 let checked = check(&app).await;
                 (checked.state.revision(), checked.health)
             }
         };
+        if let Some(name) = params.text("collection") {
+            health = of_collection(&app, name, health, consistency).await?;
+        }
         let met = wanted.is_none_or(|wanted| health.status <= wanted);
         if met || Instant::now() >= deadline || app.shutdown.is_cancelled() {
             return response::ok(revision, &health);
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
+}
+
+/// Narrows the cluster's report to the collection that has this name now.
+async fn of_collection(
+    app: &App,
+    name: &str,
+    report: HealthReport,
+    consistency: Consistency,
+) -> Result<HealthReport, HttpError> {
+    let state = app.published();
+    // Without a leader, this node can't even tell whether the collection exists.
+    if report.leader.is_none() || state.founded().is_none() {
+        return Ok(report);
+    }
+    let row = collections::resolve(&state, name)?;
+    let from_leader = collections::health(app, Arc::clone(&row), consistency).await;
+    Ok(assessment::narrow(&state, &row, report, from_leader))
 }
 
 /// The result of one health check.

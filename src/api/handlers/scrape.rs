@@ -8,8 +8,8 @@ use axum::extract::State;
 use http::HeaderMap;
 use prometheus_client::metrics::counter::ConstCounter;
 use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
-use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::{CollectionState, HealthStatus};
 use ruvector_cluster_raft::ReadError;
 
 use crate::api::app::App;
@@ -19,6 +19,7 @@ use crate::api::handlers::health::self_report;
 use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
+use crate::health::collections::assessment::Assessor;
 use crate::health::{collections, damage};
 use crate::leader_view::LeaderView;
 use crate::metadata::collections::CollectionRow;
@@ -48,6 +49,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
         add_damage(&mut scrape, &app);
+        add_collection_health(&mut scrape, &app.published(), &leader_view);
         let (_, health) = health::assess_locally(&app).await;
         scrape.gauge(
             "control_failures_tolerated",
@@ -101,6 +103,22 @@ fn add_collections(scrape: &mut Scrape, state: &Metadata) {
         ["collection", "status"],
         shards,
     );
+}
+
+fn add_collection_health(scrape: &mut Scrape, state: &Metadata, leader_view: &LeaderView) {
+    let assessor = Assessor::new(state, leader_view);
+    let active: Vec<_> =
+        collections::in_use(state).filter(|row| row.state() == CollectionState::Active).collect();
+    let series = active.iter().map(|row| {
+        let level = match assessor.assess(row).status {
+            HealthStatus::Healthy => 0.0,
+            HealthStatus::Degraded => 1.0,
+            HealthStatus::Unavailable => 2.0,
+        };
+        ([row.name.as_str()], level)
+    });
+    let help = "The health of each active collection: 0 is healthy, 1 degraded, 2 unavailable";
+    scrape.gauges("collection_health", help, ["collection"], series);
 }
 
 fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {

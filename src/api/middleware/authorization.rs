@@ -24,6 +24,7 @@ use http::request::Parts;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
 
+use super::limited_token::LimitedToken;
 use crate::api::app::App;
 use crate::api::error::{ErrorCode, HttpError};
 use crate::api::extract::Incoming;
@@ -116,6 +117,7 @@ impl Authorization {
         self,
         read: impl Future<Output = Result<Response, HttpError>>,
     ) -> Result<Response, HttpError> {
+        let limited = LimitedToken::of(&self.app, &self.security, &self.proof, self.route.path);
         let result = tokio::select! {
             biased;
             result = read => result,
@@ -123,7 +125,10 @@ impl Authorization {
         };
         // A linearizable read may have caught up with a revocation.
         self.recheck().map_err(|denied| self.error(&denied))?;
-        let response = result?;
+        let response = match limited {
+            Some(token) => token.filter(result?).await?,
+            None => result?,
+        };
         if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != "text/event-stream") {
             return Ok(response);
         }
@@ -154,7 +159,7 @@ impl Authorization {
         let roster = self.security.roster(&self.app.published());
         let renewed = self.peer.as_ref().filter(|_| self.proof.certificate.is_some());
         let renewed = renewed.map(|peer| peer.proof_with(self.proof.token));
-        // A control node has no collection's data, so scopes don't apply.
+        // A control node has no collection's data, so a scope denies nothing. `LimitedToken` hides the ids in diagnoses.
         roster.judge_in(
             None,
             renewed.as_ref().unwrap_or(&self.proof),

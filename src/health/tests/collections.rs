@@ -1,5 +1,7 @@
 //! Health with named collections.
 
+mod isolation;
+
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use serde_json::{Value, json};

@@ -136,6 +136,32 @@ async fn mistakes_are_named_with_their_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn broken_collection_is_listed_first_and_fails_only_its_own_check() {
+    let (world, nodes) = start().await;
+    for name in ["shop", "orders"] {
+        world.run(&format!("collections create {name} --shards 1"), 0, &[]).await;
+    }
+    let error = json!({"errors": [{"id": 5, "detail": "unknown metric"}]});
+    nodes.iter().for_each(|node| node.tell_collections(error.clone()));
+    world.until("health --collection orders", 3, &["collection orders is unavailable"]).await;
+    world
+        .run_all(&[
+            ("health --collection shop --wait", 0, "HEALTHY"),
+            ("health --collection @5 --wait degraded --timeout 2s", 3, "collection @5 is not degraded"),
+            ("health --collection typo --wait", 1, r#"no collection "typo""#),
+            ("collections show orders", 0, "unavailable [shards_not_served]"),
+            ("collections list -o name", 0, "orders\nshop"),
+            ("status", 3, "orders      active  unavailable"),
+        ])
+        .await;
+    let metrics = world.cluster.any().get("/metrics").await.unwrap().body;
+    for series in [r#"collection_health{collection="orders"} 2"#, r#"collection_health{collection="shop"} 0"#]
+    {
+        assert!(metrics.as_str().unwrap().contains(series), "{metrics}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn refused_config_is_printed_and_frees_the_name() {
     let (world, nodes) = start().await;
     let error = json!({"errors": [{"id": 4, "detail": "dimensions must be above 0"}]});

@@ -14,7 +14,7 @@ from .model.collections import DEFAULT_COLLECTION, Collection
 from .model.enums import EventOrder, ShardStatus
 from .model.forecasts import Forecast, NewNodes
 from .model.verifications import Verification
-from .paths import Consistency, collection_path, consistency_of, migration_path, node_path, number, shard_path, time_text
+from .paths import Consistency, collection_name, collection_path, consistency_of, migration_path, node_path, number, shard_path, time_text
 
 #: The length of one long poll, in milliseconds. Control nodes allow 60 s, but shorter polls detect a failed node sooner.
 _WAIT_SLICE_MS = 10_000
@@ -122,19 +122,21 @@ class Reads:
     def health(
         self,
         *,
+        collection: Optional[str] = None,
         wait_for: Union[Literal["healthy", "degraded"], str, None] = None,
         wait_ms: int = 0,
         consistency: Optional[Consistency] = None,
     ) -> Health:
-        """Returns the cluster's health. With `wait_for` ("healthy" or "degraded"), first waits up to `wait_ms` for that status or
-        better.
+        """Returns the health of the cluster, or only of `collection`. With `wait_for` ("healthy" or "degraded"), first waits up to
+        `wait_ms` for that status or better.
 
         Without a quorum of control nodes, it returns the status `unavailable` instead of raising.
         """
         until = after_ms(wait_ms)
+        name = None if collection is None else collection_name(collection)
         while True:
             slice_ms = next_slice_ms(until)
-            query = {"wait_for": wait_for, "wait_ms": slice_ms or None}
+            query = {"collection": name, "wait_for": wait_for, "wait_ms": slice_ms or None}
             health = self._get("/v1/health", query, consistency, slice_ms).read(Health)
             is_met = wait_for is None or _RANK.get(health.status, 2) <= _RANK.get(wait_for, 2)
             if is_met or next_slice_ms(until) == 0:

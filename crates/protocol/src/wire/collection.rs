@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{MapShard, Shard, SplitOffShard, Time};
+use super::operator::Finding;
+use super::{HealthStatus, MapShard, Shard, ShardCounts, SplitOffShard, Time};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
 
 pub use nodes::*;
@@ -133,6 +134,31 @@ pub struct Collection {
     /// The primaries that may not have the last change yet. Once this is empty, no new request is served by a name that the
     /// collection has lost. Not replicated, so a stale read may have null.
     pub waiting_for: Option<Vec<NodeId>>,
+    /// Whether it serves. Null if it is dropped, or is a `default` that no data node holds. Not replicated, so a stale read may
+    /// have null.
+    pub health: Option<CollectionHealth>,
+}
+
+/// The health of one collection. The problems of other collections don't affect it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CollectionHealth {
+    /// The worst status among the reasons.
+    pub status: HealthStatus,
+    /// The reasons for the status, worst first.
+    pub reasons: Vec<Finding>,
+    /// Number of its shards by status.
+    pub shards: ShardCounts,
+}
+
+impl CollectionHealth {
+    /// Sorts the reasons, and derives the status from them.
+    #[must_use]
+    pub fn new(mut reasons: Vec<Finding>, shards: ShardCounts) -> Self {
+        reasons.sort_by_key(|reason| std::cmp::Reverse(reason.status));
+        Self { status: reasons.first().map_or(HealthStatus::Healthy, |worst| worst.status), reasons, shards }
+    }
 }
 
 /// A collection in the map.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::security::CertificateEnd;
 use super::{Event, HealthStatus, Member, Node, ShardCounts, StartProgress, Time, WithoutQuorum};
-use crate::ids::{NodeId, Revision, ShardId};
+use crate::ids::{CollectionId, NodeId, Revision, ShardId};
 
 /// A health problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +64,9 @@ pub struct HealthReport {
     pub leader: Option<NodeId>,
     /// How many more control nodes may fail before the control cluster loses its quorum.
     pub failures_tolerated: u64,
+    /// Present if `status`, `reasons` and `shards` are only about this collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<CollectionId>,
 }
 
 impl Default for HealthReport {
@@ -76,6 +79,7 @@ impl Default for HealthReport {
             shards: ShardCounts::default(),
             leader: None,
             failures_tolerated: 0,
+            collection: None,
         }
     }
 }

@@ -7,7 +7,7 @@ Add new fields last, after `extra`, so that positional arguments keep their mean
 """
 
 from .cluster import Cluster, Event, FieldChange, Health, HealthReason, Leader, Member, ResumeReport, Settings, ShardCounts
-from .collections import AliasChange, Collection, CollectionRecord, Placement
+from .collections import AliasChange, Collection, CollectionHealth, CollectionRecord, Placement
 from .enums import (
     CollectionState,
     CopyRole,
@@ -53,6 +53,7 @@ __all__ = [
     "Candidate",
     "Cluster",
     "Collection",
+    "CollectionHealth",
     "CollectionRecord",
     "CollectionState",
     "CopyExplained",

@@ -7,7 +7,8 @@ from datetime import datetime
 from typing import Any, Mapping, Optional, Sequence
 
 from ..decode import Extra, extra_field
-from .enums import CollectionState, Open, open_dataclass
+from .cluster import HealthReason, ShardCounts
+from .enums import CollectionState, HealthStatus, Open, open_dataclass
 
 #: The name of the collection that every cluster has. Its id is 0.
 DEFAULT_COLLECTION = "default"
@@ -64,6 +65,17 @@ class CollectionRecord:
 
 
 @open_dataclass
+class CollectionHealth:
+    """The health of one collection. `status`: healthy, degraded or unavailable."""
+
+    status: Open[HealthStatus]
+    #: Worst first.
+    reasons: tuple[HealthReason, ...]
+    shards: ShardCounts
+    extra: Extra = extra_field()
+
+
+@open_dataclass
 class Collection(CollectionRecord):
     """`GET /v1/collections/{id}`."""
 
@@ -79,6 +91,8 @@ class Collection(CollectionRecord):
     waiting_for: Optional[tuple[str, ...]] = None
     #: How its placement rules do less than they seem to, such as by a value that no node has.
     warnings: tuple[str, ...] = ()
+    #: Whether it serves. Not replicated. None if it is dropped or an unused `default`, and from an older control node.
+    health: Optional[CollectionHealth] = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)
