@@ -45,6 +45,10 @@ spec:
       # Service links would set variables named RUVECTOR_CLUSTER_*, the prefix of the options.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      # Leaves time to hand over the primary roles, and then to save the indexes.
+      terminationGracePeriodSeconds: 60
+      # The pause container becomes process 1, and reaps what a sidecar's killed program leaves behind.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -109,6 +113,8 @@ spec:
               drop: [ALL]
           volumeMounts:
             - {name: data, mountPath: /var/lib/vector-node}
+            # The root is read-only, but imports and a sidecar's program need temporary files.
+            - {name: tmp, mountPath: /tmp}
             # Without subPath, so that a changed secret reaches the running node.
             - {name: security, mountPath: /run/secrets/vector-node, readOnly: true}
       volumes:
@@ -116,6 +122,8 @@ spec:
           secret:
             secretName: ruvector-cluster-join
             defaultMode: 288  # 0440
+        - name: tmp
+          emptyDir: {}
   # Kubernetes rejects changes here. See docs/operating/deploy.md#grow-the-volumes.
   volumeClaimTemplates:
     - metadata:

@@ -38,6 +38,9 @@ class Pod:
         for claim in stateful_set["spec"]["volumeClaimTemplates"]:
             run("install", "-d", "-m2770", f"-g{group}", self.dir / claim["metadata"]["name"])
         for volume in self.spec["volumes"]:
+            if "emptyDir" in volume:
+                run("install", "-d", "-m2777", f"-g{group}", self.dir / volume["name"])
+                continue
             folder, secret = self.dir / volume["name"], volume["secret"]
             for file in case.dir.glob(SECRETS[secret["secretName"]]):
                 run("install", "-D", f"-m{secret['defaultMode']:o}", f"-g{group}", file, folder / "..data" / file.name)
@@ -61,7 +64,8 @@ class Pod:
         run("ip", "netns", "add", self.link)
         run(*f"ip link add {self.link} up master pods type veth peer name eth0 netns {self.link}".split())
         steps = ["ip link set lo up", "ip link set eth0 up", f"ip address add {self.ip}/24 dev eth0"]
-        for mount in self.container["volumeMounts"]:
+        # A volume at /tmp may hide the sources of the others, so it comes last.
+        for mount in sorted(self.container["volumeMounts"], key=lambda mount: mount["mountPath"] == "/tmp"):
             options = "bind,X-mount.mkdir," + ("ro" if mount.get("readOnly") else "rw")
             steps.append(shlex.join(["mount", "-o", options, str(self.dir / mount["name"]), mount["mountPath"]]))
         steps += ["mount -o remount,bind,ro /", "cd /", "exec " + shlex.join(self.command())]
