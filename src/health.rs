@@ -23,6 +23,7 @@ mod disks;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
 pub(crate) mod foreign_nodes;
+mod indexes;
 mod memory;
 mod min_in_sync;
 pub(crate) mod must_stop;

@@ -34,6 +34,8 @@ pub(crate) use storage::StorageReport;
 
 /// The protocol's limit for the description of a slow call.
 const MAX_DISK_DETAIL_BYTES: usize = 256;
+/// The protocol's limit for an index version.
+const MAX_INDEX_VERSION_BYTES: usize = 64;
 
 /// The report of one incarnation. The default stands for no heartbeat yet.
 ///
@@ -75,6 +77,8 @@ pub(crate) struct Details {
     pub(crate) storage: Option<Arc<StorageReport>>,
     /// Present once the node has reported that it supports collections.
     pub(crate) collections: Option<ReportedCollections>,
+    /// The last version that the node has reported for its indexes.
+    pub(crate) index_version: Option<Arc<str>>,
 }
 
 impl NodeReport {
@@ -113,6 +117,10 @@ impl NodeReport {
             details: Details {
                 storage: Some(Arc::new(storage.bounded(state))),
                 collections: collections.map(|report| ReportedCollections::new(report, state)),
+                index_version: beat
+                    .index_version
+                    .as_ref()
+                    .map(|text| text[..text.floor_char_boundary(MAX_INDEX_VERSION_BYTES)].into()),
             },
         }
     }
@@ -130,7 +138,10 @@ impl NodeReport {
             splits,
             details,
         } = self;
-        let Details { storage, collections } = details;
+        let Details { storage, collections, index_version } = details;
+        if index_version.is_none() {
+            index_version.clone_from(&previous.details.index_version);
+        }
         *disk_total_bytes = disk_total_bytes.or(previous.disk_total_bytes);
         *lists_copies = previous.lists_copies.max(*lists_copies);
         if let Some(known) = &previous.indexes {

@@ -33,6 +33,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     all.extend(broken_links(leader_view));
     all.extend(full);
     all.extend(super::memory::over_watermark(state, leader_view));
+    all.extend(super::indexes::mixed_versions(state, leader_view));
     all.extend(super::min_in_sync::not_enforced(state, leader_view));
     all
 }
@@ -157,11 +158,7 @@ fn failing(state: &Metadata, leader_view: &LeaderView, blockers: &Blockers<'_>) 
         let detail = format!("data nodes {what}: {}; {fix}{}", some(nodes.values()), naming(state, shards()));
         let finding = Finding::new(status, "copies_failing", detail).about(nodes.into_keys());
         match cause {
-            // The same program and rows would fail on another node too.
-            CopyFault::Index => finding.remedy(
-                "Fix the program or the row, or let the index catch up. Then",
-                "health --wait healthy",
-            ),
+            CopyFault::Index => super::indexes::with_remedy(finding, state, leader_view),
             _ => finding.drain("Repair them", blockers),
         }
     };

@@ -2,6 +2,7 @@ mod collections;
 mod control_faults;
 mod disks;
 mod fencing;
+mod indexes;
 mod links;
 mod vector_count;
 

@@ -205,6 +205,11 @@ pub trait ShardHost: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the version of the code that builds the node's indexes, if nodes should agree on it.
+    fn index_version(&self) -> Option<String> {
+        None
+    }
+
     /// Whether the host's primaries obey [`LeaseWatch::min_in_sync`]. Health names the nodes that don't.
     fn enforces_min_in_sync(&self) -> bool {
         false

@@ -44,11 +44,11 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 ///
 /// | Purpose | Members |
 /// |---|---|
-/// | named collections | `COLLECTIONS`, `options_for`, `node_kind`, `layout`, `config_notice` |
+/// | named collections | `COLLECTIONS`, `options_for`, `node_kind`, `layout`, `config_notice`, `set_dropped` |
 /// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
-/// | an index that is built in the background | `backlog`, `search_backlog`, `search_fault`, `admit_forwarded`, `throttles_writes` |
+/// | an index that is built in the background | `backlog`, `search_backlog`, `search_fault`, `index_version`, `admit_forwarded`, `throttles_writes` |
 /// | an index that only speeds searches up | `cold_rows`, `index_bytes`, `defer_index`, `export_index`, `import_index`, `inherit_index` |
 /// | splits and shutdown | `set_half`, `before_cut`, `before_shutdown` |
 pub trait ShardStore: Sized + Send + Sync + 'static {
@@ -215,6 +215,17 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Returns why the collection's config doesn't suit this copy's rows, and what to change, in at most 256 bytes. Health shows
     /// that as a notice, which has no other effect. It needs [`COLLECTIONS`](ShardStore::COLLECTIONS), and must not block.
     fn config_notice(&self) -> Option<String> {
+        None
+    }
+
+    /// Reports whether a named collection is dropped, before its databases are opened and after each change. `options` is the value
+    /// whose clones they are opened with. A dropped collection keeps its rows until it is purged, but gets no searches, so it needs
+    /// no index. Calls may be repeated. This method must not block.
+    fn set_dropped(_options: &Self::Options, _is_dropped: bool) {}
+
+    /// Returns the version of the code that builds this node's indexes, in at most 64 bytes. Health shows a notice while nodes
+    /// differ in it. This method must not block.
+    fn index_version(_options: &Self::Options) -> Option<String> {
         None
     }
 

@@ -250,6 +250,7 @@ impl Session<'_> {
         request.integrity = self.agent.host.integrity_report();
         request.index_backlogs = self.agent.host.index_backlogs();
         request.index_sizes = self.agent.host.index_sizes();
+        request.index_version = self.agent.host.index_version();
         request.disk = self.agent.lease.disk().report();
         request
     }

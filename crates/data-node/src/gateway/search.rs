@@ -63,6 +63,8 @@ impl SearchOptions {
 pub struct Searched<F> {
     /// The result of each shard that was searched, in any order.
     pub found: Vec<F>,
+    /// The shard and the node of each result, in the order of `found`.
+    pub sources: Vec<(ShardId, NodeId)>,
     /// The shards that a partial search has skipped, in ascending order.
     pub missing: Vec<ShardId>,
 }
@@ -229,6 +231,7 @@ impl<S: ShardStore> Gateway<S> {
             .map(&attempts)
             .await
             .and_then(|map| Ok(routes.plan(&map, options.shards(scope.view(&map)?))))?;
+        let mut sources = Vec::new();
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
             let permit = permit?;
@@ -241,6 +244,7 @@ impl<S: ShardStore> Gateway<S> {
             for (shards, answer) in asked.values().zip(answers) {
                 for (shard, body) in routes.record(shards, answer?, &mut attempts) {
                     found.push(body);
+                    sources.push((shard, shards.at.node.clone()));
                     pending.remove(&shard);
                 }
             }
@@ -269,7 +273,7 @@ impl<S: ShardStore> Gateway<S> {
                 let unrepaired = routes.damage.unrepaired(*shard);
                 Err(unrepaired.unwrap_or_else(|| self.unavailable(*shard, options.consistency())).into())
             }
-            Some(_) | None => Ok(Searched { found, missing: pending.into_iter().collect() }),
+            Some(_) | None => Ok(Searched { found, sources, missing: pending.into_iter().collect() }),
         }
     }
 

@@ -133,6 +133,10 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         self.indexes.sizes()
     }
 
+    fn index_version(&self) -> Option<String> {
+        self.copies.node_store().collections.index_version()
+    }
+
     fn enforces_min_in_sync(&self) -> bool {
         self.copies.enforces_min_in_sync()
     }

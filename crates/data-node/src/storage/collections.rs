@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
-use ruvector_cluster_protocol::wire::{CollectionRecord, StoredCollection};
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, StoredCollection};
 
 use crate::store::{NAMED_ONLY_LAYOUT, ShardStore};
 use files::{CollectionFiles, Found};
@@ -60,6 +60,14 @@ struct Entry<S: ShardStore> {
     is_leaving: bool,
 }
 
+impl<S: ShardStore> Entry<S> {
+    fn report_dropped(&self) {
+        if let (Some(record), Ok(options)) = (&self.record, &self.options) {
+            S::set_dropped(options, record.state == CollectionState::Dropped);
+        }
+    }
+}
+
 impl<S: ShardStore> Collections<S> {
     /// Reads the collections in `data_dir`. Blocks.
     pub(crate) fn open(data_dir: &Path, options: S::Options) -> io::Result<Self> {
@@ -73,6 +81,7 @@ impl<S: ShardStore> Collections<S> {
             };
             state.by_shard.extend(shards.into_iter().map(|shard| (shard, id)));
             let entry = Entry { saved: record.clone(), record, options, has_dir: true, is_leaving: false };
+            entry.report_dropped();
             state.by_id.insert(id, entry);
         }
         let is_named_only = S::layout(&options) == NAMED_ONLY_LAYOUT;
@@ -130,6 +139,10 @@ impl<S: ShardStore> Collections<S> {
         }
     }
 
+    pub(crate) fn index_version(&self) -> Option<String> {
+        S::index_version(&self.options)
+    }
+
     /// Whether a shard belongs to a named collection.
     pub(crate) fn is_named(&self, shard: ShardId) -> bool {
         self.read().by_shard.contains_key(&shard)
@@ -167,6 +180,7 @@ impl<S: ShardStore> Collections<S> {
         if entry.options.is_err() {
             entry.options = options_of::<S>(&self.options, record);
         }
+        entry.report_dropped();
         by_shard.extend(shards.iter().filter(|_| !id.is_default()).map(|shard| (*shard, id)));
         entry.options.as_ref().map(drop).map_err(String::clone)
     }

@@ -79,6 +79,7 @@ impl From<Heartbeat> for FullHeartbeat {
             collections: None,
             index_backlogs: None,
             index_sizes: Vec::new(),
+            index_version: None,
             disk: None,
             integrity: None,
             memory: None,

@@ -58,6 +58,9 @@ pub struct FullHeartbeat {
     /// The bytes of each index that is transferred with its copy, sorted by shard id. They count against `max_bytes_per_s`.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub index_sizes: Vec<(ShardId, u64)>,
+    /// The version of the code that builds the node's indexes, at most 64 bytes. Empty if a sidecar's program declares none.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
+    pub index_version: Option<String>,
     /// Present if the node measures how long its disk takes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::or_default")]
     pub disk: Option<super::DiskReport>,
@@ -86,6 +89,7 @@ impl FullHeartbeat {
             integrity: None,
             index_backlogs: None,
             index_sizes: Vec::new(),
+            index_version: None,
             disk: None,
             trouble: Trouble::default(),
         }
