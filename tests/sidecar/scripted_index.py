@@ -2,10 +2,10 @@
 
 Three things steer it:
 - The file `fault` in `--control`, which it reads before each call to an index. See `_inject`.
-- The values and queries, if they are objects with the field `do`.
+- The values, queries and configs, if they are objects with the field `do`.
 - `--bug`, which breaks the contract in a way that `ruvector-sidecar check` must find.
 
-It appends each call to the file `calls` in `--control`.
+It appends each call to the file `calls` in `--control`, and reads its index version from the file `version` there.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import argparse
 import json
 import os
 import socket
+import subprocess
 import threading
 import time
 from contextlib import suppress
@@ -36,8 +37,12 @@ _shared_rows: Rows = {}
 
 
 def _fault() -> str:
+    return _read("fault")
+
+
+def _read(name: str) -> str:
     try:
-        return str((_options.control / "fault").read_text()) if _options.control else ""
+        return str((_options.control / name).read_text()) if _options.control else ""
     except FileNotFoundError:
         return ""
 
@@ -57,6 +62,10 @@ def _inject(fault: Any, connection: socket.socket) -> None:
         os._exit(3)
     elif fault == "hang":
         time.sleep(_HANG_S)
+    elif fault == "wait":
+        _record({"op": "wait"})
+        while _fault() == "waiting":
+            time.sleep(_POLL_INTERVAL_S)
     elif fault == "garbage":
         connection.sendall(b"\xff\x00 this is not JSON\n")
     elif fault == "flood":
@@ -97,6 +106,7 @@ class Index:
         return {}
 
     def _open(self, request: dict[str, Any]) -> Any:
+        _inject(_action(request["config"]), self._connection)
         while _fault() == "never opens":
             time.sleep(_POLL_INTERVAL_S)
         self._config, self._file = request["config"], Path(request["dir"]) / "rows.json"
@@ -139,6 +149,8 @@ class Index:
         """Returns all rows as hits, unless the query says otherwise. A value that is a number is its row's score."""
         query = request["query"]
         _inject(_action(query), self._connection)
+        if _action(query) == "spawn":
+            return {"result": subprocess.Popen(["sleep", str(_HANG_S)], stdin=subprocess.DEVNULL).pid}
         if _action(query) == "describe":
             return {"result": {"node": _options.control.name, "config": self._config, "query": query}}
         rows = sorted(dict(self._rows).items())
@@ -153,7 +165,7 @@ def _connect() -> socket.socket:
 
 def main() -> None:
     first = _connect()
-    first.sendall(b'{"protocol": 1}\n')
+    first.sendall(json.dumps({"protocol": 1, "index_version": _read("version") or None}).encode() + b"\n")
     with suppress(OSError):
         for _ in first.makefile("rb"):
             threading.Thread(target=Index(_connect()).serve, daemon=True).start()

@@ -141,6 +141,13 @@ class Sidecar(_Process):
     def kill_program(self) -> None:
         os.kill(self.program_pid(), signal.SIGKILL)
 
+    def upgrade_program(self, index_version: str) -> None:
+        """Restarts scripted_index.py with that version."""
+        pid = self.program_pid()
+        (self._control / "version").write_text(index_version)
+        self.kill_program()
+        wait_for("the next program", lambda: self.program_pid() != pid)
+
     def terminate(self) -> int:
         """Sends SIGTERM, and returns the exit code."""
         assert self._child is not None

@@ -85,6 +85,12 @@ class Lifecycle(SidecarTest):
         wait_for("the rebuild", lambda: len(json.loads(self.index_file().read_text())) == len(self.rows))
         self.assert_index_recovers_with(put=sorted(self.rows), remove=[])
 
+    def test_index_is_rebuilt_once_for_a_new_version(self) -> None:
+        self.node.upgrade_program("2")
+        self.assert_index_recovers_with(put=sorted(self.rows), remove=[])
+        self.node.upgrade_program("2")
+        self.assert_index_recovers_with(put=[], remove=[])
+
     def test_only_writes_and_queries_need_the_program(self) -> None:
         self.node.set_fault("crash")
         self.node.kill_program()
@@ -101,9 +107,13 @@ class Lifecycle(SidecarTest):
         self.assertEqual(self.api.indexed(), self.rows)
 
     def test_index_that_is_far_behind_throttles_writes_but_not_deletes(self) -> None:
-        # The index needs 24 s for these rows, but no batch reaches the call timeout.
-        self.node.set_fault("slow 0.006")
-        backlog = {f"late{number}": number for number in range(4_000)}
+        # After a restart, the sidecar has no estimate of the index's speed, and so begins with small batches.
+        self.assertEqual(self.node.terminate(), 0)
+        self.node.start()
+        self.cluster.wait_until_healthy()
+        # The index needs 30 s for these rows. A larger write would be admitted in parts, of which the first could throttle the rest.
+        self.node.set_fault("slow 0.15")
+        backlog = {f"late{number}": number for number in range(200)}
         self.addCleanup(self.api.delete, backlog)
         self.api.write(backlog)
         response = self.write_until_refused()
@@ -151,6 +161,13 @@ class Lifecycle(SidecarTest):
         done = subprocess.run(args, capture_output=True, text=True, timeout=DEADLINE_S)
         self.assertEqual(done.returncode, 2, done.stderr)
         self.assertIn("d1 is registered as", done.stderr)
+
+    def test_no_program_starts_beside_a_child_that_lacks_the_lock(self) -> None:
+        (child,), pid = self.api.query({"do": "spawn"}), self.node.program_pid()
+        self.node.kill()
+        self.node.start()
+        wait_for("the next program", lambda: self.node.program_pid() != pid)
+        self.assertFalse(is_running(child))
 
     def test_data_directory_of_another_layout_is_refused(self) -> None:
         self.assertEqual(self.node.terminate(), 0)

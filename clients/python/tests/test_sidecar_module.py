@@ -107,6 +107,12 @@ class Calls(SidecarCase):
     def test_public_names(self) -> None:
         self.assertEqual(sidecar.__all__, ["Index", "Row", "serve"])
 
+    def test_index_version_is_checked_and_sent(self) -> None:
+        self.assertRaisesRegex(ValueError, "at most 64 bytes", serve, Values, index_version="é" * 33)
+        self.assertRaisesRegex(TypeError, "a string or an integer", serve, Values, index_version=[1])
+        self.stack.enter_context(ThreadPoolExecutor()).submit(serve, Values, index_version=2)
+        self.assertEqual(json.loads(self.accept().lines.readline()), {"protocol": 1, "index_version": "2"})
+
     def test_only_apply_and_query_are_needed(self) -> None:
         self.start(Index, apply=lambda self, put, remove: None, query=lambda self, query: query)
         self.assertEqual(self.connect().call("validate", config=None, values=[1, None]), {})

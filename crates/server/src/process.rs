@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::pin::pin;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use ruvector_cluster_process::arguments::not_utf8;
@@ -17,11 +18,29 @@ pub const EXIT_USAGE: u8 = 2;
 /// which loses nothing.
 const EXIT_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
+/// Whether this process has disabled huge pages itself, rather than inherited that.
+static HAS_DISABLED_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
+
 /// Disables transparent huge pages, with which each thread's heap would start with several 2 MiB pages.
 pub fn use_small_pages() {
     // If this fails, the node only uses more memory.
     #[cfg(target_os = "linux")]
-    rustix::thread::disable_transparent_huge_pages(true).ok();
+    if rustix::thread::transparent_huge_pages_are_disabled() != Ok(true) {
+        let is_disabled = rustix::thread::disable_transparent_huge_pages(true).is_ok();
+        HAS_DISABLED_HUGE_PAGES.store(is_disabled, Ordering::SeqCst);
+    }
+}
+
+/// Undoes [`use_small_pages`] while `spawn` runs, since a child process would inherit the setting.
+pub fn with_inherited_pages<T>(spawn: impl FnOnce() -> T) -> T {
+    if !HAS_DISABLED_HUGE_PAGES.load(Ordering::SeqCst) {
+        return spawn();
+    }
+    #[cfg(target_os = "linux")]
+    rustix::thread::disable_transparent_huge_pages(false).ok();
+    let spawned = spawn();
+    use_small_pages();
+    spawned
 }
 
 /// Parses `args`, or exits with a usage error.

@@ -84,10 +84,11 @@ pub(crate) struct CheckFlags {
 /// How to run the program.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProgramFlags {
-    /// The program is killed if it takes longer than this to respond to a request.
+    /// A request fails if the program takes longer than this. A program that responds on no connection is killed after this
+    /// time, or after six times as long if it has work.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = timeout)]
     pub(crate) call_timeout: Duration,
-    /// The same limit for opening an index.
+    /// The time for the program to start, and to open or close an index. It is killed if any call takes longer.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = timeout)]
     pub(crate) open_timeout: Duration,
     /// The program and its arguments, after `--`. No shell interprets them.

@@ -9,9 +9,15 @@
 //! 3. It restores all other unsettled keys from the file, since their journaled writes may have been rolled back.
 //!
 //! It holds the index's lock from step 2 until the response. So the queries of one copy run one at a time.
+//!
+//! A call that exceeds the call timeout is *late*. Its caller gives up, and the background thread waits for the response. Until
+//! then the index reports a fault, so that another copy takes its queries.
 
 mod backlog;
+mod collection;
+mod directory;
 mod host;
+mod opening;
 mod pace;
 mod queue;
 mod session;
@@ -33,14 +39,15 @@ use ruvector_cluster_row_file::RowFile;
 use serde_json::value::RawValue;
 
 use crate::now_ms;
-use crate::program::CallError;
+use crate::program::{CallError, Link};
 use crate::protocol::{Answer, Request};
 use backlog::Backlog;
+pub(crate) use collection::Collection;
 pub(crate) use host::Indexes;
+pub(crate) use opening::list_stamps;
 use queue::Kind;
 use session::{Caller, Change, Session};
-use suspects::Suspects;
-pub(crate) use worker::list_stamps;
+use suspects::{Harm, Suspects};
 
 /// How often a waiting query checks whether its request has ended.
 const POLL: Duration = Duration::from_millis(5);
@@ -52,7 +59,7 @@ pub(crate) struct Index {
     /// Whether the row file had rows when it was opened.
     had_rows: bool,
     dir: PathBuf,
-    config: Arc<RawValue>,
+    collection: Arc<Collection>,
     host: Arc<Indexes>,
     /// Locked during calls to the program, and before `backlog`.
     calls: Mutex<Calls>,
@@ -71,19 +78,38 @@ struct Calls {
 
 impl Calls {
     fn caller<'a>(&'a mut self, index: &'a Index) -> Option<Caller<'a>> {
-        Some(Caller { index, session: self.session.as_mut()?, suspects: &mut self.suspects })
+        Some(Caller {
+            index,
+            session: self.session.as_mut()?,
+            suspects: &mut self.suspects,
+            yield_now: &|| {},
+        })
     }
 }
 
 impl Index {
     /// Opens the row file at `path`. The index is opened in the background.
-    pub(crate) fn start(path: &Path, config: Arc<RawValue>, host: Arc<Indexes>) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(
+        path: &Path,
+        collection: Arc<Collection>,
+        host: Arc<Indexes>,
+    ) -> io::Result<Arc<Self>> {
         let (rows, dir) = (RowFile::open(path)?, path.with_added_extension("index"));
         let backlog = Mutex::new(Backlog::new(host.program.flags.call_timeout, now_ms()));
         let (calls, worker, is_closed, errors) = Default::default();
         let had_rows = rows.count() > 0;
-        let index =
-            Arc::new(Self { rows, had_rows, dir, config, host, calls, backlog, worker, is_closed, errors });
+        let index = Arc::new(Self {
+            rows,
+            had_rows,
+            dir,
+            collection,
+            host,
+            calls,
+            backlog,
+            worker,
+            is_closed,
+            errors,
+        });
         let working = index.clone();
         let worker = thread::Builder::new()
             .name("index".to_owned())
@@ -112,29 +138,49 @@ impl Index {
     }
 
     pub(crate) fn fault(&self) -> Option<SearchFault> {
-        self.host
-            .program
-            .link()
-            .err()
-            .map(SearchFault::Failed)
-            .or_else(|| self.backlog.lock().fault(now_ms()))
+        if self.collection.is_dropped() {
+            return None;
+        }
+        match self.host.program.link() {
+            Ok(link) => link.stall().map(SearchFault::Behind).or_else(|| self.backlog.lock().fault(now_ms())),
+            Err(why) => Some(SearchFault::Failed(why)),
+        }
+    }
+
+    /// Leaves a late call to the background thread.
+    fn note_late(&self, why: &str) {
+        if let Some(times) = self.errors.came(now_ms()) {
+            tracing::warn!(dir = %self.dir.display(), times, "{why}; this index answers no queries until it does");
+        }
+        self.backlog.lock().late_call = Some(why.to_owned());
+        self.worker.get().into_iter().for_each(Thread::unpark);
+    }
+
+    /// Classifies the failure of `link` during a call of this index.
+    fn harm_of_crash(&self, link: &Link) -> Harm {
+        let is_costly = link.failed_in_one_call() && self.host.serves_others(&self.collection);
+        if is_costly { Harm::CostlyCrash } else { Harm::Crash }
+    }
+
+    fn is_in_use(&self) -> bool {
+        !self.is_closed.load(Ordering::SeqCst) && !self.collection.is_dropped()
     }
 
     /// Whether the index has yet to get the rows that the node found on its disk. Moves, splits and compactions start with an
     /// empty file, so they don't take the node out of a load balancer.
     fn is_loading(&self) -> bool {
-        self.had_rows && !self.is_closed.load(Ordering::SeqCst) && self.backlog.lock().is_in_first_fill()
+        self.had_rows && self.is_in_use() && self.backlog.lock().is_in_first_fill()
     }
 
     fn lacking_keys(&self) -> u64 {
         let rows = self.rows.count();
-        self.backlog.lock().keys(rows)
+        if self.collection.is_dropped() { 0 } else { self.backlog.lock().keys(rows) }
     }
 
     /// Returns 0 if a query would wait only briefly, and otherwise the number of keys that the index lacks, but at least 1.
     pub(crate) fn keys_until_ready(&self) -> u64 {
         let is_ready = self.host.program.link().is_ok() && self.backlog.lock().is_ready();
-        if is_ready { 0 } else { self.lacking_keys().max(1) }
+        if is_ready || self.collection.is_dropped() { 0 } else { self.lacking_keys().max(1) }
     }
 
     pub(crate) fn throttles(&self) -> bool {
@@ -147,6 +193,13 @@ impl Index {
         view: &View<'_, S>,
         query: &RawValue,
     ) -> Result<Result<Box<RawValue>, CallError>, StoreFault> {
+        let (Ok(_in_collection), Ok(_on_node)) =
+            (self.collection.queries.try_acquire(), self.host.queries.try_acquire())
+        else {
+            return Err(SearchFault::Behind("too many queries wait for the program".to_owned()).into());
+        };
+        // This pauses with the index's lock held. The queries that wait for that lock pause too, since the permits leave each a thread.
+        let yield_now = || _ = view.keep_searching();
         let (mark, until_ms) = (self.backlog.lock().end(), now_ms() + HOLD_MS);
         while view.keep_searching() && now_ms() < until_ms {
             let is_open = self.backlog.lock().is_open();
@@ -162,15 +215,23 @@ impl Index {
                 continue;
             }
             let Some(mut calls) = self.calls.try_lock_for(POLL) else { continue };
-            let Some(mut caller) = calls.caller(self) else { continue };
+            let Some(mut caller) = calls.caller(self).filter(|caller| !caller.session.connection.is_late())
+            else {
+                continue;
+            };
+            caller.yield_now = &yield_now;
             if !self.backlog.lock().has_passed(mark) {
                 caller.refresh(|| self.backlog.lock().pop())?;
                 continue;
             }
             let changes = changes_for(view, &mut caller)?;
             caller.apply(changes, until_ms)?;
-            return match caller.session.connection.call(&Request::Query { query }) {
+            return match caller.session.connection.call_yielding(&Request::Query { query }, &yield_now) {
                 Err(CallError::Unsent(failure)) => Err(SearchFault::Failed(failure.to_string()).into()),
+                Err(CallError::Late(why)) => {
+                    self.note_late(&why);
+                    Ok(Err(CallError::Late(why)))
+                }
                 answer => Ok(answer.map(|Answer { result }| result)),
             };
         }

@@ -13,6 +13,7 @@ mod command_line;
 mod index;
 mod memory;
 mod node;
+mod proc_stat;
 mod program;
 mod protocol;
 mod store;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_data_node::node::{DataDir, NodeError, set_memory_limit};
+use ruvector_cluster_data_node::node::{DataDir, NodeError, raise_open_files, set_memory_limit};
 use ruvector_cluster_server::startup::{self, ServerError};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +36,8 @@ pub(crate) async fn run(mut flags: StoreFlags, shutdown: CancellationToken) -> R
     // The directory's lock keeps a second sidecar away from this node's program.
     let dir = DataDir::open(&settings.config.data_dir, &settings.config.node_id, &layout)
         .map_err(NodeError::from)?;
+    // The program inherits the limit.
+    raise_open_files();
     let program =
         Program::start(launch, &settings.config.data_dir.join("program")).map_err(ServerError::Options)?;
     let options = Options::new(layout, Indexes::new(program.clone()));

@@ -1,8 +1,12 @@
 //! Keeps the program running: restarts it after a failure, and stops it with the node.
 //!
-//! Invariant: a program starts only after the previous one, and every child that inherited its lock, has exited.
+//! Invariant: a program starts only after the previous one, its process group, and every child that inherited its lock have
+//! exited.
 
+mod activity;
 mod connection;
+mod exchange;
+mod group;
 mod home;
 mod link;
 mod process;
@@ -25,7 +29,7 @@ use link::POLL;
 pub(crate) use link::{Failure, Link};
 pub(crate) use process::Process;
 
-/// How long a program gets to save and close an index, and to exit.
+/// How long a program gets to save its indexes and exit, once the node stops.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// The initial and the maximum wait before a restart. A run that lasts for [`STABLE`] resets it.
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -161,7 +165,7 @@ impl Program {
             }
             self.pause(POLL);
         }
-        Err("an earlier program still holds the file program/lock, and can't be killed".to_owned())
+        Err("an earlier program still runs, or holds the file program/lock, and can't be killed".to_owned())
     }
 
     /// Serves with `process` until it fails or the node stops. Returns why it has ended.
@@ -179,6 +183,10 @@ impl Program {
             // A child of the program may keep the connection open.
             if process.has_exited() {
                 return process.end_after(link.fail(Failure::Closed));
+            }
+            // A stopped process is not busy, whatever calls it has.
+            if link.stall().is_some() && process.is_stopped() {
+                return process.end_after(link.fail(Failure::Hung("a signal has stopped it".to_owned())));
             }
             let state = self.state.lock();
             if let Some(stop_by) =

@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::causes::in_json_terms;
 use ruvector_cluster_protocol::ids::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// The environment variable with the path of the socket.
@@ -17,6 +18,8 @@ pub(crate) const MAX_BATCH_KEYS: usize = 512;
 /// A batch ends with the value that makes it reach this size. With one more value and escaped keys, it fits into a line.
 pub(crate) const BATCH_BYTES: usize = 4 << 20;
 const VERSION: u64 = 1;
+/// Health shows this much of an index version.
+const MAX_INDEX_VERSION_BYTES: usize = 64;
 /// How many characters of a program's error are kept, and of an invalid line are shown.
 const ERROR_CHARS: usize = 1_000;
 const SHOWN_CHARS: usize = 60;
@@ -150,15 +153,23 @@ pub(crate) fn decode<T: DeserializeOwned>(line: &[u8]) -> Result<T, Unexpected> 
     serde_json::from_slice(line).map_err(|error| invalid(&in_json_terms(&error)))
 }
 
-/// Checks the first line of the first connection.
-pub(crate) fn check_greeting(line: &[u8]) -> Result<(), String> {
+/// Checks the first line of the first connection. Returns its index version, which is empty if it has none.
+pub(crate) fn parse_greeting(line: &[u8]) -> Result<String, String> {
     #[derive(Deserialize)]
     struct Greeting {
         protocol: u64,
+        index_version: Option<Value>,
     }
     match decode(line) {
-        Ok(Greeting { protocol: VERSION }) => Ok(()),
-        Ok(Greeting { protocol }) => {
+        Ok(Greeting { protocol: VERSION, index_version }) => match index_version {
+            None => Ok(String::new()),
+            Some(Value::Number(number)) => Ok(number.to_string()),
+            Some(Value::String(text)) if text.len() <= MAX_INDEX_VERSION_BYTES => Ok(text),
+            Some(_) => Err(format!(
+                "the program's `index_version` must be a number, or a string of at most {MAX_INDEX_VERSION_BYTES} bytes"
+            )),
+        },
+        Ok(Greeting { protocol, .. }) => {
             Err(format!("the program speaks protocol {protocol}, but this sidecar speaks {VERSION}"))
         }
         Err(_) => Err(format!(
@@ -201,13 +212,23 @@ mod tests {
     }
 
     #[test]
+    fn index_version_is_a_short_string_or_a_number() {
+        let version =
+            |json: &str| parse_greeting(format!(r#"{{"protocol":1,"index_version":{json}}}"#).as_bytes());
+        assert_eq!(["null", "2", r#""2""#].map(|json| version(json).unwrap()), ["", "2", "2"]);
+        for json in ["[]", &format!("{:?}", "x".repeat(65))] {
+            assert!(version(json).unwrap_err().contains("`index_version` must be"));
+        }
+    }
+
+    #[test]
     fn greeting_names_both_versions() {
-        assert_eq!(check_greeting(br#"{"protocol": 1, "name": "x"}"#), Ok(()));
+        assert_eq!(parse_greeting(br#"{"protocol": 1, "name": "x"}"#), Ok(String::new()));
         assert!(
-            check_greeting(br#"{"protocol":2}"#)
+            parse_greeting(br#"{"protocol":2}"#)
                 .unwrap_err()
                 .contains("protocol 2, but this sidecar speaks 1")
         );
-        assert!(check_greeting(b"hello\n").unwrap_err().ends_with(r#"but is "hello""#));
+        assert!(parse_greeting(b"hello\n").unwrap_err().ends_with(r#"but is "hello""#));
     }
 }

@@ -14,7 +14,7 @@ use ruvector_cluster_server::http::{Page, Share, Window};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::index::{Index, Indexes};
+use crate::index::{Collection, Index, Indexes};
 use crate::program::CallError;
 
 /// The options of one collection's copies.
@@ -22,13 +22,12 @@ use crate::program::CallError;
 pub(crate) struct Options {
     pub(crate) layout: Arc<str>,
     pub(crate) indexes: Arc<Indexes>,
-    /// Null for `default`.
-    pub(crate) config: Arc<RawValue>,
+    pub(crate) collection: Arc<Collection>,
 }
 
 impl Options {
     pub(crate) fn new(layout: String, indexes: Arc<Indexes>) -> Self {
-        Self { layout: layout.into(), indexes, config: RawValue::NULL.to_owned().into() }
+        Self { layout: layout.into(), indexes, collection: Collection::new(RawValue::NULL.to_owned()) }
     }
 }
 
@@ -49,7 +48,7 @@ pub(crate) enum Found {
     Result(String),
     /// The program's `error`.
     Refused(String),
-    /// The program failed during the query.
+    /// The program failed during the query, or took too long.
     Failed(String),
     Page(Page),
 }
@@ -69,7 +68,15 @@ impl ShardStore for Rows {
     const COLLECTIONS: bool = true;
 
     fn options_for(node: &Options, config: &CollectionConfig) -> Result<Options, StoreFault> {
-        Ok(Options { config: to_raw_value(config)?.into(), ..node.clone() })
+        Ok(Options { collection: Collection::new(to_raw_value(config)?), ..node.clone() })
+    }
+
+    fn set_dropped(options: &Options, is_dropped: bool) {
+        options.collection.set_dropped(is_dropped);
+    }
+
+    fn index_version(options: &Options) -> Option<String> {
+        Some(options.indexes.program.link().ok()?.index_version.clone())
     }
 
     fn node_kind(options: &Options) -> Option<String> {
@@ -81,7 +88,7 @@ impl ShardStore for Rows {
     }
 
     fn open(path: &Path, options: &Options) -> Result<Self, StoreFault> {
-        Ok(Self(Index::start(path, options.config.clone(), options.indexes.clone())?))
+        Ok(Self(Index::start(path, options.collection.clone(), options.indexes.clone())?))
     }
 
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
@@ -111,7 +118,7 @@ impl ShardStore for Rows {
         Ok(match view.store().0.query(view, query)? {
             Ok(result) => Found::Result(Box::<str>::from(result).into()),
             Err(CallError::Refused(why)) => Found::Refused(why),
-            Err(CallError::Failed(why) | CallError::Unsent(why)) => Found::Failed(why.to_string()),
+            Err(error) => Found::Failed(error.to_string()),
         })
     }
 

@@ -46,22 +46,27 @@ fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn start_program(dir: &TempDir) -> Arc<Program> {
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn start_program(dir: &TempDir, open_timeout: Duration) -> Arc<Program> {
     let command =
         vec![env::current_exe().unwrap().into(), "queries_see_every_write".into(), "--format=terse".into()];
-    let flags =
-        ProgramFlags { call_timeout: Duration::from_secs(3), open_timeout: Duration::from_secs(30), command };
+    let flags = ProgramFlags { call_timeout: CALL_TIMEOUT, open_timeout, command };
     Program::start(flags, &dir.path().join("program")).unwrap()
 }
 
 impl Rig {
     fn start() -> Self {
+        Self::with_open_timeout(10 * CALL_TIMEOUT)
+    }
+
+    fn with_open_timeout(open_timeout: Duration) -> Self {
         // The child runs a test, which becomes the program here.
         if let Ok(socket) = env::var(SOCKET_VARIABLE) {
             program::run(&socket);
         }
         let dir = tempfile::tempdir().unwrap();
-        let options = Options::new("test".to_owned(), Indexes::new(start_program(&dir)));
+        let options = Options::new("test".to_owned(), Indexes::new(start_program(&dir, open_timeout)));
         let mut rig = Self { copy: None, options, rows: BTreeMap::new(), dir };
         rig.reopen();
         rig.copy().create().unwrap();
@@ -238,7 +243,7 @@ fn saved_index_gets_only_the_differences_and_a_corrupt_one_is_rebuilt() {
 
 #[test]
 fn program_that_breaks_the_protocol_fails_only_that_query() {
-    let mut rig = Rig::start();
+    let mut rig = Rig::with_open_timeout(CALL_TIMEOUT);
     rig.fill(3, "a");
     assert!(matches!(rig.query("nonsense"), Found::Refused(why) if why == "unknown query"));
     let causes = [
@@ -255,6 +260,22 @@ fn program_that_breaks_the_protocol_fails_only_that_query() {
         rig.assert_indexed();
         assert_eq!(rig.program().restarts.get(), restarts);
     }
+}
+
+#[test]
+fn late_apply_counts_and_costs_no_restart() {
+    let mut rig = Rig::start();
+    rig.fill(1, "late");
+    rig.assert_indexed();
+    assert_eq!((rig.result("puts"), rig.program().restarts.get()), (json!(1), 0));
+}
+
+#[test]
+fn late_query_that_never_ends_costs_a_restart_after_the_open_timeout() {
+    let rig = Rig::with_open_timeout(2 * CALL_TIMEOUT);
+    assert!(matches!(rig.query("hang"), Found::Failed(why) if why.contains("did not respond to `query`")));
+    rig.assert_indexed();
+    assert_eq!(rig.program().restarts.get(), 1);
 }
 
 #[test]
@@ -360,7 +381,7 @@ fn index_of_a_busy_copy_gets_a_trickle_of_writes_without_a_query() {
 fn no_program_starts_beside_a_survivor() {
     let rig = Rig::start();
     rig.assert_indexed();
-    let successor = start_program(&rig.dir);
+    let successor = start_program(&rig.dir, CALL_TIMEOUT);
     successor.wait_for_first_start(Duration::from_millis(500));
     assert!(successor.link().is_err() && rig.program().link().is_ok());
     rig.program().stop();

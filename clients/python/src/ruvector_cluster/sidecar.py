@@ -40,8 +40,9 @@ from typing import Any, NamedTuple
 
 __all__ = ["Index", "Row", "serve"]
 
-# The protocol's limit for a line.
+# The protocol's limits.
 _MAX_LINE_BYTES = 16 << 20
+_MAX_INDEX_VERSION_BYTES = 64
 # A page of stamps ends at either limit. JSON needs at most 6 bytes for a character, so a page stays far below a line's limit.
 _PAGE_ROWS = 10_000
 _PAGE_CHARACTERS = 1 << 20
@@ -105,13 +106,17 @@ class Index(abc.ABC):
         """Saves or releases the index. It is not called after a crash. The directory may be gone, if the copy was deleted."""
 
 
-def serve(index: type[Index]) -> None:
+def serve(index: type[Index], *, index_version: str | int | None = None) -> None:
     """Serves instances of `index` to the sidecar that started this process. The program should end when this returns.
+
+    Change `index_version` whenever saved indexes no longer suit the program, such as with a new tokenizer. The sidecar then
+    rebuilds them from the rows. It has at most 64 bytes.
 
     Returns once the sidecar has disconnected and every index has closed. Raises `TypeError` if the class is incomplete.
     Raises `SystemExit` if there is no sidecar, or if an index is still busy 10 s after it disconnected.
     """
     _check_class(index)
+    greeting = _greeting(index_version)
     path = os.environ.get("RUVECTOR_SOCKET")
     if not path:
         command = " ".join([os.path.basename(sys.executable), *sys.argv])
@@ -132,7 +137,7 @@ def serve(index: type[Index]) -> None:
     connections: list[_Connection] = []
     try:
         with control, control.makefile("rb") as lines, contextlib.suppress(ConnectionError):
-            control.sendall(b'{"protocol":1}\n')
+            control.sendall(greeting)
             for line in lines:
                 if line.endswith(b"\n") and json.loads(line).get("op") == "connect":
                     connections = [connection for connection in connections if connection.is_alive()]
@@ -143,6 +148,16 @@ def serve(index: type[Index]) -> None:
                         connections.append(connection)
     finally:
         _close_all(connections)
+
+
+def _greeting(index_version: object) -> bytes:
+    if index_version is None:
+        return _encode({"protocol": 1})
+    if not isinstance(index_version, (str, int)):
+        raise TypeError(f"index_version must be a string or an integer, not {index_version!r}")
+    if len(str(index_version).encode()) > _MAX_INDEX_VERSION_BYTES:
+        raise ValueError(f"index_version must have at most {_MAX_INDEX_VERSION_BYTES} bytes")
+    return _encode({"protocol": 1, "index_version": str(index_version)})
 
 
 def _check_class(index: type[Index]) -> None:
@@ -165,6 +180,8 @@ def _check_class(index: type[Index]) -> None:
 def _connect(path: str) -> socket.socket:
     stream = socket.socket(socket.AF_UNIX)
     try:
+        # Any library may have called `socket.setdefaulttimeout`, and connections are idle for long.
+        stream.settimeout(None)
         stream.connect(path)
     except OSError:
         stream.close()

@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::Searched;
 use ruvector_cluster_protocol::causes::in_json_terms;
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_server::http::{ApiError, Batch, List, MAX_ROWS, requested_options};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -37,6 +37,15 @@ struct Hit {
     score: f64,
 }
 
+/// Why a shard's program has returned no result.
+struct ShardError {
+    shard: ShardId,
+    node: NodeId,
+    why: String,
+    /// The program has responded with `error`.
+    is_refusal: bool,
+}
+
 pub(super) async fn query(
     service: Service,
     uri: Uri,
@@ -56,11 +65,18 @@ pub(super) async fn query(
         Ok((Query::Program(compact(&query, "query", "")?), options, top))
     };
     let (query, options, top) = parse(&headers, body, "`query`, `keys`, `partial` and `top`", take).await?;
-    let Searched { found, missing, .. } = service.node.try_search_with(query, &options).await?;
+    let Searched { found, sources, mut missing, .. } = service.node.try_search_with(query, &options).await?;
     if found.is_empty() && !missing.is_empty() {
         return Err(ApiError::unavailable("no shard can be queried".to_owned()));
     }
-    let (results, mut reservation) = (results_of(found)?, service.responses.reservation());
+    let (results, errors) = separate(found, sources)?;
+    // If no shard has a result, the query itself is probably wrong.
+    if let Some(error) = error_of(&errors, results.len()).filter(|_| !options.partial || results.is_empty()) {
+        return Err(error);
+    }
+    missing.extend(errors.iter().map(|error| error.shard));
+    missing.sort();
+    let mut reservation = service.responses.reservation();
     reservation.grow_to(results.iter().map(String::len).sum())?;
     let shards_missing = options.partial.then_some(missing);
     let body = move || {
@@ -72,24 +88,43 @@ pub(super) async fn query(
     reservation.respond(body).await
 }
 
-/// Returns each shard's result. A failed program takes precedence over a refusal.
-fn results_of(found: Vec<Found>) -> Result<Vec<String>, ApiError> {
-    let (mut results, mut refusal) = (Vec::new(), None);
-    for found in found {
+/// Separates the shards' results from their errors.
+fn separate(
+    found: Vec<Found>,
+    sources: Vec<(ShardId, NodeId)>,
+) -> Result<(Vec<String>, Vec<ShardError>), ApiError> {
+    let (mut results, mut errors) = (Vec::new(), Vec::new());
+    for (found, (shard, node)) in found.into_iter().zip(sources) {
         match found {
             Found::Result(json) => results.push(json),
-            Found::Refused(why) => refusal = Some(ApiError::invalid(why)),
-            Found::Failed(why) => {
-                return Err(ApiError::program_failed(format!(
-                    "{why}, during this query; a retry could make the next program fail too"
-                )));
-            }
+            Found::Refused(why) => errors.push(ShardError { shard, node, why, is_refusal: true }),
+            Found::Failed(why) => errors.push(ShardError { shard, node, why, is_refusal: false }),
             Found::Page(_) => {
                 return Err(ApiError::damaged("a shard returned a page for a query".to_owned()));
             }
         }
     }
-    refusal.map_or(Ok(results), Err)
+    Ok((results, errors))
+}
+
+/// Returns the error of the whole query, of which `answered` shards have a result. A failed program takes precedence over a refusal.
+fn error_of(errors: &[ShardError], answered: usize) -> Option<ApiError> {
+    let ShardError { shard, node, why, is_refusal } =
+        errors.iter().min_by_key(|error| (error.is_refusal, error.shard))?;
+    let others = match answered {
+        0 => String::new(),
+        _ => format!(
+            "; {answered} of {} shards answered, and `partial` skips the others",
+            answered + errors.len()
+        ),
+    };
+    let detail = format!("{why} (shard {shard} on node {node}{others})");
+    Some(match is_refusal {
+        true => ApiError::invalid(detail),
+        false => {
+            ApiError::program_failed(format!("{detail}; this query may be the cause, so don't retry it"))
+        }
+    })
 }
 
 /// Merges lists of hits, and keeps the `count` with the lowest scores. Keys break ties.

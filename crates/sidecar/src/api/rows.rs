@@ -7,6 +7,7 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_server::http::{
     ApiError, Batch, List, Round, Scroll, count_shards, cursor_of, delete_keys, read_row, requested_epoch,
     requested_options, with_epoch,
@@ -81,11 +82,12 @@ pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> 
     };
     let batch = parse(&headers, body, "`rows`, each with `key` and `value`", take).await?;
     let (epoch, options) = (requested_epoch(&headers)?, service.node.store_options().clone());
+    let collection = service.node.collection_id();
     let permit = options.indexes.validations.clone().acquire_owned().await;
     let validated = tokio::task::spawn_blocking(move || {
         // The thread keeps the permit, since it continues if the client disconnects.
         let _permit = permit;
-        validate(&options, &batch).map(|()| batch)
+        validate(collection, &options, &batch).map(|()| batch)
     });
     let batch = validated.await.map_err(|error| ApiError::damaged(error.to_string()))??;
     let (written, epoch) = batch.write(&service.node, epoch).await?;
@@ -93,7 +95,7 @@ pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> 
 }
 
 /// Has the program validate all values. If it refuses a part, that is halved until the error names one row.
-fn validate(options: &Options, batch: &Batch) -> Result<(), ApiError> {
+fn validate(collection: CollectionId, options: &Options, batch: &Batch) -> Result<(), ApiError> {
     let keys: Vec<&Key> = batch.rows().map(|(key, _)| key).collect();
     let values: Vec<&RawValue> =
         batch.rows().map(|(key, value)| json_of(key, value)).collect::<Result<_, _>>()?;
@@ -106,7 +108,7 @@ fn validate(options: &Options, batch: &Batch) -> Result<(), ApiError> {
             fits
         };
         let count = values[start..].iter().take(max_keys).take_while(fits).count();
-        match options.indexes.validate(&options.config, &values[start..][..count]) {
+        match options.indexes.validate(collection, &options.collection.config, &values[start..][..count]) {
             Ok(()) => start += count,
             Err(CallError::Refused(why)) if count == 1 => {
                 return Err(batch.refusal_of(keys[start], ApiError::invalid(why)));
@@ -117,7 +119,7 @@ fn validate(options: &Options, batch: &Batch) -> Result<(), ApiError> {
                     "this node can't validate values ({why}): try another node; nothing was written"
                 )));
             }
-            Err(CallError::Failed(why)) => {
+            Err(why @ (CallError::Failed(_) | CallError::Late(_))) => {
                 return Err(ApiError::program_failed(format!(
                     "{why}, during `validate`; nothing was written"
                 )));

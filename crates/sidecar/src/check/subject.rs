@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -41,7 +41,9 @@ pub(super) struct OpenIndex {
 fn broken(rule: &'static str, what: &str) -> impl Fn(CallError) -> Stop {
     move |error| match error {
         CallError::Refused(why) => Stop::Broken(rule, format!("{what} failed: {why}")),
-        CallError::Unsent(why) | CallError::Failed(why) => Stop::Broken("protocol", format!("{what}: {why}")),
+        CallError::Unsent(_) | CallError::Failed(_) | CallError::Late(_) => {
+            Stop::Broken("protocol", format!("{what}: {error}"))
+        }
     }
 }
 
@@ -62,7 +64,18 @@ impl Subject {
             }
         };
         let mut process = Process::spawn(flags, &home, lock).map_err(Stop::Unusable)?;
-        match process.connect(flags, || true) {
+        let (began, note) = (Instant::now(), Once::new());
+        let is_wanted = || {
+            if began.elapsed() >= flags.call_timeout {
+                note.call_once(|| {
+                    eprintln!(
+                        "waiting for the program to connect, and to send its first line with a line feed"
+                    )
+                });
+            }
+            true
+        };
+        match process.connect(flags, is_wanted) {
             Ok(link) => Ok(Self { process, link, open_timeout: flags.open_timeout, was_ended: false }),
             Err(failure) => Err(Stop::Broken("protocol", process.end_after_start(failure))),
         }

@@ -46,6 +46,8 @@ pub(super) struct Backlog {
     was_filled: bool,
     /// Why the index can't be opened, or can't take a row.
     pub(super) failure: Option<String>,
+    /// Describes the late call that the index is still working on.
+    pub(super) late_call: Option<String>,
 }
 
 impl Backlog {
@@ -64,6 +66,7 @@ impl Backlog {
             late_since_ms,
             was_filled: false,
             failure,
+            late_call: None,
         }
     }
 
@@ -82,7 +85,7 @@ impl Backlog {
 
     /// Stops tracking changes. Returns the queue, which the caller drops for the same reason.
     pub(super) fn close(&mut self, now_ms: u64) -> Queue {
-        (self.phase, self.taken) = (Phase::Closed, self.end());
+        (self.phase, self.taken, self.late_call) = (Phase::Closed, self.end(), None);
         self.set_unsent(0, now_ms);
         std::mem::take(&mut self.queue)
     }
@@ -170,7 +173,8 @@ impl Backlog {
 
     /// Whether a query would wait only briefly.
     pub(super) fn is_ready(&self) -> bool {
-        self.is_open() && self.failure.is_none() && self.lag().is_some_and(|lag| lag <= READY_LAG)
+        let is_free = self.failure.is_none() && self.late_call.is_none();
+        self.is_open() && is_free && self.lag().is_some_and(|lag| lag <= READY_LAG)
     }
 
     /// Records that the index has taken a batch, which may be empty. Unreadable rows stay unsent, and don't prolong a fill.
@@ -190,6 +194,9 @@ impl Backlog {
     }
 
     pub(super) fn fault(&self, now_ms: u64) -> Option<SearchFault> {
+        if let Some(why) = &self.late_call {
+            return Some(SearchFault::Behind(why.clone()));
+        }
         if let Some(why) = &self.failure {
             return Some(SearchFault::Failed(why.clone()));
         }

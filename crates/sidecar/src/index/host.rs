@@ -2,26 +2,32 @@
 
 use std::num::NonZeroUsize;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::recurring::Recurring;
 use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 
-use super::Index;
+use super::{Collection, Index};
 use crate::now_ms;
-use crate::program::{CallError, Connection, Failure, Program};
+use crate::program::{CallError, Connection, Failure, Link, Program};
 use crate::protocol::{Done, Request};
 
 /// How many indexes are opened at once.
-const MAX_OPENS: usize = 8;
-/// How many requests are validated at once.
+pub(super) const MAX_OPENS: u32 = 8;
+/// How many requests are validated at once. A collection with as many late validations gets no further ones.
 const MAX_VALIDATIONS: usize = 4;
 /// How often an empty validation shows that the program doesn't hang.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How many queries may have started, for each core. The data node library has as many threads for searches that pause.
+pub(super) const QUERIES_PER_CORE: usize = 16;
+
+pub(super) static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
 
 pub(crate) struct Indexes {
     pub(crate) program: Arc<Program>,
@@ -30,19 +36,20 @@ pub(crate) struct Indexes {
     /// A thousand indexes that were all rebuilt at once would slow each other down beyond the timeout.
     pub(super) opens: Semaphore,
     pub(super) batches: Semaphore,
+    pub(super) queries: Semaphore,
     all: Mutex<Vec<Weak<Index>>>,
     idle_validators: Mutex<Vec<Connection>>,
+    late_validators: Mutex<Vec<(CollectionId, Connection)>>,
     rejections: Recurring,
 }
 
 impl Indexes {
     pub(crate) fn new(program: Arc<Program>) -> Arc<Self> {
-        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (rejected_rows, all, idle_validators, rejections) = Default::default();
         let (validations, opens, batches) = (
             Arc::new(Semaphore::new(MAX_VALIDATIONS)),
-            Semaphore::new(MAX_OPENS),
-            Semaphore::new(cores.clamp(2, 8)),
+            Semaphore::new(MAX_OPENS as usize),
+            Semaphore::new((*CORES).clamp(2, 8)),
         );
         let indexes = Arc::new(Self {
             program,
@@ -50,8 +57,10 @@ impl Indexes {
             validations,
             opens,
             batches,
+            queries: Semaphore::new(*CORES * QUERIES_PER_CORE),
             all,
             idle_validators,
+            late_validators: Mutex::default(),
             rejections,
         });
         let probing = indexes.clone();
@@ -67,22 +76,55 @@ impl Indexes {
     fn probe(&self) {
         while !self.program.is_stopping() {
             std::thread::sleep(PROBE_INTERVAL);
-            // A program may be blocked while it opens an index, which has its own timeout.
-            if self.opens.available_permits() == MAX_OPENS {
-                self.validate(RawValue::NULL, &[]).ok();
-            }
+            self.late_validators.lock().retain_mut(|(_, connection)| connection.is_still_late());
+            let Some(mut connection) = self.program.link().ok().and_then(|link| self.validator(&link).ok())
+            else {
+                continue;
+            };
+            connection.call::<Done>(&Request::Validate { config: RawValue::NULL, values: &[] }).ok();
+            connection.finish::<Done>().ok();
+            self.idle_validators.lock().push(connection);
         }
     }
 
+    fn validator(&self, link: &Arc<Link>) -> Result<Connection, CallError> {
+        let mut idle = std::iter::from_fn(|| self.idle_validators.lock().pop());
+        idle.find(|idle| Arc::ptr_eq(idle.link(), link)).map_or_else(|| link.connect(), Ok)
+    }
+
     /// Asks the program whether it can index `values`. Blocks.
-    pub(crate) fn validate(&self, config: &RawValue, values: &[&RawValue]) -> Result<(), CallError> {
-        let link = self.program.link().map_err(|why| CallError::Unsent(Failure::Broke(why)))?;
-        let idle =
-            std::iter::from_fn(|| self.idle_validators.lock().pop()).find(|idle| idle.belongs_to(&link));
-        let mut connection = idle.map_or_else(|| link.connect(), Ok)?;
+    pub(crate) fn validate(
+        &self,
+        collection: CollectionId,
+        config: &RawValue,
+        values: &[&RawValue],
+    ) -> Result<(), CallError> {
+        let unsent = |why: String| CallError::Unsent(Failure::Broke(why));
+        let link = self.program.link().map_err(unsent)?;
+        if let Some(why) = link.stall() {
+            return Err(unsent(why));
+        }
+        if self.late_validators.lock().iter().filter(|(id, _)| *id == collection).count() >= MAX_VALIDATIONS {
+            return Err(unsent(
+                "the program is still validating earlier values of this collection".to_owned(),
+            ));
+        }
+        let mut connection = self.validator(&link).map_err(|error| unsent(error.to_string()))?;
         let validated = connection.call::<Done>(&Request::Validate { config, values });
-        self.idle_validators.lock().push(connection);
+        if connection.is_late() {
+            self.late_validators.lock().push((collection, connection));
+        } else {
+            self.idle_validators.lock().push(connection);
+        }
         validated.map(drop)
+    }
+
+    /// Whether another collection has rows here, and an index that works apart from the program's restarts.
+    pub(super) fn serves_others(&self, collection: &Arc<Collection>) -> bool {
+        self.all.lock().iter().filter_map(Weak::upgrade).any(|index| {
+            let is_other = !Arc::ptr_eq(&index.collection, collection);
+            is_other && index.is_in_use() && index.rows.count() > 0 && index.backlog.lock().failure.is_none()
+        })
     }
 
     /// Returns the number of keys that wait for an index.

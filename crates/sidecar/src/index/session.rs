@@ -17,7 +17,7 @@ use super::queue::Kind;
 use super::suspects::{Harm, Suspects};
 use crate::now_ms;
 use crate::program::{CallError, Connection};
-use crate::protocol::{Applied, BATCH_BYTES, Put, Request, encoded_bytes, stamp_of};
+use crate::protocol::{Applied, BATCH_BYTES, Done, Put, Request, encoded_bytes, stamp_of};
 
 /// How long after a failed query its unflushed row is checked against the file. Until then, health shows the failure.
 const RECHECK_UNFLUSHED_MS: u64 = 3_000;
@@ -27,6 +27,7 @@ const REREAD_MS: u64 = 1_000;
 const LOGGED_KEYS: usize = 16;
 
 /// The state that the index should have for a key.
+#[derive(Clone)]
 pub(super) struct Change {
     pub(super) key: Key,
     /// `None` to remove the key.
@@ -57,9 +58,19 @@ enum Held {
     Unreadable { retry_at_ms: u64 },
 }
 
+/// What is needed to process the response to an `apply`, besides its changes.
+struct Sent {
+    began: Instant,
+    puts: usize,
+    /// The keys whose values are not JSON.
+    rejected: Vec<String>,
+}
+
 pub(super) struct Session {
     pub(super) connection: Connection,
     unsettled: BTreeMap<Key, Held>,
+    /// The connection's late call, if that is an `apply`. Its response counts, or a slow row would be sent for ever.
+    late_batch: Option<(Vec<Change>, Sent)>,
 }
 
 /// The right to call an index's program.
@@ -67,11 +78,13 @@ pub(super) struct Caller<'a> {
     pub(super) index: &'a Index,
     pub(super) session: &'a mut Session,
     pub(super) suspects: &'a mut Suspects,
+    /// Lets other searches use the core of a query that waits for the program.
+    pub(super) yield_now: &'a dyn Fn(),
 }
 
 impl Session {
     pub(super) fn new(connection: Connection) -> Self {
-        Self { connection, unsettled: BTreeMap::new() }
+        Self { connection, unsettled: BTreeMap::new(), late_batch: None }
     }
 
     pub(super) fn unsettled_keys(&self) -> impl Iterator<Item = &Key> {
@@ -126,10 +139,27 @@ impl Caller<'_> {
     /// Makes the changes, at most one for each key. Stops at the first failure, and at `until_ms`.
     pub(super) fn apply(&mut self, changes: Vec<Change>, until_ms: u64) -> Result<(), SearchFault> {
         let applied = self.apply_all(changes, until_ms);
+        self.publish_failure();
+        applied.inspect(|()| self.index.backlog.lock().end_batch())
+    }
+
+    /// Waits for the response to the connection's late call.
+    pub(super) fn finish_late(&mut self) {
+        if let Some((batch, sent)) = self.session.late_batch.take() {
+            let applied = self.session.connection.finish();
+            self.conclude(&batch, sent, applied).ok();
+            self.publish_failure();
+        } else {
+            // The query's client has got an error already.
+            self.session.connection.finish::<Done>().ok();
+        }
+        self.index.backlog.lock().late_call = None;
+    }
+
+    fn publish_failure(&self) {
         let is_unknown = |key: &Key| matches!(self.session.unsettled.get(key), Some(Held::Unknown { .. }));
         self.index.backlog.lock().failure = self.suspects.describe_first(|key, _| is_unknown(key));
         self.publish_unsent();
-        applied.inspect(|()| self.index.backlog.lock().end_batch())
     }
 
     fn publish_unsent(&self) {
@@ -194,8 +224,26 @@ impl Caller<'_> {
                 }
             }
         }
-        let (began, puts, removals) = (Instant::now(), put.len(), remove.len());
-        let applied = self.session.connection.call::<Applied>(&Request::Apply { put, remove });
+        let sent = Sent { began: Instant::now(), puts: put.len(), rejected };
+        match self.session.connection.call_yielding(&Request::Apply { put, remove }, self.yield_now) {
+            Err(CallError::Late(why)) => {
+                self.session.late_batch = Some((batch.to_vec(), sent));
+                self.index.note_late(&why);
+                Err(SearchFault::Behind(why))
+            }
+            applied => self.conclude(batch, sent, applied),
+        }
+    }
+
+    /// Records the outcome of an `apply`.
+    fn conclude(
+        &mut self,
+        batch: &[Change],
+        sent: Sent,
+        applied: Result<Applied, CallError>,
+    ) -> Result<(), SearchFault> {
+        let Sent { began, puts, mut rejected } = sent;
+        let removals = batch.len() - puts;
         // A batch that has timed out shows that the index is slow, but a quick failure shows nothing.
         if applied.is_ok() || began.elapsed() > BATCH_TIME {
             self.index.backlog.lock().observe_batch(puts, removals, began.elapsed(), now_ms());
@@ -218,12 +266,12 @@ impl Caller<'_> {
         let why = error.to_string();
         let harm = match error {
             CallError::Refused(_) => Harm::Error,
-            CallError::Failed(_) => Harm::Crash,
-            CallError::Unsent(_) => return SearchFault::Failed(why),
+            CallError::Failed(_) => self.index.harm_of_crash(self.session.connection.link()),
+            CallError::Unsent(_) | CallError::Late(_) => return SearchFault::Failed(why),
         };
         let versions: Vec<_> = batch.iter().map(|change| (&change.key, change.position())).collect();
         self.suspects.blame(&versions, harm, &why, now_ms());
-        let is_logged = harm == Harm::Crash || self.index.errors.came(now_ms()).is_some();
+        let is_logged = harm != Harm::Error || self.index.errors.came(now_ms()).is_some();
         if is_logged {
             let keys: Vec<_> = versions.iter().take(LOGGED_KEYS).map(|(key, _)| key).collect();
             let (dir, count) = (self.index.dir.display(), batch.len());

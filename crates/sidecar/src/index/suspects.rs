@@ -15,12 +15,16 @@ const SHOWN_KEY_BYTES: usize = 96;
 /// The maximum waits before a retry. A crash costs all indexes of the node, but an error costs only the call.
 const MAX_WAIT_AFTER_CRASH_MS: u64 = 600_000;
 const MAX_WAIT_AFTER_ERROR_MS: u64 = 4_000;
+/// From this many failures on, a costly crash gets the maximum wait. Fewer may be a coincidence.
+const CONCLUSIVE_FAILURES: u32 = 3;
 
 /// How a call has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Harm {
     Error,
     Crash,
+    /// A crash that no other call can have caused, and that has cost other collections their indexes.
+    CostlyCrash,
 }
 
 impl Harm {
@@ -28,7 +32,11 @@ impl Harm {
     pub(super) fn wait_ms(self, failures: u32) -> u64 {
         let wait_ms =
             failures.checked_sub(2).map_or(0, |more| 4_u64.saturating_pow(more).saturating_mul(1_000));
-        wait_ms.min(if self == Self::Crash { MAX_WAIT_AFTER_CRASH_MS } else { MAX_WAIT_AFTER_ERROR_MS })
+        match self {
+            Self::Error => wait_ms.min(MAX_WAIT_AFTER_ERROR_MS),
+            Self::CostlyCrash if failures >= CONCLUSIVE_FAILURES => MAX_WAIT_AFTER_CRASH_MS,
+            Self::Crash | Self::CostlyCrash => wait_ms.min(MAX_WAIT_AFTER_CRASH_MS),
+        }
     }
 }
 
@@ -74,12 +82,13 @@ impl Suspects {
         }
     }
 
-    /// Describes the first row that has failed on its own, and for which `matters` holds.
+    /// Describes the first row that has failed on its own, and for which `matters` holds. It gives no advice: only health
+    /// knows whether other copies have indexed the row.
     pub(super) fn describe_first(&self, matters: impl Fn(&Key, &Suspect) -> bool) -> Option<String> {
         self.0.iter().find_map(|(key, suspect)| {
             let why = suspect.why.as_ref().filter(|_| matters(key, suspect))?;
             let key = &key[..key.floor_char_boundary(SHOWN_KEY_BYTES)];
-            Some(format!("the row {key:?} can't be indexed, so delete or replace it: {why}"))
+            Some(format!("the row {key:?} can't be indexed: {why}"))
         })
     }
 }
@@ -94,6 +103,7 @@ mod tests {
             [1, 2, 3, 4, 99].map(|failures| Harm::Crash.wait_ms(failures)),
             [0, 1_000, 4_000, 16_000, 600_000]
         );
+        assert_eq!([2, 3].map(|failures| Harm::CostlyCrash.wait_ms(failures)), [1_000, 600_000]);
         assert_eq!(Harm::Error.wait_ms(99), 4_000);
     }
 
@@ -107,10 +117,7 @@ mod tests {
         suspects.clear(&a, at);
         suspects.blame(&[(&b, at)], Harm::Crash, "alone", 5);
         suspects.clear(&b, None);
-        assert_eq!(
-            suspects.describe_first(|_, _| true).unwrap(),
-            r#"the row "b" can't be indexed, so delete or replace it: alone"#
-        );
+        assert_eq!(suspects.describe_first(|_, _| true).unwrap(), r#"the row "b" can't be indexed: alone"#);
         assert_eq!(suspects.get(&b, at).unwrap().retry_at_ms, 1_005);
         assert!(suspects.get(&a, at).is_none() && suspects.get(&b, None).is_none());
     }

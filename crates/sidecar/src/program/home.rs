@@ -1,7 +1,8 @@
 //! Manages the program's private directory, which has its socket, its lock and its process id.
 //!
-//! The program gets the locked file as its standard input, so the lock lasts until the program and its children have exited. It
-//! keeps a new program from writing to the indexes beside the survivor of a killed sidecar.
+//! The program gets the locked file as its standard input, so the lock lasts until the program and the children that share its
+//! input have exited. Other children are found by their process group. Both keep a new program from writing to the indexes beside the
+//! survivors of a killed sidecar.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -13,9 +14,12 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use ruvector_cluster_data_node::unstable::disk;
 use tempfile::TempDir;
 
+use super::group;
+
 /// The kernel's limit for the path of a socket is 107 bytes on Linux, and lower elsewhere.
 const MAX_SOCKET_PATH_BYTES: usize = 100;
 
+#[derive(Clone)]
 pub(crate) struct Home {
     dir: PathBuf,
 }
@@ -30,15 +34,17 @@ pub(super) struct Socket {
 impl Home {
     pub(crate) fn create(dir: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        File::options().create(true).append(true).open(dir.join("lock"))?;
         Ok(Self { dir: dir.to_owned() })
     }
 
-    /// Returns the locked file, or `None` while an earlier program holds the lock.
+    /// Returns the locked file, or `None` while an earlier program holds the lock, or its group still runs.
     pub(crate) fn try_lock(&self) -> io::Result<Option<File>> {
-        let file = File::open(self.dir.join("lock"))?;
+        // Someone may have removed the file or the directory. If that can't be created, opening the file fails.
+        DirBuilder::new().mode(0o700).create(&self.dir).ok();
+        // NFS grants an exclusive lock only on a file that is open for writing.
+        let file = File::options().create(true).read(true).append(true).open(self.dir.join("lock"))?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(file)),
+            Ok(()) => Ok(self.surviving_group().is_none().then_some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -51,18 +57,33 @@ impl Home {
         let short_dir = is_long.then(private).transpose()?;
         let path = short_dir.as_ref().map_or(&*self.dir, TempDir::path).join("socket");
         disk::remove(&path)?;
-        Ok(Socket { listener: UnixListener::bind(&path)?, path, _short_dir: short_dir })
+        let listener = UnixListener::bind(&path)?;
+        listener.set_nonblocking(true)?;
+        Ok(Socket { listener, path, _short_dir: short_dir })
     }
 
     pub(super) fn save_pid(&self, pid: u32) {
-        // The program must start even on a full disk, and only operators read the file.
+        // The program must start even on a full disk.
         let new = self.dir.join("pid.new");
         fs::write(&new, format!("{pid}\n")).and_then(|()| fs::rename(new, self.dir.join("pid"))).ok();
+        fs::write(self.dir.join("group"), group::record(&self.dir, pid).unwrap_or_default()).ok();
     }
 
-    /// Kills the processes whose standard input is the locked file, and the groups that they lead. A saved process id would not do:
-    /// it may have been reused, and a wrapper script may have exited before its child.
+    /// Records that the program's process group was killed.
+    pub(super) fn forget_group(&self) {
+        fs::remove_file(self.dir.join("group")).ok();
+    }
+
+    fn surviving_group(&self) -> Option<Pid> {
+        group::running(&self.dir, &fs::read_to_string(self.dir.join("group")).ok()?)
+    }
+
+    /// Kills the earlier program's group, the processes whose standard input is the locked file, and the groups that those lead.
     pub(crate) fn kill_survivors(&self) {
+        if let Some(group) = self.surviving_group() {
+            tracing::warn!(group = group.as_raw_pid(), "killing an earlier program that has not exited");
+            kill_process_group(group, Signal::KILL).ok();
+        }
         let identity = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let Some(lock) = identity(self.dir.join("lock")) else { return };
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {

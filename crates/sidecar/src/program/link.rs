@@ -1,17 +1,18 @@
 //! Opens connections to one run of the program, and records why that run has failed.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use socket2::SockRef;
+use rustix::event::PollFlags;
 use tokio::time::Instant;
 
-use super::connection::{CallError, Connection, expect_silence, is_timeout, write_line};
+use super::activity::{Activity, Task, Timeouts};
+use super::connection::{CallError, Connection, expect_silence};
+use super::exchange::{accept, wait_for};
 use super::home::Socket;
 use crate::command_line::ProgramFlags;
 use crate::protocol::Request;
@@ -28,15 +29,16 @@ pub(crate) enum Failure {
     /// It broke the protocol.
     #[error("{0}")]
     Broke(String),
+    /// It took too long, which says nothing about its files.
+    #[error("the program hangs: {0}")]
+    Hung(String),
 }
 
 impl Failure {
     /// Describes the error that occurred while `what` was awaited.
     pub(super) fn of_io(error: &io::Error, what: &str, timeout: Duration) -> Self {
         match error.kind() {
-            _ if is_timeout(error) => {
-                Self::Broke(format!("the program hangs: {what} did not arrive within {timeout:?}"))
-            }
+            io::ErrorKind::TimedOut => Self::Hung(format!("{what} did not arrive within {timeout:?}")),
             io::ErrorKind::InvalidData => {
                 Self::Broke(format!("the program broke the protocol: {what} {error}"))
             }
@@ -49,89 +51,131 @@ impl Failure {
 pub(crate) struct Link {
     /// The program's first connection.
     control: UnixStream,
-    /// Locked from a `connect` until its connection has arrived.
-    socket: Mutex<Socket>,
-    failure: OnceLock<Failure>,
-    /// The program failed while it had a request other than `open` and `stamps`.
-    pub(crate) was_serving: AtomicBool,
-    call_timeout: Duration,
-    open_timeout: Duration,
+    socket: Socket,
+    /// When the `connect` was sent whose connection has not arrived yet. Locked while a thread waits for that.
+    connecting_since: Mutex<Option<Instant>>,
+    /// With the number of calls that may have caused it.
+    failure: OnceLock<(Failure, usize)>,
+    activity: Mutex<Activity>,
+    pub(super) timeouts: Timeouts,
+    /// Empty if the program declares none.
+    pub(crate) index_version: String,
+}
+
+/// Counts as a call of the program until it is dropped.
+pub(super) struct InFlight {
+    link: Arc<Link>,
+    id: u64,
 }
 
 impl Link {
-    pub(super) fn new(control: UnixStream, socket: Socket, flags: &ProgramFlags) -> io::Result<Arc<Self>> {
-        control.set_read_timeout(Some(POLL))?;
-        let ProgramFlags { call_timeout, open_timeout, .. } = *flags;
-        Ok(Arc::new(Self {
-            control,
-            socket: socket.into(),
-            failure: OnceLock::new(),
-            was_serving: AtomicBool::new(false),
-            call_timeout,
-            open_timeout,
-        }))
+    pub(super) fn new(
+        control: UnixStream,
+        socket: Socket,
+        flags: &ProgramFlags,
+        index_version: String,
+    ) -> Arc<Self> {
+        let timeouts =
+            Timeouts { call: flags.call_timeout, long: flags.open_timeout.max(flags.call_timeout) };
+        let (connecting_since, failure, activity) = Default::default();
+        Arc::new(Self { control, socket, connecting_since, failure, activity, timeouts, index_version })
     }
 
-    /// Has the program open another connection.
+    /// Has the program open another connection. If that is late, the next caller gets it.
     pub(crate) fn connect(self: &Arc<Self>) -> Result<Connection, CallError> {
-        let socket = self.socket.lock();
-        let (timeout, what) = (self.call_timeout, "the connection for `connect`");
-        let (deadline, fail) =
-            (Instant::now() + timeout, |error| self.fail(Failure::of_io(&error, what, timeout)));
-        self.failure().map_or(Ok(()), |failure| Err(CallError::Unsent(failure)))?;
-        let line = Request::Connect.encode().map_err(io::Error::from);
-        line.and_then(|line| write_line(&self.control, &line, deadline))
-            .map_err(|error| CallError::Unsent(fail(error)))?;
+        let (Timeouts { call, long }, what) = (self.timeouts, "the connection for `connect`");
+        let late = || CallError::Late(format!("{what} did not arrive within {call:?}"));
+        let fail = |error: io::Error| CallError::Unsent(self.fail(Failure::of_io(&error, what, long)));
+        let (_in_flight, began) = (self.begin(Task::Connect), Instant::now());
+        let mut since = self.connecting_since.try_lock_for(call).ok_or_else(late)?;
         loop {
-            let failure = match accept(&socket) {
-                Ok(Some(stream)) => return Ok(Connection::new(stream, self.clone())),
-                Ok(None) if Instant::now() >= deadline => fail(io::ErrorKind::TimedOut.into()),
-                Ok(None) => match self.failure() {
-                    Some(failure) => failure,
-                    None => continue,
-                },
-                // The connection is still queued, and would be taken for the next one.
-                Err(error) => {
-                    self.fail(Failure::Broke(format!("cannot accept the program's connection: {error}")))
+            self.failure().map_or(Ok(()), |failure| Err(CallError::Unsent(failure)))?;
+            if since.is_none() {
+                // At most one such line is unread, so it fits into the socket's buffer.
+                let line = Request::Connect.encode().map_err(io::Error::from);
+                line.and_then(|line| (&self.control).write_all(line.as_bytes())).map_err(fail)?;
+            }
+            let waited = since.get_or_insert_with(Instant::now).elapsed();
+            match accept(&self.socket.listener, POLL) {
+                Ok(Some(stream)) => {
+                    *since = None;
+                    return Ok(Connection::new(stream, self.clone()));
                 }
-            };
-            return Err(CallError::Unsent(failure));
+                // Waiting can't help, and the next run gets a new socket.
+                Ok(None) if matches!(self.socket.path.try_exists(), Ok(false)) => {
+                    let why = "the file of the program's socket was removed".to_owned();
+                    return Err(CallError::Unsent(self.fail(Failure::Broke(why))));
+                }
+                Ok(None) if waited >= long => return Err(fail(io::ErrorKind::TimedOut.into())),
+                Ok(None) if began.elapsed() >= call => return Err(late()),
+                Ok(None) => {}
+                Err(error) => {
+                    let why = format!("cannot accept the program's connection: {error}");
+                    return Err(CallError::Unsent(self.fail(Failure::Broke(why))));
+                }
+            }
         }
     }
 
+    pub(super) fn begin(self: &Arc<Self>, task: Task) -> InFlight {
+        InFlight { link: self.clone(), id: self.activity.lock().begin(task) }
+    }
+
     pub(crate) fn failure(&self) -> Option<Failure> {
-        self.failure.get().cloned()
+        self.failure.get().map(|(failure, _)| failure.clone())
+    }
+
+    /// Whether the program has failed while it worked on exactly one call.
+    pub(crate) fn failed_in_one_call(&self) -> bool {
+        matches!(self.failure.get(), Some((_, 1)))
     }
 
     /// Ends the run, and returns the first of its failures.
     pub(crate) fn fail(&self, failure: Failure) -> Failure {
-        let first = self.failure.get_or_init(|| failure).clone();
+        let (first, _) = self.failure.get_or_init(|| (failure, self.activity.lock().working_calls()));
         // This interrupts `watch`. The program doesn't notice it, and so doesn't exit for a wrong reason.
         self.control.shutdown(Shutdown::Read).ok();
-        first
+        first.clone()
     }
 
-    /// Watches the first connection for up to [`POLL`].
+    /// Describes a program that has been silent for the call timeout. It serves nothing, but may only be busy.
+    pub(crate) fn stall(&self) -> Option<String> {
+        let (silence, call) = (self.activity.lock().silence(), self.timeouts.call);
+        (silence >= call)
+            .then(|| format!("the program has not responded on any connection for over {call:?}"))
+    }
+
+    /// Watches the first connection for up to [`POLL`], and checks that the program doesn't hang.
     pub(crate) fn watch(&self) -> Result<(), Failure> {
-        expect_silence(&self.control).map_err(|failure| self.fail(failure))
+        let began = Instant::now();
+        wait_for(&self.control, PollFlags::IN, POLL).ok();
+        expect_silence(&self.control).map_err(|failure| self.fail(failure))?;
+        let mut activity = self.activity.lock();
+        // A much longer wait means that the sidecar itself was paused.
+        activity.tick(began.elapsed().min(2 * POLL));
+        let (silence, limit) = (activity.silence(), activity.silence_limit(self.timeouts));
+        drop(activity);
+        if silence < limit {
+            return Ok(());
+        }
+        Err(self.fail(Failure::Hung(format!("it has not responded on any connection for {limit:?}"))))
     }
 
     /// Asks the program to exit.
     pub(super) fn hang_up(&self) {
-        self.failure.get_or_init(|| Failure::Closed);
+        self.failure.get_or_init(|| (Failure::Closed, 0));
         self.control.shutdown(Shutdown::Both).ok();
-    }
-
-    pub(super) fn timeout_of(&self, request: &Request<'_>) -> Duration {
-        if matches!(request, Request::Open { .. }) { self.open_timeout } else { self.call_timeout }
     }
 }
 
-/// Waits up to [`POLL`] for a connection.
-pub(super) fn accept(Socket { listener, .. }: &Socket) -> io::Result<Option<UnixStream>> {
-    SockRef::from(listener).set_read_timeout(Some(POLL))?;
-    match listener.accept() {
-        Err(error) if is_timeout(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(None),
-        accepted => Ok(Some(accepted?.0)),
+impl InFlight {
+    pub(super) fn is_queued(&self) -> bool {
+        self.link.activity.lock().is_queued(self.id)
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.link.activity.lock().end(self.id);
     }
 }

@@ -9,16 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use ruvector_cluster_server::process::with_inherited_pages;
 use tokio::time::Instant;
 
-use super::connection::read_line;
+use super::exchange::{Exchange, accept};
 use super::home::{Home, Socket};
-use super::link::{self, Failure, Link};
+use super::link::{Failure, Link, POLL};
 use crate::command_line::ProgramFlags;
 use crate::protocol::{self, SOCKET_VARIABLE};
 
-/// How long a program may take to connect. That covers loading large libraries from a cold disk.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The least time that a program gets to connect, even with a short open timeout. That covers loading libraries from a cold disk.
+const MIN_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a program that has closed a connection gets to exit, so that its exit status can be reported.
 const EXIT_WAIT: Duration = Duration::from_millis(500);
 const EXIT_POLL: Duration = Duration::from_millis(2);
@@ -26,6 +27,7 @@ const EXIT_POLL: Duration = Duration::from_millis(2);
 /// The leader of the program's process group. Dropping it kills the group.
 pub(crate) struct Process {
     child: Child,
+    home: Home,
     /// `None` once the program has connected.
     socket: Option<Socket>,
     /// Once the leader is reaped, its id may belong to another process.
@@ -39,11 +41,12 @@ impl Process {
         let socket = home.listen().map_err(|error| format!("cannot create the program's socket: {error}"))?;
         let mut command = Command::new(name);
         command.args(arguments).env(SOCKET_VARIABLE, &socket.path).env_remove("NOTIFY_SOCKET");
-        let child = command.stdin(lock).stdout(io::stderr()).process_group(0).spawn().map_err(|error| {
+        command.stdin(lock).stdout(io::stderr()).process_group(0);
+        let child = with_inherited_pages(|| command.spawn()).map_err(|error| {
             format!("cannot start the program {name:?}: {error}{}", hint_for(Path::new(name), &error))
         })?;
         home.save_pid(child.id());
-        Ok(Self { child, socket: Some(socket), is_reaped: false })
+        Ok(Self { child, home: home.clone(), socket: Some(socket), is_reaped: false })
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -56,25 +59,43 @@ impl Process {
         flags: &ProgramFlags,
         is_wanted: impl Fn() -> bool,
     ) -> Result<Arc<Link>, Failure> {
-        let (socket, deadline) = (self.socket.take().ok_or(Failure::Closed)?, Instant::now() + START_TIMEOUT);
+        let (socket, began) = (self.socket.take().ok_or(Failure::Closed)?, Instant::now());
+        let timeout = flags.open_timeout.max(MIN_START_TIMEOUT);
+        let keep_waiting = |what: &str| {
+            if self.has_exited() || !is_wanted() {
+                Err(Failure::Closed)
+            } else if began.elapsed() >= timeout {
+                Err(Failure::Hung(format!(
+                    "it did not {what} ${SOCKET_VARIABLE} within {timeout:?} (--open-timeout)"
+                )))
+            } else {
+                Ok(())
+            }
+        };
         let failure =
             |error: io::Error| Failure::Broke(format!("cannot accept the program's connection: {error}"));
         let control = loop {
-            match link::accept(&socket).map_err(failure)? {
+            match accept(&socket.listener, POLL).map_err(failure)? {
                 Some(control) => break control,
-                None if self.has_exited() || !is_wanted() => return Err(Failure::Closed),
-                None if Instant::now() < deadline => {}
-                None => {
-                    return Err(Failure::Broke(format!(
-                        "the program did not connect to ${SOCKET_VARIABLE} within {START_TIMEOUT:?}"
-                    )));
-                }
+                None => keep_waiting("connect to")?,
             }
         };
-        let line = read_line(&control, Instant::now() + flags.call_timeout);
-        let line = line.map_err(|error| Failure::of_io(&error, "its first line", flags.call_timeout))?;
-        protocol::check_greeting(&line).map_err(Failure::Broke)?;
-        Link::new(control, socket, flags).map_err(failure)
+        let mut greeting = Exchange::default();
+        let line = loop {
+            match greeting.advance(&control, POLL) {
+                Ok(Some(line)) => break line,
+                Ok(None) => keep_waiting("send its first line to")?,
+                Err(error) => return Err(Failure::of_io(&error, "its first line", timeout)),
+            }
+        };
+        let index_version = protocol::parse_greeting(&line).map_err(Failure::Broke)?;
+        Ok(Link::new(control, socket, flags, index_version))
+    }
+
+    /// Whether a signal has stopped the process.
+    pub(super) fn is_stopped(&self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        matches!(waitid(WaitId::Pid(Pid::from_child(&self.child)), options), Ok(Some(_)))
     }
 
     /// Leaves the process unreaped, so that its id still names its group.
@@ -88,7 +109,7 @@ impl Process {
         let has_exited = matches!(failure, Failure::Closed) && self.exits_within(EXIT_WAIT);
         let status = self.kill().filter(|_| has_exited);
         match (failure, status.and_then(|status| status.code()), status.and_then(|status| status.signal())) {
-            (Failure::Broke(why), ..) => why,
+            (failure @ (Failure::Broke(_) | Failure::Hung(_)), ..) => failure.to_string(),
             (Failure::Closed, Some(code), _) => format!("the program exited with code {code}"),
             (Failure::Closed, _, Some(signal)) => format!("the program was killed by signal {signal}"),
             (Failure::Closed, None, None) => "the program closed a connection".to_owned(),
@@ -119,6 +140,7 @@ impl Process {
             kill_process_group(Pid::from_child(&self.child), Signal::KILL).ok();
             // The leader may have left its group.
             self.child.kill().ok();
+            self.home.forget_group();
         }
         self.child.wait().ok()
     }

@@ -80,6 +80,7 @@ impl Map {
                 Some("crash") => process::exit(4),
                 Some("error") => return json!({"error": "bad row"}),
                 Some("reject") => rejected.push(key),
+                Some("late") => thread::sleep(super::CALL_TIMEOUT + Duration::from_millis(500)),
                 Some("slow") => thread::sleep(Duration::from_millis(20)),
                 _ => {}
             }
