@@ -5,16 +5,22 @@
 //! errors go to stderr, because stdout may carry the points.
 
 mod backup;
+mod bad_rows;
 mod batch;
 mod client;
 mod columns;
 mod csv;
+mod dry_run;
+mod encoding;
+mod expected;
 mod export;
+mod fields;
 mod gzip;
 mod import;
 mod input;
 mod json_array;
 mod json_lines;
+mod json_records;
 mod npy;
 mod npz;
 mod output;
@@ -24,6 +30,7 @@ mod record;
 mod repeats;
 mod rows;
 mod transposed;
+mod types;
 mod vector_text;
 
 use std::ffi::OsString;
@@ -43,9 +50,10 @@ pub(crate) enum Command {
     /// Writes the points of a JSON, JSON Lines, CSV, .npy, .npz or .fvecs file to a cluster.
     ///
     /// A record such as {"id": "a", "vector": [0.1, 0.2], "year": 2020} becomes a point, with its other fields as metadata. The
-    /// file may be gzipped. A point replaces the one with the same id, so it is safe to repeat an import.
+    /// file may be gzipped. A point replaces the one with the same id, so it is safe to repeat an import. Each column gets
+    /// one type, which is inferred from the first rows and printed. Use --dry-run to check a file first.
     #[command(after_help = EXIT_CODES)]
-    Import(import::Options),
+    Import(Box<import::Options>),
     /// Writes the points of a cluster to a JSON Lines file, which `import` reads.
     ///
     /// An existing file is replaced only once the export is complete. The export is not a snapshot: it has every point that exists
@@ -94,7 +102,7 @@ impl Command {
     #[tokio::main(worker_threads = 1)]
     async fn execute(self) -> anyhow::Result<()> {
         match self {
-            Self::Import(options) => import::run(options).await,
+            Self::Import(options) => import::run(*options).await,
             Self::Export(options) => export::run(options).await,
             Self::Backup(options) => backup::save::run(options).await,
             Self::Restore(options) => backup::restore::run(options).await,

@@ -8,12 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::point::{Location, Point};
+use super::point::{BadRow, Location, Point};
 
 /// A tenth of a node's limit, so that a request finishes well within the node's deadline of 10 s.
 pub(super) const MAX_POINTS: usize = 1_000;
 /// A batch ends with the point that takes its body to this size. 1,000 vectors of 768 dimensions fit as base64.
 const FULL_BYTES: usize = 4 << 20;
+/// The same for the texts of its rows, which may have large columns that are skipped.
+const FULL_TEXT_BYTES: usize = 16 << 20;
 
 /// How a request represents vectors.
 #[derive(Clone, Copy)]
@@ -42,8 +44,12 @@ struct EncodedPoint<'a> {
 /// The points of one request.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The points as JSON, separated by commas.
-    json: Vec<u8>,
+    /// Each point as JSON.
+    points: Vec<Vec<u8>>,
+    bytes: usize,
+    /// The text of each point's row.
+    texts: Vec<Vec<u8>>,
+    text_bytes: usize,
     /// In the order of the request.
     pub(super) locations: Vec<Location>,
     ids: BTreeSet<String>,
@@ -64,7 +70,7 @@ impl Batch {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.locations.len() >= MAX_POINTS || self.json.len() >= FULL_BYTES
+        self.locations.len() >= MAX_POINTS || self.bytes >= FULL_BYTES || self.text_bytes >= FULL_TEXT_BYTES
     }
 
     fn push(&mut self, point: Point, encoding: Encoding) -> serde_json::Result<()> {
@@ -75,48 +81,48 @@ impl Batch {
                 EncodedVector::Base64(STANDARD.encode(bytes.as_flattened()))
             }
         };
-        if !self.json.is_empty() {
-            self.json.push(b',');
-        }
         let encoded = EncodedPoint { id: &point.id, vector, metadata: point.metadata.as_deref() };
-        serde_json::to_writer(&mut self.json, &encoded)?;
+        let json = serde_json::to_vec(&encoded)?;
+        self.bytes += json.len();
+        self.points.push(json);
+        self.text_bytes += point.text.len();
+        self.texts.push(point.text);
         self.locations.push(point.location);
         self.ids.insert(point.id);
         Ok(())
     }
 
-    /// Moves the points into a request body. The batch retains their ids and locations.
-    pub(super) fn take_body(&mut self) -> Vec<u8> {
-        [b"{\"points\":[", &std::mem::take(&mut self.json)[..], b"]}"].concat()
+    pub(super) fn body(&self) -> Vec<u8> {
+        [b"{\"points\":[", &self.points.join(&b',')[..], b"]}"].concat()
     }
 
     pub(super) fn shares_id_with(&self, other: &Self) -> bool {
         !self.ids.is_disjoint(&other.ids)
     }
 
-    /// Rewrites a node's validation error, so that it names a line or row instead of `points[7]`. Returns `None` if the error names
-    /// no point.
-    pub(super) fn locate(&self, detail: &str) -> Option<String> {
+    /// Removes the point that a node's validation error names as `points[7]`. Returns the error as that of a [`BadRow`], or `None`
+    /// if it names no point.
+    pub(super) fn remove_refused(&mut self, detail: &str) -> Option<anyhow::Error> {
         // That clause is about this request only. Earlier requests have written points.
         let detail = detail.rsplit_once("; nothing was ").map_or(detail, |(cause, _)| cause);
         let (before, rest) = detail.split_once("points[")?;
         let (index, after) = rest.split_once(']')?;
-        let location = self.locations.get(index.parse::<usize>().ok()?)?;
-        Some(match before {
-            "" => format!("{location}{after}"),
-            _ => format!("{location}: {before}{}", after.trim_start_matches('.')),
-        })
+        let index = index.parse::<usize>().ok().filter(|index| *index < self.points.len())?;
+        self.points.remove(index);
+        let row = BadRow { location: self.locations.remove(index), text: self.texts.remove(index) };
+        Some(anyhow::anyhow!("{before}{}", after.trim_start_matches(['.', ':', ' '])).context(row))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::json_lines::JsonLines;
+    use crate::files::bad_rows::describe;
+    use crate::files::json_lines;
 
     fn first_batch(lines: &str, encoding: Encoding) -> Batch {
         let mut batch = Batch::default();
-        batch.fill(&mut JsonLines::new(lines.as_bytes(), Default::default()), encoding).unwrap();
+        batch.fill(&mut json_lines::points(lines.as_bytes(), Default::default()), encoding).unwrap();
         batch
     }
 
@@ -124,7 +130,7 @@ mod tests {
     fn body_has_the_chosen_encoding_and_the_exact_metadata() {
         let lines =
             "{\"id\":7,\"vector\":[1,-2],\"metadata\":{\"z\":1.50,\"a\":1}}\n{\"id\":\"b\",\"vector\":[0]}";
-        let body = |encoding| String::from_utf8(first_batch(lines, encoding).take_body()).unwrap();
+        let body = |encoding| String::from_utf8(first_batch(lines, encoding).body()).unwrap();
         assert_eq!(
             body(Encoding::Array),
             r#"{"points":[{"id":"7","vector":[1.0,-2.0],"metadata":{"z":1.50,"a":1}},{"id":"b","vector":[0.0]}]}"#
@@ -142,8 +148,8 @@ mod tests {
 
     #[test]
     fn index_in_an_error_becomes_the_line() {
-        let batch = first_batch(&"\n{\"id\":1,\"vector\":[0]}\n".repeat(2), Encoding::Array);
-        let locate = |detail| batch.locate(detail);
+        let batch = || first_batch(&"\n{\"id\":1,\"vector\":[0]}\n".repeat(2), Encoding::Array);
+        let locate = |detail| batch().remove_refused(detail).map(|error| describe(&error));
         assert_eq!(
             locate("points[1] (id \"1\"): bad; nothing was written").unwrap(),
             "line 4 (id \"1\"): bad"

@@ -1,16 +1,46 @@
-//! Decides which columns or fields of a file hold the id and the vector, and numbers the rows of a file without ids.
+//! Decides which columns or fields of a file hold the id and the vector, and what the options say about the others.
+//! It also numbers the rows of a file without ids.
+
+use std::fmt::Display;
 
 use anyhow::{Context, anyhow, bail};
+use clap::ValueEnum;
 
 use super::UsageError;
-use super::point::excerpt;
+use super::csv::CsvOptions;
+use super::point::{Location, excerpt, shortened};
 use super::progress::print_line;
+use super::record::METADATA;
+use super::types::Type;
 
 /// The names that are tried in turn, unless an option gives one. Case makes no difference.
 const ID_NAMES: [&str; 3] = ["id", "_id", "ids"];
 const VECTOR_NAMES: [&str; 5] = ["vector", "embedding", "vectors", "embeddings", "values"];
 /// How many of a file's names an error lists.
 const LISTED_NAMES: usize = 8;
+/// How many columns are printed with their types.
+const PRINTED_COLUMNS: usize = 200;
+/// In `--column-type`, it stands for all columns that are not named.
+const OTHER_COLUMNS: &str = "*";
+
+/// What the options say about a column.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Choice {
+    Infer,
+    Declared(Type),
+    Skip,
+}
+
+impl Choice {
+    /// Returns `names` with the skipped ones empty, so that those give neither ids nor vectors.
+    pub(super) fn hide_skipped<'a>(choices: &[Self], names: &[&'a str]) -> Vec<&'a str> {
+        names
+            .iter()
+            .zip(choices)
+            .map(|(name, choice)| if *choice == Self::Skip { "" } else { *name })
+            .collect()
+    }
+}
 
 /// The options that map a file's records to points.
 #[derive(Clone, Default, clap::Args)]
@@ -29,15 +59,83 @@ pub(super) struct Columns {
     /// For a file without ids: the number in the id of the first row [default: 0]
     #[arg(long, value_name = "NUMBER")]
     pub(super) first_id: Option<u64>,
-    /// For CSV: a column whose cells stay text, even if they look like numbers. May be repeated.
+    /// The type of a metadata column, such as zip=text. A cell that doesn't fit is an error. The name * stands for all other
+    /// columns. May be repeated.
+    ///
+    /// The types are text, number, boolean, date, timestamp, json, and for PostgreSQL's arrays, text-array, number-array and
+    /// boolean-array. With the type any, each cell has a type of its own.
+    #[arg(long, value_name = "NAME=TYPE", value_parser = column_type)]
+    pub(super) column_type: Vec<(String, Type)>,
+    /// A column, field or array to leave out. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(super) skip_column: Vec<String>,
+    /// For CSV: the same as --column-type NAME=text.
     #[arg(long, value_name = "NAME")]
     pub(super) text_column: Vec<String>,
     /// For CSV: a cell such as 1,5 is a number.
     #[arg(long)]
     pub(super) decimal_comma: bool,
+    #[command(flatten)]
+    pub(super) csv: CsvOptions,
+}
+
+fn column_type(text: &str) -> Result<(String, Type), String> {
+    let parsed = text
+        .rsplit_once('=')
+        .and_then(|(name, kind)| Some((name.to_owned(), Type::from_str(kind, true).ok()?)));
+    parsed.ok_or_else(|| {
+        let types: Vec<String> = Type::value_variants().iter().map(Type::to_string).collect();
+        format!("expected NAME=TYPE, with one of the types {}", types.join(", "))
+    })
 }
 
 impl Columns {
+    /// Returns a choice for each of `names`. Of two types for one column, the last counts.
+    pub(super) fn choices(&self, names: &[&str]) -> Vec<Choice> {
+        let default = self.default_type().map_or(Choice::Infer, Choice::Declared);
+        let mut choices: Vec<Choice> =
+            names.iter().map(|name| if *name == METADATA { Choice::Infer } else { default }).collect();
+        for (_, wanted, choice) in self.named() {
+            let Some(found) = find(names, &[wanted]) else { continue };
+            // A header may repeat a name.
+            (0..names.len()).filter(|at| names[*at] == names[found]).for_each(|at| choices[at] = choice);
+        }
+        choices
+    }
+
+    /// Iterates over the options that name a column, each with that name and its choice.
+    fn named(&self) -> impl Iterator<Item = (&'static str, &str, Choice)> {
+        let typed = self.column_type.iter().filter(|(name, _)| name != OTHER_COLUMNS);
+        let skipped = self.skip_column.iter().map(|name| ("--skip-column", name.as_str(), Choice::Skip));
+        typed.map(|(name, kind)| ("--column-type", name.as_str(), Choice::Declared(*kind))).chain(skipped)
+    }
+
+    /// Returns the type that is declared for `*`.
+    pub(super) fn default_type(&self) -> Option<Type> {
+        self.column_type.iter().rfind(|(name, _)| name == OTHER_COLUMNS).map(|(_, kind)| *kind)
+    }
+
+    /// Fails if an option names a column that is not among `names`.
+    pub(super) fn check_names(&self, names: &[&str]) -> anyhow::Result<()> {
+        let unknown = self.named().find(|(_, name, _)| find(names, &[*name]).is_none());
+        unknown.map_or(Ok(()), |(option, name, _)| Err(absent(option, name, names)))
+    }
+
+    /// Turns each `--text-column` into a declared type.
+    pub(super) fn declare_text_columns(&mut self, names: &[&str]) -> anyhow::Result<()> {
+        for name in std::mem::take(&mut self.text_column) {
+            find(names, &[name.as_str()]).ok_or_else(|| absent("--text-column", &name, names))?;
+            self.column_type.push((name, Type::Text));
+        }
+        Ok(())
+    }
+
+    /// Whether a declared type makes `metadata` a field like any other.
+    pub(super) fn has_plain_metadata(&self) -> bool {
+        let declared = self.column_type.iter().rfind(|(name, _)| name == METADATA);
+        declared.is_some_and(|(_, kind)| !matches!(kind, Type::Json | Type::Any))
+    }
+
     /// Returns the id of a row, counted from 0, in a file without ids.
     pub(super) fn id_of(&self, row: u64) -> String {
         let number = u128::from(self.first_id.unwrap_or(0)) + u128::from(row);
@@ -99,14 +197,62 @@ impl Columns {
 }
 
 /// Returns the position of the first of `wanted` that `names` has. An exact match comes first.
-pub(super) fn find(names: &[&str], wanted: &[&str]) -> Option<usize> {
+fn find(names: &[&str], wanted: &[&str]) -> Option<usize> {
     let by = |is_same: fn(&str, &str) -> bool| {
         wanted.iter().find_map(|wanted| names.iter().position(|name| is_same(name, wanted)))
     };
     by(|a, b| a == b).or_else(|| by(str::eq_ignore_ascii_case))
 }
 
-pub(super) fn absent(option: &str, name: &str, names: &[&str]) -> anyhow::Error {
+/// Prints the columns of the ids and the vectors, and the others with their types.
+pub(super) fn print_columns<'a>(
+    id: Option<&str>,
+    vector: &str,
+    mut others: impl Iterator<Item = (&'a str, String)>,
+) {
+    let entry = |name: &str, role: &str| format!("`{}` {role}", excerpt(name));
+    let mut entries = vec![
+        id.map_or_else(|| "row numbers as ids".to_owned(), |id| entry(id, "id")),
+        entry(vector, "vector"),
+    ];
+    entries.extend(others.by_ref().take(PRINTED_COLUMNS).map(|(name, kind)| entry(name, &kind)));
+    if let more @ 1.. = others.count() {
+        entries.push(format!("and {more} more"));
+    }
+    print_line(&format!("columns: {}", entries.join(", ")));
+}
+
+/// Reports the type of a column that was empty in the sample.
+pub(super) fn note_late_type(location: Location, name: &str, kind: impl Display) {
+    print_line(&format!(
+        "note: {location}: the first value of the column `{}` gives it the type {kind}",
+        excerpt(name)
+    ));
+}
+
+/// Warns of a value after the sample that doesn't fit the inferred type, and is stored as `json`.
+pub(super) fn warn_of_misfit(location: Location, name: &str, kind: Type, json: &str) {
+    print_line(&format!(
+        "warning: {location}: the column `{}` has the type {kind}, but this cell is stored as {}, and later ones may differ too: \
+         pass {} to make all text, or {} to refuse such rows",
+        excerpt(name),
+        excerpt(json),
+        type_option(name, Type::Text),
+        type_option(name, kind)
+    ));
+}
+
+/// Returns the option that declares a type, quoted for a shell.
+pub(super) fn type_option(name: &str, kind: Type) -> String {
+    let name = shortened(name, 256);
+    if name.chars().all(|c| c.is_alphanumeric() || "_.".contains(c)) {
+        format!("--column-type {name}={kind}")
+    } else {
+        format!("--column-type='{}={kind}'", name.replace('\'', r"'\''"))
+    }
+}
+
+fn absent(option: &str, name: &str, names: &[&str]) -> anyhow::Error {
     anyhow!("{option} is `{name}`, but the file has only {}", list(names))
 }
 

@@ -1,179 +1,187 @@
-//! Reads points from CSV, as spreadsheets, pandas, NumPy and databases write it.
+//! Reads points from CSV and TSV, as spreadsheets, pandas, polars, NumPy and databases write them.
 //!
-//! A vector is the text of one cell, or has a column for each component. The other columns become metadata (`cell.rs`).
+//! A vector is the text of one cell, or has a column for each component. The other columns become metadata.
+//!
+//! As in DuckDB, a sample of the first lines gives the dialect (`dialect.rs`), and then one type for each column (`evidence.rs`).
+//! Both are printed, and options override them. No row is left out without a message.
 
 mod cell;
+mod column;
+mod dialect;
+mod evidence;
+mod footer;
 mod header;
-mod line_feeds;
-mod mixed;
+mod options;
+mod records;
+mod sample;
 #[cfg(test)]
 mod tests;
 
-use std::io::{BufRead, Chain, Cursor, Read, Take};
+use std::io::BufRead;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use csv::{ByteRecord, ReaderBuilder};
+use anyhow::{Context, ensure};
 
-use super::columns::Columns;
-use super::json_lines::BYTE_ORDER_MARK;
-use super::point::{Location, MAX_RECORD_BYTES, Point, check_finite, excerpt};
+use super::columns::{Columns, print_columns};
+use super::point::{BadRow, Location, Point, excerpt};
 use super::progress::print_line;
-use super::{record, vector_text};
-use header::{Header, Vector};
-use line_feeds::LineFeeds;
-use mixed::Mixed;
-
-/// A last line that is appended to the file. The parser accepts a quote that is never closed, and this reveals one.
-const END: &[u8] = b"\n\0";
-/// In order of preference, if a line has equally many of several.
-const DELIMITERS: [u8; 4] = *b"\t;,|";
-
-type Input<R> = Take<Chain<LineFeeds<Chain<Cursor<Vec<u8>>, R>>, &'static [u8]>>;
+use super::record;
+use super::types::is_number;
+use cell::Syntax;
+use column::Column;
+use footer::{Body, Sums};
+use header::Header;
+pub(super) use options::CsvOptions;
+use records::{Cell, Dialect, IF_UNQUOTED, POSTGRES_NULL, Quoting, Record, Records, unescape};
+use sample::{Rejoined, Sample};
 
 /// An iterator over the points of a CSV file.
 pub(super) struct Csv<R> {
-    records: Records<R>,
+    body: Body<Rejoined<R>>,
     header: Header,
     columns: Columns,
-    /// The file has no header, so the record that was read last is a point.
-    is_pending: bool,
-    /// One for each column.
-    mixed: Vec<Mixed>,
+    metadata: Vec<Column>,
+    syntax: Syntax,
+    sums: Sums,
+    /// The number of rows so far, including bad ones.
     row: u64,
-}
-
-struct Records<R> {
-    reader: csv::Reader<Input<R>>,
-    delimiter: u8,
-    last: ByteRecord,
-    /// The line on which the last record starts.
-    line: u64,
-}
-
-impl<R: BufRead> Records<R> {
-    fn new(mut reader: R) -> anyhow::Result<Self> {
-        let mut start = Vec::new();
-        while start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start).trim_ascii().is_empty() {
-            let limit = MAX_RECORD_BYTES.saturating_sub(start.len()) as u64;
-            if (&mut reader).take(limit).read_until(b'\n', &mut start)? == 0 {
-                break;
-            }
-        }
-        let first = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start);
-        let (delimiter, first) = match first.trim_ascii_end() {
-            // Excel's way to name the delimiter. An empty line takes its place.
-            [b's', b'e', b'p', b'=', delimiter] => (*delimiter, b"\n".to_vec()),
-            // Old Macs end each line with a carriage return alone.
-            lines => (
-                delimiter_of(lines.trim_ascii().split(|byte| *byte == b'\r').next().unwrap_or_default()),
-                first.to_vec(),
-            ),
-        };
-        let input = LineFeeds::new(Cursor::new(first).chain(reader)).chain(END).take(0);
-        let reader =
-            ReaderBuilder::new().has_headers(false).flexible(true).delimiter(delimiter).from_reader(input);
-        Ok(Self { reader, delimiter, last: ByteRecord::new(), line: 1 })
-    }
-
-    /// Reads the next record that has any text. Returns false at the end.
-    fn advance(&mut self) -> anyhow::Result<bool> {
-        loop {
-            self.reader.get_mut().set_limit(MAX_RECORD_BYTES as u64);
-            let has_record = self.reader.read_byte_record(&mut self.last)?;
-            // The record's own position is before the empty lines that precede it.
-            let inner_lines = self.last.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
-            let has_line_end = !self.last.as_slice().ends_with(&END[1..]);
-            self.line = self.reader.position().line().saturating_sub(inner_lines + u64::from(has_line_end));
-            ensure!(
-                self.reader.get_ref().limit() > 0,
-                "the row is longer than {} MiB, or a quote is not closed",
-                MAX_RECORD_BYTES >> 20
-            );
-            let text = self.last.as_slice();
-            ensure!(
-                !text.ends_with(END),
-                "a quote is never closed: correct this row, or copy the file again"
-            );
-            if !has_record || text == &END[1..] {
-                return Ok(false);
-            }
-            if !text.trim_ascii().is_empty() {
-                return Ok(true);
-            }
-        }
-    }
-
-    fn cells(&self) -> anyhow::Result<Vec<&str>> {
-        let cells: Result<_, _> = self.last.iter().map(std::str::from_utf8).collect();
-        cells.map_err(|_| {
-            anyhow!(
-                "the text is not UTF-8: save the file as \"CSV UTF-8\", or convert it with `iconv -f CP1252`"
-            )
-        })
-    }
-}
-
-/// Returns the delimiter that is most frequent outside quotes. `numpy.savetxt` uses spaces.
-fn delimiter_of(line: &[u8]) -> u8 {
-    let unquoted: Vec<u8> = line.split(|byte| *byte == b'"').step_by(2).flatten().copied().collect();
-    let count = |delimiter: &u8| unquoted.iter().filter(|byte| *byte == delimiter).count();
-    let is_number = |word: &str| word.parse::<f32>().is_ok();
-    match DELIMITERS.into_iter().rev().max_by_key(count).filter(|best| count(best) > 0) {
-        // Without a header, decimal commas outnumber the delimiters.
-        Some(b',') if count(&b',') <= count(&b';') + 1 && count(&b';') > 0 => b';',
-        Some(best) => best,
-        None if String::from_utf8_lossy(line).split_ascii_whitespace().all(is_number) => b' ',
-        None => b',',
-    }
+    /// The file is TSV whose quoting was inferred, and no cell has contradicted that yet.
+    watches_quoting: bool,
 }
 
 impl<R: BufRead> Csv<R> {
-    /// Reads the header. Returns `None` for an empty file.
-    pub(super) fn new(reader: R, columns: Columns) -> anyhow::Result<Option<Self>> {
-        let mut records = Records::new(reader)?;
-        let mut read = || records.advance()?.then(|| Header::parse(&records.cells()?, &columns)).transpose();
-        let header = read().with_context(|| Location::Line(records.line))?;
-        let Some(header) = header else { return Ok(None) };
-        let mixed = vec![Mixed::default(); header.names.len()];
-        Ok(Some(Self { records, is_pending: header.is_absent, mixed, header, columns, row: 0 }))
+    /// Reads the header and the sample. Returns `None` for an empty file.
+    pub(super) fn new(mut reader: R, mut columns: Columns) -> anyhow::Result<Option<Self>> {
+        let mut sample = Sample::read(&mut reader, columns.csv.skip_rows.unwrap_or(0));
+        let dialect = dialect::infer(&mut sample, &columns);
+        let mut records = Records::new(sample.rejoin(reader), dialect, sample.line);
+        let Some(first) = records.next().transpose()? else { return Ok(None) };
+        let header = Header::read(&first, &mut columns).context(first.location())?;
+        let metadata =
+            header.metadata.iter().map(|&(at, choice)| Column::new(&header.names[at], at, choice)).collect();
+        let mut csv = Self {
+            body: Body::new(header.is_absent.then_some(first), records, columns.csv.skip_footer),
+            syntax: Syntax {
+                delimiter: dialect.delimiter,
+                has_decimal_comma: columns.decimal_comma,
+                date_formats: columns.csv.date_format.clone(),
+                has_unquoted_numbers: false,
+            },
+            watches_quoting: dialect.delimiter == b'\t'
+                && dialect.quoting != Quoting::Postgres
+                && columns.csv.quoting.is_none(),
+            header,
+            columns,
+            metadata,
+            sums: Sums::default(),
+            row: 0,
+        };
+        csv.infer_types(&sample, dialect);
+        Ok(Some(csv))
     }
 
-    fn read_point(&mut self) -> anyhow::Result<Option<Point>> {
-        if !std::mem::take(&mut self.is_pending) && !self.records.advance()? {
-            return Ok(None);
+    /// Infers and prints the types. Bad rows and a footer have no say.
+    fn infer_types(&mut self, sample: &Sample, dialect: Dialect) {
+        let mut records = Records::new(&sample.text[..], dialect, sample.line);
+        if !self.header.is_absent {
+            records.next();
         }
-        let (cells, Header { names, id, vector, metadata, .. }) = (self.records.cells()?, &self.header);
-        if cells.len() < names.len() || cells[names.len()..].iter().any(|cell| !cell.is_empty()) {
-            bail!(
-                "expected {} cells, but the row has {}: quote each cell that contains the delimiter",
-                names.len(),
-                cells.len()
-            );
-        }
-        let vector = match vector {
-            Vector::Text(at) => vector_text::parse(cells[*at])?,
-            Vector::Components(columns) => {
-                let parse =
-                    |(n, at): (usize, &usize)| vector_text::parse_component(n, &cells[*at].replace(',', "."));
-                let vector = columns.iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
-                check_finite(&vector).map(|()| vector)?
+        for (record, may_be_footer) in Body::new(None, records, self.columns.csv.skip_footer).flatten() {
+            let Some((cells, _)) = self.header.split(&record).ok().filter(|_| !may_be_footer) else {
+                continue;
+            };
+            self.syntax.has_unquoted_numbers |=
+                cells.iter().any(|cell| !cell.is_quoted && is_number(&cell.text));
+            for column in &mut self.metadata {
+                column.evidence.observe(&cells[column.position], record.location(), &self.syntax);
             }
-        };
+        }
+        self.metadata.iter_mut().for_each(|column| column.decide(&self.syntax));
+        let named = self.metadata.iter().filter(|column| !column.name.is_empty());
+        let id = self.header.id.map(|at| self.header.names[at].as_str());
+        print_columns(
+            id,
+            &self.header.vector_name(),
+            named.map(|column| (column.name.as_str(), column.describe())),
+        );
+        self.metadata.iter().for_each(|column| column.warn_of_doubt(&self.syntax));
+    }
+
+    fn parse(&mut self, record: &Record) -> anyhow::Result<Point> {
+        let ((cells, vector), location) = (self.header.split(record)?, record.location());
+        ensure!(
+            self.columns.csv.quoting.is_some() || !self.has_swallowed_rows(record),
+            "a quoted cell runs to line {}, although these lines look like rows: {IF_UNQUOTED}; otherwise pass --quoting csv",
+            record.lines.end - 1
+        );
+        self.sums.add(&vector);
+        if self.watches_quoting {
+            self.check_quoting(&cells, location);
+        }
         let mut fields = Vec::new();
-        for &(at, kind) in metadata.iter().filter(|(at, _)| !cells[*at].is_empty()) {
-            ensure!(!names[at].is_empty(), "column {} has a value, but no name in the header", at + 1);
-            let json = cell::to_json(cells[at], kind, &self.columns, self.records.delimiter);
-            let json = json.with_context(|| format!("column `{}`", excerpt(&names[at])))?;
-            if let Some(warning) = self.mixed[at].observe(&names[at], &json) {
-                print_line(&format!("warning: {}: {warning}", Location::Line(self.records.line)));
-            }
-            fields.push((&*names[at], json));
+        for column in &mut self.metadata {
+            let json = column.convert(&cells[column.position], location, &self.syntax);
+            let Some(json) = json.with_context(|| format!("column `{}`", excerpt(&column.name)))? else {
+                continue;
+            };
+            ensure!(
+                !column.name.is_empty(),
+                "column {} has a value, but no name in the header: name it, or pass --skip-column ''",
+                column.position + 1
+            );
+            fields.push((column.name.as_str(), json));
         }
-        let metadata =
-            record::metadata_of(fields.iter().map(|(name, json)| (*name, json.as_str())).collect())?;
-        let id = id.map_or_else(|| self.columns.id_of(self.row), |at| cells[at].trim_ascii().to_owned());
-        self.row += 1;
-        Ok(Some(Point { location: Location::Line(self.records.line), id, vector, metadata }))
+        let fields = fields.iter().map(|(name, json)| (*name, json.as_str())).collect();
+        let id = self
+            .header
+            .id
+            .map_or_else(|| self.columns.id_of(self.row), |at| cells[at].text.trim_ascii().to_owned());
+        Ok(Point::new(location, id, vector, record::metadata_of(fields, &self.columns)?))
+    }
+
+    /// Whether a record spans lines of which the first and the last would each be a point, if quotes were ordinary text.
+    fn has_swallowed_rows(&self, record: &Record) -> bool {
+        let dialect = Dialect { delimiter: self.syntax.delimiter, quoting: Quoting::None };
+        let mut lines = Records::new(&record.text[..], dialect, 1).flatten();
+        let is_point = |line: Record| self.header.split(&line).is_ok();
+        record.lines.end - record.lines.start > 1
+            && lines.next().is_some_and(is_point)
+            && lines.last().is_some_and(is_point)
+    }
+
+    /// Warns of the first cell that PostgreSQL's text format would give another value.
+    fn check_quoting(&mut self, cells: &[Cell<'_>], location: Location) {
+        let doubt = self.metadata.iter().find_map(|column| {
+            let Cell { text, is_quoted, .. } = &cells[column.position];
+            let is_quotation = *is_quoted
+                && column.evidence.has_unquoted
+                && !text.is_empty()
+                && !text.contains(['\t', '\r', '\n', '"', ',']);
+            let has_escape = !*is_quoted && (*text == POSTGRES_NULL || unescape(text).is_some());
+            let what = if is_quotation { "loses its quotes" } else { "keeps its backslashes" };
+            (is_quotation || has_escape).then(|| format!("`{}` {what}", excerpt(text)))
+        });
+        if let Some(doubt) = doubt {
+            self.watches_quoting = false;
+            print_line(&format!(
+                "warning: {location}: {doubt}: pass --quoting postgres if the file is in psql's text format, \
+                 or else --quoting csv or none"
+            ));
+        }
+    }
+
+    /// Decides and reports whether the last row, which has a label such as "Total", is left out.
+    fn skips_as_footer(&self, record: &Record) -> bool {
+        let is_footer = self.header.split(record).ok().is_none_or(|(_, vector)| self.sums.matches(&vector));
+        let location = record.location();
+        print_line(&match is_footer {
+            true => {
+                format!("note: {location} is a row of totals, so it is left out: --skip-footer 0 keeps it")
+            }
+            false => {
+                format!("warning: {location} becomes a point: if it is a row of totals, pass --skip-footer 1")
+            }
+        });
+        is_footer
     }
 }
 
@@ -181,6 +189,13 @@ impl<R: BufRead> Iterator for Csv<R> {
     type Item = anyhow::Result<Point>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read_point().with_context(|| Location::Line(self.records.line)).transpose()
+        let record = match self.body.next()? {
+            Ok((record, true)) if self.skips_as_footer(&record) => return None,
+            Ok((record, _)) => record,
+            Err(error) => return Some(Err(error)),
+        };
+        let parsed = self.parse(&record);
+        self.row += 1;
+        Some(BadRow { location: record.location(), text: record.text }.unless_ok(parsed))
     }
 }

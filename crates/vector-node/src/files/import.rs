@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Two batches that share an id are never in flight together, so the last point with an id wins.
 //! - Completed batches are counted in the order of the file. So if the command reports N points as imported, those are the file's
-//!   first N points.
+//!   first N points, apart from the rows in `--bad-rows`.
 //! - If the file has an unreadable point, all points before it are written first.
 
 use std::collections::VecDeque;
@@ -15,14 +15,16 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use vector_node::api::WriteResponse;
 
+use super::bad_rows::{self, BadRows};
 use super::batch::{Batch, Encoding};
 use super::client::{Client, Connection, RequestError};
 use super::columns::Columns;
+use super::expected::Expected;
 use super::input::{self, Format, Offset};
-use super::point::{Location, Point, Points};
+use super::point::{BadRow, Location, Point, Points};
 use super::progress::{Progress, print_line};
 use super::repeats::Repeats;
-use super::{UsageError, until_signal};
+use super::{UsageError, dry_run, encoding, until_signal};
 
 /// Enough for the node to parse one batch while it replicates and syncs others.
 const MAX_IN_FLIGHT: usize = 4;
@@ -34,6 +36,15 @@ pub(crate) struct Options {
     /// The file's format. By default, its content and its name decide. Only .fvecs data need the name or this option.
     #[arg(long, value_enum)]
     format: Option<Format>,
+    /// The encoding of a text file, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
+    #[arg(long, value_name = "NAME", value_parser = encoding::parse_label)]
+    encoding: Option<&'static encoding_rs::Encoding>,
+    /// Reads the whole file, and prints its types and first points. Needs no cluster, and writes nothing to one.
+    #[arg(long)]
+    dry_run: bool,
+    /// Writes bad rows to this file as JSON Lines, each with its line and its error, and imports the others.
+    #[arg(long, value_name = "FILE")]
+    bad_rows: Option<PathBuf>,
     #[command(flatten)]
     columns: Columns,
     #[command(flatten)]
@@ -44,14 +55,27 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let client = Client::new(&options.connection)?;
     let name = if options.file.as_os_str() == "-" { "stdin".into() } else { options.file.to_string_lossy() };
     let failed = format!("cannot import {name}");
-    let (points, offset) =
-        input::open(&options.file, options.format, options.columns).context(failed.clone())?;
-    let mut import = Import::new(client, Some(offset), Progress::start("imported"));
+    let (points, offset) = input::open(&options.file, options.format, options.encoding, options.columns)
+        .context(failed.clone())?;
+    let bad_rows = options.bad_rows.map(|path| BadRows::create(&path, &offset.0)).transpose()?;
+    let explain = |error: anyhow::Error, outcome: &str| match error.downcast::<UsageError>() {
+        Ok(usage) => anyhow!(usage).context(failed.clone()),
+        Err(error) => {
+            let hint =
+                if error.is::<BadRow>() { "; to leave out bad rows, pass --bad-rows FILE" } else { "" };
+            anyhow!("{failed}: {}{hint}\n{outcome}", bad_rows::describe(&error))
+        }
+    };
+    if options.dry_run {
+        let result = dry_run::run(points, &offset, bad_rows.as_ref());
+        return result.map_err(|error| explain(error, "dry run: nothing was written"));
+    }
+    let mut import = Import { bad_rows, ..Import::new(client, Some(offset), Progress::start("imported")) };
     let result = until_signal(import.write_all(points)).await;
-    let repeats = result.map_err(|error| match error.downcast::<UsageError>() {
-        Ok(usage) => anyhow!(usage).context(failed),
-        Err(error) => anyhow!("{failed}: {error:#}\n{}", import.partial_outcome()),
-    })?;
+    let repeats = result.map_err(|error| explain(error, &import.partial_outcome()))?;
+    if let Some(bad_rows) = &import.bad_rows {
+        bad_rows.finish(import.progress.points()).context(failed)?;
+    }
     if import.written_through.is_none() {
         print_line(&format!("warning: {name} contains no points"));
     }
@@ -75,6 +99,8 @@ pub(super) struct Import {
     pub(super) progress: Progress,
     /// All points up to and including this one are written.
     written_through: Option<Location>,
+    /// Without it, a bad row stops the import.
+    bad_rows: Option<BadRows>,
 }
 
 impl Import {
@@ -86,6 +112,7 @@ impl Import {
             max_in_flight: MAX_IN_FLIGHT,
             progress,
             written_through: None,
+            bad_rows: None,
         }
     }
 
@@ -99,10 +126,16 @@ impl Import {
         // A switch of an alias must not divide the file between two collections.
         self.client.pin_collection().await?;
         // A node without this route does not accept base64 either. If the rejection has another cause, the first write reports it.
-        let encoding = match self.client.get(&self.client.path("info")).await {
-            Ok(_) => Encoding::Base64,
-            Err(RequestError::Rejected { .. }) => Encoding::Array,
+        let (encoding, expected) = match self.client.get(&self.client.path("info")).await {
+            Ok(info) => (Encoding::Base64, serde_json::from_slice::<Expected>(&info).ok()),
+            Err(RequestError::Rejected { .. }) => (Encoding::Array, None),
             Err(error) => return Err(error.into()),
+        };
+        let points: Points = match (&self.bad_rows, expected) {
+            (Some(bad_rows), Some(expected)) => bad_rows.divert(expected.enforce(points)),
+            (Some(bad_rows), None) => bad_rows.divert(points),
+            // Batches need not retain the texts.
+            (None, _) => Box::new(points.map(|point| point.map(|point| Point { text: Vec::new(), ..point }))),
         };
         self.write(points, encoding, Repeats::default(), Repeats::observe).await
     }
@@ -135,7 +168,8 @@ impl Import {
             while self.must_complete_oldest_before(&batch) {
                 self.complete_oldest().await?;
             }
-            self.send(batch);
+            let request = self.send(batch);
+            self.in_flight.push_back(request);
         }
         while !self.in_flight.is_empty() {
             self.complete_oldest().await?;
@@ -148,22 +182,22 @@ impl Import {
             || self.in_flight.iter().any(|request| request.batch.shares_id_with(next))
     }
 
-    fn send(&mut self, mut batch: Batch) {
-        let (client, body) = (self.client.clone(), batch.take_body());
+    fn send(&self, batch: Batch) -> Request {
+        let (client, body) = (self.client.clone(), batch.body());
         let task = tokio::spawn(async move { client.post(&client.path("vectors"), body).await });
-        self.in_flight.push_back(Request { batch, response: AbortOnDropHandle::new(task) });
+        Request { batch, response: AbortOnDropHandle::new(task) }
     }
 
-    /// Waits for the oldest request. If its outcome stays unknown, the request remains in `in_flight`. Cancel safe.
+    /// Waits for the oldest request. It remains in `in_flight` if its outcome stays unknown, or if it is sent again. Cancel safe.
     async fn complete_oldest(&mut self) -> anyhow::Result<()> {
         let Some(Request { batch, response }) = self.in_flight.front_mut() else { return Ok(()) };
         let body = match response.await? {
             Ok(body) => body,
             // The node validates a batch before it writes any point.
             Err(RequestError::Rejected { status, detail }) if matches!(status.as_u16(), 400 | 413 | 422) => {
-                let message = batch.locate(&detail).unwrap_or(detail);
+                let batch = std::mem::take(batch);
                 self.in_flight.pop_front();
-                return Err(anyhow!(message));
+                return self.resend_without_refused(batch, detail);
             }
             Err(error) => return Err(error.into()),
         };
@@ -175,6 +209,18 @@ impl Import {
         self.written_through = batch.locations.last().copied();
         self.progress.advance(written, self.offset.as_ref().and_then(Offset::percent));
         self.in_flight.pop_front();
+        Ok(())
+    }
+
+    /// Moves the point that a node has refused to the bad rows. The rest of its batch is the oldest request again.
+    fn resend_without_refused(&mut self, mut batch: Batch, detail: String) -> anyhow::Result<()> {
+        let error = batch.remove_refused(&detail).unwrap_or_else(|| anyhow!(detail));
+        let Some(bad_rows) = &self.bad_rows else { return Err(error) };
+        bad_rows.add(error)?;
+        if !batch.locations.is_empty() {
+            let request = self.send(batch);
+            self.in_flight.push_front(request);
+        }
         Ok(())
     }
 
@@ -221,7 +267,7 @@ mod tests {
     use super::*;
     use crate::files::batch::MAX_POINTS;
     use crate::files::client::tests::client_of;
-    use crate::files::json_lines::JsonLines;
+    use crate::files::json_lines;
 
     type Written = Arc<Mutex<Vec<Value>>>;
 
@@ -244,7 +290,8 @@ mod tests {
 
     async fn import(node: Router, lines: String) -> (anyhow::Result<()>, String) {
         let mut import = Import::new(client_of(node, 60_000).await, None, Progress::start("imported"));
-        let result = import.write_all(Box::new(JsonLines::new(Cursor::new(lines), Columns::default()))).await;
+        let result =
+            import.write_all(Box::new(json_lines::points(Cursor::new(lines), Columns::default()))).await;
         (result.map(drop), import.partial_outcome())
     }
 
@@ -270,6 +317,36 @@ mod tests {
         assert_eq!(result.unwrap_err().to_string(), "line 3");
         assert_eq!(outcome, "imported 2 points, through line 2; it is safe to repeat the import");
         assert_eq!(*written.lock().unwrap(), ["0", "1"].map(|id| json!({"id": id, "vector": "AACAPw=="})));
+    }
+
+    #[tokio::test]
+    async fn batch_is_sent_again_without_each_point_that_the_node_refuses() {
+        let write = async |Json(body): Json<Value>| {
+            let points = body["points"].as_array().unwrap();
+            match points.iter().position(|point| point["id"] == "1" || point["id"] == "3") {
+                Some(at) => {
+                    let detail = format!("points[{at}]: odd");
+                    let problem = json!({
+                        "type": "", "title": "", "status": 422, "code": "", "detail": detail, "retryable": false, "request_id": "",
+                    });
+                    Err((StatusCode::UNPROCESSABLE_ENTITY, Json(problem)))
+                }
+                None => Ok(Json(WriteResponse { written: points.len() })),
+            }
+        };
+        let client = client_of(Router::new().route("/v1/vectors", post(write)), 60_000).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let bad_rows = BadRows::create(file.path(), &tempfile::tempfile().unwrap()).ok();
+        let mut import = Import { bad_rows, ..Import::new(client, None, Progress::start("imported")) };
+        import
+            .write_all(Box::new(json_lines::points(Cursor::new(lines(5)), Columns::default())))
+            .await
+            .unwrap();
+        assert_eq!(import.progress.points(), 3);
+        let listed = std::fs::read_to_string(file.path()).unwrap();
+        let listed: Vec<Value> = listed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let row = |id: usize| json!({"line": id + 1, "error": "odd", "text": lines(5).lines().nth(id)});
+        assert_eq!(listed, [row(1), row(3)]);
     }
 
     #[tokio::test]

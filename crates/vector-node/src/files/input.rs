@@ -6,15 +6,17 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use encoding_rs::Encoding;
 
 use super::columns::Columns;
-use super::csv::Csv;
-use super::json_array::JsonArray;
-use super::json_lines::{BYTE_ORDER_MARK, JsonLines};
+use super::csv::{Csv, CsvOptions};
+use super::encoding::{self, Decoded};
+use super::json_lines::{self, BYTE_ORDER_MARK};
 use super::point::Points;
+use super::progress::print_line;
 use super::rows::{Layout, Rows};
 use super::transposed::spool;
-use super::{UsageError, gzip, npy, npz};
+use super::{UsageError, gzip, json_array, npy, npz};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// Enough for the longest signature.
@@ -33,6 +35,7 @@ const UNSUPPORTED: &[(&[u8], &str, &str)] = &[
     (b"\x89HDF", "in HDF5 format", CONVERT),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", DECOMPRESS),
     (b"\xfd7zXZ", "compressed with xz", DECOMPRESS),
+    (b"\xff\xfe\0\0", "UTF-32 text", "convert it with `iconv -f UTF-32 -t UTF-8`"),
     (b"BZh", "compressed with bzip2", DECOMPRESS),
 ];
 
@@ -46,6 +49,7 @@ pub(super) enum Format {
     /// One JSON array, of records or of vectors
     Json,
     /// Rows whose cells are separated by commas, semicolons or tabs
+    #[value(alias = "tsv")]
     Csv,
     /// A NumPy matrix of float16, float32 or float64, with one vector per row
     Npy,
@@ -68,32 +72,31 @@ impl Format {
         }
     }
 
-    /// Chooses the format from the first bytes, and the format that the user named.
-    fn detect(start: &[u8], named: Option<Self>) -> anyhow::Result<Self> {
+    /// Recognizes a binary format by the first bytes, or by the format that the user named.
+    fn of_binary(start: &[u8], named: Option<Self>) -> anyhow::Result<Option<Self>> {
         if let Some((_, what, remedy)) =
             UNSUPPORTED.iter().find(|(signature, ..)| start.starts_with(signature))
         {
             bail!("the file is {what}: {remedy}");
         }
-        match (start, named) {
-            _ if start.starts_with(npy::MAGIC) => Ok(Self::Npy),
-            _ if start.starts_with(npz::SIGNATURE) => Ok(Self::Npz),
-            (_, Some(format @ (Self::Npy | Self::Npz | Self::Fvecs))) => Ok(format),
-            (
-                [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, 1..=255, 0, ..] | [0, b'{', 0, 1..=255, ..],
-                _,
-            ) => {
-                bail!(
-                    "the file is UTF-16 text: save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`"
-                )
-            }
+        Ok(match named {
+            _ if start.starts_with(npy::MAGIC) => Some(Self::Npy),
+            _ if start.starts_with(npz::SIGNATURE) => Some(Self::Npz),
+            Some(Self::Npy | Self::Npz | Self::Fvecs) => named,
+            _ => None,
+        })
+    }
+
+    /// Chooses the format of a text from its first bytes in UTF-8, and the format that the user named.
+    fn of_text(start: &[u8], named: Option<Self>) -> anyhow::Result<Self> {
+        match named {
             // .fvecs has no signature, and .ivecs and .bvecs start with the same bytes.
             _ if start.contains(&0) => {
                 bail!(
                     "the file is in an unknown binary format: pass `--format fvecs` if it is an fvecs file, or {CONVERT}"
                 )
             }
-            (_, Some(format @ (Self::Csv | Self::Json))) => Ok(format),
+            Some(format @ (Self::Csv | Self::Json)) => Ok(format),
             // Programs save both kinds of JSON under either name.
             _ => Ok(match start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(start).trim_ascii_start() {
                 [b'[', ..] => Self::Json,
@@ -105,7 +108,7 @@ impl Format {
 }
 
 /// Reports how much of a file was read. It holds a duplicate of the reader's descriptor, which shares the offset.
-pub(super) struct Offset(File);
+pub(super) struct Offset(pub(super) File);
 
 impl Offset {
     /// Returns `None` if the size is unknown, as for a pipe.
@@ -114,10 +117,11 @@ impl Offset {
     }
 }
 
-/// Opens `path`, or stdin for `-`. Reads only the header, unless it has to verify or reorder the data.
+/// Opens `path`, or stdin for `-`. Reads only the header or a sample, unless it has to verify or reorder the data.
 pub(super) fn open(
     path: &Path,
     format: Option<Format>,
+    encoding: Option<&'static Encoding>,
     columns: Columns,
 ) -> anyhow::Result<(Points, Offset)> {
     let file = match path.to_str() {
@@ -133,6 +137,7 @@ pub(super) fn open(
     let is_regular = file.metadata()?.is_file();
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
     if is_regular && file.fill_buf().context("cannot read the file")?.starts_with(npz::SIGNATURE) {
+        check_options(Format::Npz, &columns)?;
         return Ok((npz::read(file, columns)?, offset));
     }
     let reader: Reader =
@@ -142,33 +147,52 @@ pub(super) fn open(
         } else {
             Box::new(file)
         };
-    Ok((read_points(reader, format.or_else(|| Format::of_name(path)), columns)?, offset))
+    Ok((read_points(reader, format.or_else(|| Format::of_name(path)), encoding, columns)?, offset))
 }
 
-fn read_points(reader: Reader, named: Option<Format>, columns: Columns) -> anyhow::Result<Points> {
+fn read_points(
+    reader: Reader,
+    named: Option<Format>,
+    encoding: Option<&'static Encoding>,
+    columns: Columns,
+) -> anyhow::Result<Points> {
     let (mut start, mut reader) = peek(reader)?;
     if start.starts_with(gzip::SIGNATURE) {
         let decoder = gzip::Piped::new(reader);
         (start, reader) = peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder)))?;
     }
-    let format = Format::detect(&start, named)?;
-    if matches!(format, Format::Npy | Format::Fvecs)
-        && (columns.id_column.is_some() || columns.vector_column.is_some())
-    {
-        bail!(UsageError(
-            "--id-column and --vector-column don't apply to .npy and .fvecs, which have only vectors"
-                .to_owned()
-        ));
+    let binary = Format::of_binary(&start, named)?;
+    if let Some(encoding) = encoding::detect(&start, encoding).filter(|_| binary.is_none()) {
+        print_line(&format!("encoding: {}", encoding.name()));
+        (start, reader) =
+            peek(Box::new(BufReader::with_capacity(BUFFER_BYTES, Decoded::new(reader, encoding))))?;
     }
+    let format = binary.map_or_else(|| Format::of_text(&start, named), Ok)?;
+    check_options(format, &columns)?;
     Ok(match format {
-        Format::Jsonl => Box::new(JsonLines::new(reader, columns)),
-        Format::Json => Box::new(JsonArray::new(reader, columns)?),
+        Format::Jsonl => Box::new(json_lines::points(reader, columns)),
+        Format::Json => Box::new(json_array::points(reader, columns)?),
         Format::Csv => Box::new(Csv::new(reader, columns)?.into_iter().flatten()),
         Format::Npy => npy::read_header(&mut reader)?.into_points(reader, columns)?,
         // The list of an archive's members is at its end.
         Format::Npz => npz::read(spool(reader)?.0, columns)?,
         Format::Fvecs => Box::new(Rows::new(reader, Layout::Fvecs, columns)),
     })
+}
+
+/// Refuses options that would have no effect on this format.
+fn check_options(format: Format, columns: &Columns) -> anyhow::Result<()> {
+    let names_columns =
+        columns.id_column.is_some() || columns.vector_column.is_some() || columns.check_names(&[]).is_err();
+    let why = if matches!(format, Format::Npy | Format::Fvecs) && names_columns {
+        "--id-column, --vector-column, --column-type and --skip-column don't apply to .npy and .fvecs, which have only vectors"
+    } else if format != Format::Csv && columns.csv != CsvOptions::default() {
+        "--column-names, --delimiter, --quoting, --skip-rows, --skip-footer and --date-format apply only to CSV: \
+         if the file is CSV, pass `--format csv`"
+    } else {
+        return Ok(());
+    };
+    bail!(UsageError(why.to_owned()))
 }
 
 /// Returns the first bytes, and a reader that still starts with them.
@@ -188,7 +212,7 @@ mod tests {
 
     fn read(name: &str, file: &[u8]) -> anyhow::Result<Vec<Vec<f32>>> {
         let reader = Box::new(Cursor::new(file.to_vec()));
-        let points = read_points(reader, Format::of_name(Path::new(name)), Columns::default())?;
+        let points = read_points(reader, Format::of_name(Path::new(name)), None, Columns::default())?;
         points.map(|point| Ok(point?.vector)).collect()
     }
 
@@ -209,11 +233,20 @@ mod tests {
     }
 
     #[test]
+    fn utf_16_is_detected_with_and_without_a_byte_order_mark() {
+        for text in ["\u{feff}id\tvector\r\né\t[2]\r\n", "{\"id\":0,\"vector\":[2]}"] {
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let file: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+                assert_eq!(read("a.txt", &file).unwrap(), [[2.0]], "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn unsupported_or_damaged_file_is_named() {
         let gzipped = gzip(LINE);
         for (name, file, cause) in [
-            ("a.jsonl", &b"\xff\xfe{\0\"\0"[..], "UTF-16"),
-            ("a.jsonl", b"\0{\0\"", "UTF-16"),
+            ("a.jsonl", &b"\xff\xfe\0\0{\0\0\0"[..], "UTF-32"),
             ("a.npz", b"PK\x03\x04\0\0", "ZIP archive"),
             ("a.parquet", b"PAR1", "python -m ruvector_cluster import"),
             ("a.feather", b"ARROW1\0\0", "Arrow or Feather"),
@@ -233,7 +266,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let count = |bytes: &[u8]| {
             std::fs::write(file.path(), bytes).unwrap();
-            open(file.path(), None, Columns::default()).map(|(points, _)| points.flatten().count())
+            open(file.path(), None, None, Columns::default()).map(|(points, _)| points.flatten().count())
         };
         let mut bytes = gzip(LINE).repeat(2);
         assert_eq!(count(&bytes).unwrap(), 2);
@@ -244,14 +277,14 @@ mod tests {
     #[test]
     fn directory_is_rejected_with_the_command_for_a_backup() {
         let directory = tempfile::tempdir().unwrap();
-        let error = open(directory.path(), None, Columns::default()).map(drop).unwrap_err();
+        let error = open(directory.path(), None, None, Columns::default()).map(drop).unwrap_err();
         assert!(error.to_string().contains("vector-node restore"), "{error}");
     }
 
     #[test]
     fn id_flags_are_rejected_for_records_with_ids() {
         let columns = Columns { first_id: Some(1), ..Columns::default() };
-        let first = read_points(Box::new(LINE), None, columns).unwrap().next().unwrap();
+        let first = read_points(Box::new(LINE), None, None, columns).unwrap().next().unwrap();
         assert!(first.is_err_and(|error| error.is::<UsageError>()));
     }
 }

@@ -1,36 +1,36 @@
 //! Reads points from one JSON array, an element at a time. An element is a record, or a bare vector.
 
-use std::io::{BufRead, Read};
+use std::io::BufRead;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use anyhow::{Context, bail, ensure};
 
 use super::columns::Columns;
 use super::json_lines::BYTE_ORDER_MARK;
-use super::point::{Location, MAX_RECORD_BYTES, Point};
-use super::record;
-use crate::json;
+use super::json_records::{JsonRecords, Unparsed};
+use super::point::{Location, MAX_RECORD_BYTES};
 
 const TRUNCATED: &str = "the file ends before the array does, so it is truncated: copy or create it again";
 
-/// An iterator over the points of a JSON array.
-pub(super) struct JsonArray<R> {
-    reader: R,
+/// Returns an iterator over the points of a JSON array.
+pub(super) fn points<R: BufRead>(
+    mut reader: R,
     columns: Columns,
+) -> anyhow::Result<JsonRecords<Elements<R>>> {
+    if reader.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
+        reader.consume(BYTE_ORDER_MARK.len());
+    }
+    let mut elements = Elements { reader, row: 0 };
+    ensure!(elements.accept(b'[')?, "the file is not a JSON array");
+    Ok(JsonRecords::new(elements, columns))
+}
+
+/// An iterator over the texts of an array's elements.
+pub(super) struct Elements<R> {
+    reader: R,
     row: u64,
 }
 
-impl<R: BufRead> JsonArray<R> {
-    pub(super) fn new(mut reader: R, columns: Columns) -> anyhow::Result<Self> {
-        if reader.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
-            reader.consume(BYTE_ORDER_MARK.len());
-        }
-        let mut array = Self { reader, columns, row: 0 };
-        ensure!(array.accept(b'[')?, "the file is not a JSON array");
-        Ok(array)
-    }
-
+impl<R: BufRead> Elements<R> {
     /// Returns the next byte that is not whitespace, without consuming it.
     fn peek(&mut self) -> anyhow::Result<Option<u8>> {
         loop {
@@ -48,7 +48,7 @@ impl<R: BufRead> JsonArray<R> {
         Ok(is_next)
     }
 
-    fn read_point(&mut self) -> anyhow::Result<Option<Point>> {
+    fn read_next(&mut self) -> anyhow::Result<Option<(Location, Vec<u8>)>> {
         if self.accept(b']')? {
             ensure!(
                 self.peek()?.is_none(),
@@ -62,38 +62,48 @@ impl<R: BufRead> JsonArray<R> {
                 "expected an object such as {{\"id\": \"a\", \"vector\": [0.1, 0.2]}}, or an array of numbers"
             );
         }
-        let (element, location) = (self.read_element()?, Location::Row(self.row));
-        let point = match json::entries(&element) {
-            Some(fields) => record::to_point(&fields, &self.columns, (location, self.row))?,
-            None => {
-                let (id, vector) = (self.columns.id_of(self.row), record::parse_vector(element.get())?);
-                Point { location, id, vector, metadata: None }
-            }
-        };
+        let element = (Location::Row(self.row), self.read_element()?);
         self.row += 1;
-        Ok(Some(point))
+        Ok(Some(element))
     }
 
-    /// The parser reads no byte beyond an object or an array.
-    fn read_element(&mut self) -> anyhow::Result<Box<RawValue>> {
-        let mut limited = (&mut self.reader).take(MAX_RECORD_BYTES as u64);
-        let element = Deserialize::deserialize(&mut serde_json::Deserializer::from_reader(&mut limited));
-        element.map_err(|error: serde_json::Error| match error.is_eof() {
-            true if limited.limit() == 0 => {
-                anyhow!("the element is longer than {} MiB", MAX_RECORD_BYTES >> 20)
+    /// Reads up to the matching bracket. It doesn't parse, so an invalid value spoils only its own element.
+    fn read_element(&mut self) -> anyhow::Result<Vec<u8>> {
+        let (mut text, mut depth, mut is_in_string, mut is_escaped) = (Vec::new(), 0_usize, false, false);
+        loop {
+            let buffer = self.reader.fill_buf()?;
+            ensure!(!buffer.is_empty(), TRUNCATED);
+            let last = buffer.iter().position(|byte| {
+                match byte {
+                    _ if is_escaped => is_escaped = false,
+                    b'\\' => is_escaped = true,
+                    b'"' => is_in_string = !is_in_string,
+                    b'[' | b'{' if !is_in_string => depth += 1,
+                    b']' | b'}' if !is_in_string => depth -= 1,
+                    _ => {}
+                }
+                depth == 0
+            });
+            let count = last.map_or(buffer.len(), |at| at + 1);
+            text.extend_from_slice(&buffer[..count]);
+            self.reader.consume(count);
+            ensure!(
+                text.len() <= MAX_RECORD_BYTES,
+                "the element is longer than {} MiB",
+                MAX_RECORD_BYTES >> 20
+            );
+            if last.is_some() {
+                return Ok(text);
             }
-            true => anyhow!(TRUNCATED),
-            false if error.is_io() => error.into(),
-            false => anyhow!("invalid JSON, such as NaN: {error} of this element"),
-        })
+        }
     }
 }
 
-impl<R: BufRead> Iterator for JsonArray<R> {
-    type Item = anyhow::Result<Point>;
+impl<R: BufRead> Iterator for Elements<R> {
+    type Item = Unparsed;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read_point().with_context(|| Location::Row(self.row)).transpose()
+        self.read_next().with_context(|| Location::Row(self.row)).transpose()
     }
 }
 
@@ -102,7 +112,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Vec<(String, Vec<f32>)>, String> {
-        let points = JsonArray::new(text.as_bytes(), Columns::default()).unwrap();
+        let points = points(text.as_bytes(), Columns::default()).unwrap();
         let points = points.map(|point| point.map(|point| (point.id, point.vector)));
         points.collect::<anyhow::Result<_>>().map_err(|error| format!("{error:#}"))
     }

@@ -2,65 +2,65 @@
 
 use std::io::{BufRead, Read};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 
 use super::columns::Columns;
-use super::point::{Location, MAX_RECORD_BYTES, Point, excerpt};
-use super::record;
-use crate::json::parse_entries;
+use super::json_records::{JsonRecords, Unparsed};
+use super::point::{Location, MAX_RECORD_BYTES, excerpt};
 
 /// May begin any line, since files get concatenated.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-const TRUNCATED: &str =
+pub(super) const TRUNCATED: &str =
     "the file ends in the middle of this line, so it is truncated: copy or create it again";
 
-/// An iterator over the points of JSON Lines.
-pub(super) struct JsonLines<R> {
-    reader: R,
-    line: Vec<u8>,
-    number: u64,
-    columns: Columns,
-    /// The number of points so far.
-    row: u64,
+/// Returns an iterator over the points of JSON Lines.
+pub(super) fn points<R: BufRead>(reader: R, columns: Columns) -> JsonRecords<Lines<R>> {
+    JsonRecords::new(Lines { reader, number: 0 }, columns)
 }
 
-impl<R: BufRead> JsonLines<R> {
-    pub(super) fn new(reader: R, columns: Columns) -> Self {
-        Self { reader, line: Vec::new(), number: 0, columns, row: 0 }
-    }
+/// An iterator over the lines that have any text.
+pub(super) struct Lines<R> {
+    reader: R,
+    number: u64,
+}
 
-    fn read_point(&mut self) -> anyhow::Result<Option<Point>> {
+impl<R: BufRead> Lines<R> {
+    fn read_line(&mut self) -> anyhow::Result<Option<(Location, Vec<u8>)>> {
         loop {
             self.number += 1;
-            self.line.clear();
-            if (&mut self.reader).take(MAX_RECORD_BYTES as u64 + 1).read_until(b'\n', &mut self.line)? == 0 {
+            let mut line = Vec::new();
+            let length = (&mut self.reader).take(MAX_RECORD_BYTES as u64 + 1).read_until(b'\n', &mut line)?;
+            if length == 0 {
                 return Ok(None);
             }
-            let line = self.line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.line);
-            // This check comes first, because a JSON array on one line often exceeds the length limit too.
-            check_start(line.trim_ascii())?;
-            ensure!(
-                self.line.len() <= MAX_RECORD_BYTES,
-                "the line is longer than {} MiB: put each point on its own line, or shorten its metadata",
-                MAX_RECORD_BYTES >> 20
-            );
+            if line.starts_with(BYTE_ORDER_MARK) {
+                line.drain(..BYTE_ORDER_MARK.len());
+            }
+            if length > MAX_RECORD_BYTES {
+                // The cause is often a JSON array on one line.
+                check_start(&line)?;
+                bail!(
+                    "the line is longer than {} MiB: put each point on its own line, or shorten its metadata",
+                    MAX_RECORD_BYTES >> 20
+                );
+            }
             if !line.trim_ascii().is_empty() {
-                self.row += 1;
-                return parse(line, &self.columns, (Location::Line(self.number), self.row - 1)).map(Some);
+                return Ok(Some((Location::Line(self.number), line)));
             }
         }
     }
 }
 
-impl<R: BufRead> Iterator for JsonLines<R> {
-    type Item = anyhow::Result<Point>;
+impl<R: BufRead> Iterator for Lines<R> {
+    type Item = Unparsed;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read_point().with_context(|| Location::Line(self.number)).transpose()
+        self.read_line().with_context(|| Location::Line(self.number)).transpose()
     }
 }
 
-fn check_start(line: &[u8]) -> anyhow::Result<()> {
+pub(super) fn check_start(line: &[u8]) -> anyhow::Result<()> {
+    let line = line.trim_ascii();
     match line {
         [] | [b'{', ..] => Ok(()),
         [b'[', ..] => bail!(
@@ -74,17 +74,8 @@ fn check_start(line: &[u8]) -> anyhow::Result<()> {
     }
 }
 
-fn parse(line: &[u8], columns: &Columns, place: (Location, u64)) -> anyhow::Result<Point> {
-    let text = std::str::from_utf8(line).map_err(|error| match error.error_len() {
-        Some(_) => anyhow!("byte {} is not UTF-8: save the file as UTF-8", error.valid_up_to() + 1),
-        None => anyhow!(TRUNCATED),
-    })?;
-    let fields = parse_entries(text.trim_ascii_end()).map_err(|error| explain(&error, text))?;
-    record::to_point(&fields, columns, place)
-}
-
 /// Adds the likely cause and a remedy to the parser's error.
-fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
+pub(super) fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
     let message = error.to_string();
     // The parser sees a single line, so its line number is always 1.
     let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
@@ -112,9 +103,10 @@ mod tests {
     use std::io::{BufReader, repeat};
 
     use super::*;
+    use crate::files::point::Point;
 
     fn read(reader: impl BufRead) -> Result<Vec<Point>, String> {
-        JsonLines::new(reader, Columns::default())
+        points(reader, Columns::default())
             .collect::<anyhow::Result<_>>()
             .map_err(|error| format!("{error:#}"))
     }
@@ -155,12 +147,12 @@ mod tests {
         let line = r#"{"key":7,"id":"x","z":1.50,"emb":[2],"metadata":{"a":[1]},"none":null}"#;
         let (id_column, vector_column) = (Some("key".to_owned()), Some("emb".to_owned()));
         let columns = Columns { id_column, vector_column, ..Columns::default() };
-        let point = JsonLines::new(line.as_bytes(), columns).next().unwrap().unwrap();
+        let point = points(line.as_bytes(), columns).next().unwrap().unwrap();
         assert_eq!((point.id.as_str(), point.vector[0]), ("7", 2.0));
         assert_eq!(point.metadata.unwrap().get(), r#"{"a":[1],"id":"x","z":1.50,"none":null}"#);
 
         let columns = Columns { id_prefix: Some("doc-".to_owned()), ..Columns::default() };
-        let points = JsonLines::new(&b"{\"embedding\":[1]}\n\n{\"embedding\":[2]}"[..], columns);
+        let points = points(&b"{\"embedding\":[1]}\n\n{\"embedding\":[2]}"[..], columns);
         assert_eq!(points.map(|point| point.unwrap().id).collect::<Vec<_>>(), ["doc-0", "doc-1"]);
     }
 
@@ -202,6 +194,17 @@ mod tests {
             let error = read(b"{\"id\":0,\"vector\":[1]}\n\n".chain(*line)).unwrap_err();
             assert!(error.starts_with("line 3: ") && error.contains(cause), "{cause}: {error}");
         }
+    }
+
+    #[test]
+    fn field_of_timestamps_is_converted_but_text_and_nested_values_are_not() {
+        let lines = r#"{"id":1,"vector":[1],"at":"2024-05-01 12:00","note":"2024-05-01 12:00","metadata":{"t":"2024-05-01 12:00"}}
+            {"id":2,"vector":[1],"at":NaN,"note":"\"NaN","metadata":"{\"k\":1}"}"#;
+        let points = read(lines.as_bytes()).unwrap();
+        let stored: Vec<&str> = points.iter().map(|point| point.metadata.as_ref().unwrap().get()).collect();
+        let first =
+            r#"{"t":"2024-05-01 12:00","at":"2024-05-01T12:00:00.000000Z","note":"2024-05-01 12:00"}"#;
+        assert_eq!(stored, [first, r#"{"k":1,"at":null,"note":"\"NaN"}"#]);
     }
 
     #[test]

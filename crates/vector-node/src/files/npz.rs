@@ -11,12 +11,14 @@ use std::io::{BufReader, Read, Seek};
 use anyhow::{Context, ensure};
 use zip::ZipArchive;
 
-use super::columns::Columns;
+use super::columns::{Choice, Columns};
+use super::fields::{Fields, SAMPLE_RECORDS};
 use super::npy::{self, Array};
-use super::point::{Point, Points, excerpt};
+use super::point::{BadRow, Point, Points, excerpt};
 use super::progress::print_line;
 use super::record;
 use super::transposed::spool;
+use super::types::NULL;
 use column::Column;
 
 pub(super) const SIGNATURE: &[u8] = b"PK\x03\x04";
@@ -32,13 +34,17 @@ struct Member {
 
 pub(super) fn read(archive: impl Read + Seek, columns: Columns) -> anyhow::Result<Points> {
     let mut members = unpack(archive)?;
+    columns.check_names(&names_of(&members))?;
+    let mut choices = columns.choices(&names_of(&members)).into_iter();
+    members.retain(|_| choices.next() != Some(Choice::Skip));
     let matrix = members.remove(find_matrix(&members, &columns)?);
     let id_at = columns.find_id(&names_of(&members))?;
     if id_at.is_none() {
         columns.note_substitute_ids("row numbers", &names_of(&members));
     }
     let rows = matrix.array.shape.first().copied();
-    let (mut ids, mut fields) = (None, Vec::new());
+    let (choices, id_name) = (columns.choices(&names_of(&members)), id_at.map(|at| members[at].name.clone()));
+    let (mut ids, mut others, mut fields) = (None, Vec::new(), Fields::default());
     for (at, Member { name, array, data }) in members.into_iter().enumerate() {
         let (shown, has_rows) = (excerpt(&name), array.shape == rows.as_slice());
         if !has_rows && Some(at) != id_at {
@@ -52,25 +58,53 @@ pub(super) fn read(archive: impl Read + Seek, columns: Columns) -> anyhow::Resul
             "the array `{shown}` must have one id for each vector, but its shape is {:?}",
             array.shape
         );
-        let column = Column::new(&array, data).with_context(|| format!("the array `{shown}`"))?;
-        if Some(at) == id_at { ids = Some(column) } else { fields.push((name, column)) }
-    }
-    let mut complete = move |mut point: Point| {
-        if let Some(ids) = &mut ids {
-            point.id = record::parse_id(&ids.next_json()?)?;
+        let mut column = Column::new(&array, data).with_context(|| format!("the array `{shown}`"))?;
+        if Some(at) == id_at {
+            ids = Some(column);
+            continue;
         }
-        let values =
-            fields.iter_mut().map(|(_, column)| column.next_json()).collect::<anyhow::Result<Vec<_>>>()?;
-        let named = fields.iter().zip(&values).map(|((name, _), json)| (name.as_str(), json.as_str()));
-        point.metadata = record::metadata_of(named.filter(|(_, json)| *json != "null").collect())?;
-        anyhow::Ok(point)
-    };
-    let points = matrix.array.into_points(matrix.data, columns)?;
-    Ok(Box::new(points.map(move |point| {
-        let point = point?;
+        let sample = (0..rows.unwrap_or(0)).take(SAMPLE_RECORDS).filter_map(|_| column.next_json().ok());
+        sample.for_each(|json| fields.observe(&name, choices[at], &json));
+        column.rewind()?;
+        others.push((name, choices[at], column));
+    }
+    let points = matrix.array.into_points(matrix.data, columns.clone())?;
+    fields.print(id_name.as_deref(), &matrix.name);
+    let mut arrays = Arrays { ids, others, fields, columns };
+    Ok(Box::new(points.map(move |point| arrays.complete(point))))
+}
+
+/// The arrays besides the matrix.
+struct Arrays {
+    ids: Option<Column>,
+    others: Vec<(String, Choice, Column)>,
+    fields: Fields,
+    columns: Columns,
+}
+
+impl Arrays {
+    /// Adds the id and the metadata to a row of the matrix.
+    fn complete(&mut self, point: anyhow::Result<Point>) -> anyhow::Result<Point> {
+        // All arrays advance before any error is returned. Otherwise the points after a bad row would get another row's values.
+        let id = self.ids.as_mut().map(Column::next_json);
+        let values: Vec<_> = self.others.iter_mut().map(|(.., column)| column.next_json()).collect();
+        let mut point = point?;
         let location = point.location;
-        complete(point).context(location)
-    })))
+        let bad_row = || BadRow::at(location);
+        if let Some(id) = id {
+            point.id = id.and_then(|json| record::parse_id(&json)).with_context(bad_row)?;
+        }
+        let values = values.into_iter().collect::<anyhow::Result<Vec<_>>>().with_context(bad_row)?;
+        let named = self
+            .others
+            .iter()
+            .zip(&values)
+            .map(|((name, choice, _), json)| (name.as_str(), *choice, json.as_str()));
+        let present = named.filter(|(.., json)| *json != NULL);
+        point.metadata = record::typed_metadata(present, &self.columns, &mut self.fields, location)
+            .with_context(bad_row)?;
+        Ok(point)
+    }
 }
 
 fn unpack(archive: impl Read + Seek) -> anyhow::Result<Vec<Member>> {
@@ -159,12 +193,27 @@ mod tests {
     }
 
     #[test]
+    fn point_after_a_bad_row_has_its_own_id_and_parsed_metadata() {
+        let file = archive(&[
+            ("arr_0.npy", "<f2", "(2, 1)", &[0, 0x7e, 0, 0x40]),
+            ("id.npy", "|S1", "(2,)", b"ab"),
+            ("metadata.npy", "|S7", "(2,)", br#"{"n":1}{"n":2}"#),
+            ("image.npy", "|O", "(2,)", &[]),
+        ]);
+        let columns = Columns { skip_column: vec!["image".to_owned()], ..Columns::default() };
+        let mut points = read(Cursor::new(file), columns).unwrap();
+        assert!(points.next().unwrap().unwrap_err().is::<BadRow>());
+        let point = points.next().unwrap().unwrap();
+        assert_eq!((point.id.as_str(), point.metadata.unwrap().get()), ("b", r#"{"n":2}"#));
+    }
+
+    #[test]
     fn error_names_the_array_and_the_cause() {
         let mut damaged = archive(&[MATRIX]);
         let at = damaged.windows(4).position(|window| window == MATRIX.3).unwrap();
         damaged[at] ^= 1;
         for (file, cause) in [
-            (damaged, "cannot unpack the array `arr_0`"),
+            (damaged, "cannot unpack the array `arr_0`: the file is damaged"),
             (archive(&[MATRIX])[..100].to_vec(), "damaged or truncated"),
             (archive(&[("sheet.xml", "", "", &[])]), "save a spreadsheet as CSV"),
             (
@@ -172,7 +221,7 @@ mod tests {
                 "among `arr_0`, `b`: name it with --vector-column",
             ),
             (archive(&[MATRIX, ("id.npy", "|u1", "(1,)", &[7])]), "one id for each vector"),
-            (archive(&[MATRIX, ("id.npy", "|O", "(2,)", &[])]), "`array.astype(str)`"),
+            (archive(&[MATRIX, ("id.npy", "|O", "(2,)", &[])]), "`numpy.asarray(x, dtype=str)`"),
         ] {
             let error = describe(file).unwrap_err();
             assert!(error.contains(cause), "{cause}: {error}");

@@ -10,7 +10,7 @@ pub(super) const MAX_RECORD_BYTES: usize = 32 << 20;
 /// Characters of a value that an error shows.
 const SHOWN_CHARS: usize = 32;
 
-/// The points of a file, in order. The consumer must stop at the first error.
+/// The points of a file, in order. The consumer must stop at the first error that is not a [`BadRow`].
 pub(super) type Points = Box<dyn Iterator<Item = anyhow::Result<Point>> + Send>;
 
 /// A point of a file. The data node validates its id, dimensions and metadata.
@@ -22,6 +22,47 @@ pub(super) struct Point {
     pub(super) vector: Vec<f32>,
     /// JSON values are as they are in the file.
     pub(super) metadata: Option<Box<RawValue>>,
+    /// The row as a text file has it, for `--bad-rows`. Otherwise it is empty.
+    pub(super) text: Vec<u8>,
+}
+
+impl Point {
+    pub(super) fn new(
+        location: Location,
+        id: String,
+        vector: Vec<f32>,
+        metadata: Option<Box<RawValue>>,
+    ) -> Self {
+        Self { location, id, vector, metadata, text: Vec::new() }
+    }
+}
+
+/// The outermost context of an error that concerns only one row. The rows after it can still be read.
+#[derive(Debug)]
+pub(super) struct BadRow {
+    pub(super) location: Location,
+    /// Empty for a binary file.
+    pub(super) text: Vec<u8>,
+}
+
+impl BadRow {
+    pub(super) fn at(location: Location) -> Self {
+        Self { location, text: Vec::new() }
+    }
+
+    /// Attaches the row's text to its point, or to its error.
+    pub(super) fn unless_ok(self, parsed: anyhow::Result<Point>) -> anyhow::Result<Point> {
+        match parsed {
+            Ok(point) => Ok(Point { text: self.text, ..point }),
+            Err(error) => Err(error.context(self)),
+        }
+    }
+}
+
+impl fmt::Display for BadRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.location)
+    }
 }
 
 /// The location of a point in its file.
@@ -55,7 +96,12 @@ pub(super) fn check_finite(vector: &[f32]) -> anyhow::Result<()> {
 
 /// Returns the start of `text`, without control characters.
 pub(super) fn excerpt(text: &str) -> String {
+    shortened(text, SHOWN_CHARS)
+}
+
+/// Like [`excerpt`], with another length.
+pub(super) fn shortened(text: &str, max_chars: usize) -> String {
     let mut chars = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
-    let shown: String = chars.by_ref().take(SHOWN_CHARS).collect();
+    let shown: String = chars.by_ref().take(max_chars).collect();
     if chars.next().is_some() { shown + "..." } else { shown }
 }

@@ -57,6 +57,10 @@ impl Progress {
         print_line(&(self.with_rate() + remark));
     }
 
+    pub(super) fn points(&self) -> u64 {
+        self.points as u64
+    }
+
     /// Returns a text such as "imported 2 points".
     pub(super) fn total(&self) -> String {
         format!("{} {}", self.verb, counted(self.points as u64, "point"))

@@ -5,33 +5,88 @@ use std::collections::BTreeSet;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::value::RawValue;
 
-use super::columns::Columns;
+use super::columns::{Choice, Columns};
+use super::fields::Fields;
 use super::point::{Location, Point, excerpt};
+use super::types::{NULL, Type, is_nan};
 use super::vector_text;
 use crate::json;
 
 /// The field or column that is not nested in the metadata, but holds them.
 pub(super) const METADATA: &str = "metadata";
 
-/// `row` counts the file's points from 0.
+/// The positions of a record's fields.
+pub(super) struct Roles {
+    pub(super) id: Option<usize>,
+    pub(super) vector: usize,
+    pub(super) metadata: Vec<(usize, Choice)>,
+}
+
+impl Roles {
+    pub(super) fn find(entries: &[(String, &RawValue)], columns: &Columns) -> anyhow::Result<Self> {
+        let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
+        if let Some(name) = first_repeated(names.iter().copied()) {
+            bail!("the record has the field `{}` twice", excerpt(name));
+        }
+        let choices = columns.choices(&names);
+        let names = Choice::hide_skipped(&choices, &names);
+        let vector = columns.find_vector(&names).map_err(|error| match remedy_for_table(entries) {
+            Some(remedy) => anyhow!("{error}; {remedy}"),
+            None => error,
+        })?;
+        let id = columns.require_id(&names)?;
+        let is_metadata =
+            |&(at, choice): &(usize, Choice)| at != vector && Some(at) != id && choice != Choice::Skip;
+        Ok(Self { id, vector, metadata: choices.into_iter().enumerate().filter(is_metadata).collect() })
+    }
+}
+
+/// `row` counts the file's records from 0.
 pub(super) fn to_point(
-    fields: &[(String, &RawValue)],
+    entries: &[(String, &RawValue)],
     columns: &Columns,
+    fields: &mut Fields,
     (location, row): (Location, u64),
 ) -> anyhow::Result<Point> {
-    let names: Vec<&str> = fields.iter().map(|(name, _)| name.as_str()).collect();
-    if let Some(name) = first_repeated(names.iter().copied()) {
-        bail!("the record has the field `{}` twice", excerpt(name));
+    let roles = Roles::find(entries, columns)?;
+    let id = roles.id.map_or_else(|| Ok(columns.id_of(row)), |at| parse_id(entries[at].1.get()))?;
+    let values =
+        roles.metadata.iter().map(|&(at, choice)| (entries[at].0.as_str(), choice, entries[at].1.get()));
+    let metadata = typed_metadata(values, columns, fields, location)?;
+    Ok(Point::new(location, id, parse_vector(entries[roles.vector].1.get())?, metadata))
+}
+
+/// Like [`metadata_of`], but first converts each value to the type of its field.
+pub(super) fn typed_metadata<'a>(
+    values: impl Iterator<Item = (&'a str, Choice, &'a str)>,
+    columns: &Columns,
+    fields: &mut Fields,
+    location: Location,
+) -> anyhow::Result<Option<Box<RawValue>>> {
+    let mut converted = Vec::new();
+    for (name, choice, json) in values {
+        let json = if name == METADATA && choice == Choice::Infer && json.starts_with('"') {
+            parse_metadata(&serde_json::from_str::<String>(json)?).context("column `metadata`")?.into()
+        } else {
+            fields.convert(name, choice, json, location)?
+        };
+        converted.push((name, json));
     }
-    let vector_at = columns.find_vector(&names).map_err(|error| match remedy_for_table(fields) {
-        Some(remedy) => anyhow!("{error}; {remedy}"),
-        None => error,
-    })?;
-    let id_at = columns.require_id(&names)?;
-    let id = id_at.map_or_else(|| Ok(columns.id_of(row)), |at| parse_id(fields[at].1.get()))?;
-    let others = fields.iter().enumerate().filter(|(at, _)| *at != vector_at && Some(*at) != id_at);
-    let metadata = metadata_of(others.map(|(_, (name, value))| (name.as_str(), value.get())).collect())?;
-    Ok(Point { location, id, vector: parse_vector(fields[vector_at].1.get())?, metadata })
+    metadata_of(converted.iter().map(|(name, json)| (*name, &json[..])).collect(), columns)
+}
+
+/// Converts the text in a column `metadata` to a JSON object or null.
+pub(super) fn parse_metadata(text: &str) -> anyhow::Result<String> {
+    let text = text.trim_ascii();
+    if matches!(text, "" | "None" | NULL) || is_nan(text) {
+        return Ok(NULL.to_owned());
+    }
+    Type::Json.parse(text).filter(|json| json.starts_with('{')).with_context(|| {
+        format!(
+            "expected a JSON object, but found `{}`: in Python, save `json.dumps(value)`, or pass --column-type metadata=text",
+            excerpt(text)
+        )
+    })
 }
 
 /// Returns a remedy if an object without a vector looks like a whole table, rather than one record.
@@ -39,7 +94,10 @@ fn remedy_for_table(fields: &[(String, &RawValue)]) -> Option<String> {
     let has = |wanted: &str| fields.iter().any(|(name, _)| name == wanted);
     let has_only_objects = fields.len() > 1 && fields.iter().all(|(_, value)| value.get().starts_with('{'));
     if has_only_objects || (has("columns") && has("data")) {
-        return Some("if pandas wrote the file, save it with `to_json(orient='records')`".to_owned());
+        return Some(
+            "if pandas wrote the file, save it with `to_json(orient='records', date_format='iso')`"
+                .to_owned(),
+        );
     }
     let is_list_of_objects =
         |json: &str| json.strip_prefix('[').is_some_and(|rest| rest.trim_ascii_start().starts_with('{'));
@@ -49,9 +107,19 @@ fn remedy_for_table(fields: &[(String, &RawValue)]) -> Option<String> {
 }
 
 /// Merges the fields, whose values are JSON, with the keys of the field `metadata`.
-pub(super) fn metadata_of(mut fields: Vec<(&str, &str)>) -> anyhow::Result<Option<Box<RawValue>>> {
-    let given = fields.iter().position(|(name, _)| *name == METADATA).map(|at| fields.remove(at).1);
+pub(super) fn metadata_of(
+    mut fields: Vec<(&str, &str)>,
+    columns: &Columns,
+) -> anyhow::Result<Option<Box<RawValue>>> {
+    let given = fields
+        .iter()
+        .position(|(name, _)| *name == METADATA && !columns.has_plain_metadata())
+        .map(|at| fields.remove(at).1);
     let given = given.filter(|text| *text != "null").map(serde_json::from_str::<&RawValue>).transpose()?;
+    ensure!(
+        given.is_none_or(|given| given.get().starts_with('{')),
+        "`metadata` must be a JSON object or null: correct it, or pass --column-type metadata=text"
+    );
     if fields.is_empty() {
         return Ok(given.map(ToOwned::to_owned));
     }
@@ -59,7 +127,10 @@ pub(super) fn metadata_of(mut fields: Vec<(&str, &str)>) -> anyhow::Result<Optio
         given.map_or(Some(Vec::new()), json::entries).context("`metadata` must be a JSON object or null")?;
     let own_names: BTreeSet<&str> = own.iter().map(|(name, _)| name.as_str()).collect();
     if let Some((name, _)) = fields.iter().find(|(name, _)| own_names.contains(name)) {
-        bail!("`{}` is both a field and a key of `metadata`: rename or remove one", excerpt(name));
+        bail!(
+            "`{}` is both a field and a key of `metadata`: rename one, or pass --skip-column",
+            excerpt(name)
+        );
     }
     let all = own.iter().map(|(name, value)| (name.as_str(), value.get())).chain(fields.iter().copied());
     Ok(Some(RawValue::from_string(json::object(all))?))
@@ -77,7 +148,7 @@ pub(super) fn parse_id(json: &str) -> anyhow::Result<String> {
     }
     ensure!(
         !json.starts_with("{\"0\":"),
-        "the file has an object for each column: save it with `to_json(orient='records')`"
+        "the file has an object for each column: save it with `to_json(orient='records', date_format='iso')`"
     );
     ensure!(
         !json.starts_with('['),

@@ -5,7 +5,7 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, ensure};
 
 use super::columns::Columns;
-use super::point::{Location, Point, check_finite};
+use super::point::{BadRow, Location, Point, check_finite};
 
 /// The largest value of a node's `--dimensions`. It bounds the memory that a damaged file can claim.
 pub(super) const MAX_DIMENSIONS: u64 = 65_536;
@@ -80,9 +80,7 @@ impl<R: BufRead> Rows<R> {
                 Element::F32(f32::from_le_bytes).read_vector(&mut self.reader, dimensions)?
             }
         };
-        check_finite(&vector)?;
-        let point =
-            Point { location: Location::Row(self.row), id: self.ids.id_of(self.row), vector, metadata: None };
+        let point = Point::new(Location::Row(self.row), self.ids.id_of(self.row), vector, None);
         self.row += 1;
         Ok(Some(point))
     }
@@ -92,7 +90,10 @@ impl<R: BufRead> Iterator for Rows<R> {
     type Item = anyhow::Result<Point>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read_point().with_context(|| Location::Row(self.row)).transpose()
+        let point = self.read_point().with_context(|| Location::Row(self.row)).transpose()?;
+        Some(point.and_then(|point| {
+            check_finite(&point.vector).context(BadRow::at(point.location)).map(|()| point)
+        }))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads a matrix in Fortran order row by row. Such a file has one column after another, so it is copied to a temporary file first.
 
 use std::fs::File;
-use std::io::{self, BufRead, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, ensure};
@@ -66,12 +66,22 @@ impl Read for Transposed {
 }
 
 /// Copies `data` to a temporary file, and returns that with its size. Its position is at the end.
-pub(super) fn spool(mut data: impl Read) -> anyhow::Result<(File, u64)> {
+pub(super) fn spool(data: impl Read) -> anyhow::Result<(File, u64)> {
     let failed =
         || format!("cannot copy the data to a temporary file in {} (TMPDIR)", std::env::temp_dir().display());
     let mut file = tempfile::tempfile().with_context(failed)?;
-    let bytes = io::copy(&mut data, &mut file).with_context(failed)?;
-    Ok((file, bytes))
+    let (mut data, mut bytes) = (BufReader::with_capacity(256 << 10, data), 0);
+    // `io::copy` doesn't say which side failed.
+    loop {
+        let block = data.fill_buf().context("the file is damaged or unreadable")?;
+        let count = block.len();
+        if count == 0 {
+            return Ok((file, bytes));
+        }
+        file.write_all(block).with_context(failed)?;
+        data.consume(count);
+        bytes += count as u64;
+    }
 }
 
 #[cfg(test)]

@@ -63,6 +63,36 @@ async fn export_returns_the_imported_text_and_failures_name_their_cause() {
     assert!(stderr.contains("warning: stdin contains no points"), "{stderr}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_run_writes_nothing_and_bad_rows_go_to_their_file() {
+    let cluster = Cluster::start().await;
+    let path = |name| cluster.dir.path().join(name);
+    let table = b"name;zip;vector\nx;1;\nCaf\xe9;01067;1 2 3 4 5 6 7 8\ny;2;1 2\nz;10115;1 2 3 4 5 6 7 8\n";
+    fs::write(path("in.csv"), table).unwrap();
+    let import = async |flags: &str, code| {
+        let line = format!("import in.csv --id-prefix p --encoding cp1252 {flags}");
+        run(&cluster, &line.split_whitespace().collect::<Vec<_>>(), Stdio::null(), code).await.1
+    };
+    assert!(import("", 1).await.contains("pass --bad-rows FILE"));
+    assert!(import("--bad-rows ./in.csv", 2).await.contains("names the file to import"));
+    assert!(import("--bad-rows bad --column-type name=date", 1).await.contains("all rows are bad"));
+    let stderr = import("--bad-rows bad --dry-run", 0).await;
+    for part in ["--delimiter ';'", "`zip` text", "warning: line 3: `01067` makes", "read 2 points"] {
+        assert!(stderr.contains(part), "{part}: {stderr}");
+    }
+    assert_eq!(run(&cluster, &["export", "-"], Stdio::null(), 0).await.0, "");
+
+    assert!(import("--bad-rows bad", 0).await.contains("warning: left out 2 bad rows"));
+    assert_eq!(
+        json!(cluster.read("d2", "p1").await.unwrap().metadata),
+        json!({"name": "Café", "zip": "01067"})
+    );
+    let listed = fs::read_to_string(path("bad")).unwrap();
+    let rows = listed.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let rows: Vec<_> = rows.map(|row| json!([row["line"], row["text"]])).collect();
+    assert_eq!(rows, [json!([2, "x;1;"]), json!([4, "y;2;1 2"])]);
+}
+
 /// Changes `text` in the databases of all stopped nodes.
 fn damage(cluster: &Cluster, text: &[u8]) {
     let entries = |dir: std::path::PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());

@@ -144,6 +144,7 @@ impl Reader {
             id: id.to_owned(),
             vector: components.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect(),
             metadata: metadata.map_err(|_| self.invalid_record())?,
+            text: Vec::new(),
         };
         id.clone_into(&mut self.last_id);
         self.points += 1;

@@ -84,7 +84,7 @@ impl Scroll {
         let decode = |(row, PointJson { id, vector, metadata })| {
             let vector = vector_text::parse_base64(&vector)
                 .with_context(|| format!("the vector of {id:?} is not base64"))?;
-            anyhow::Ok(Point { location: Location::Row(row), id, vector, metadata })
+            anyhow::Ok(Point::new(Location::Row(row), id, vector, metadata))
         };
         let points = (0..).zip(points).map(decode).collect::<Result<_, _>>()?;
         Ok(Some(Page { points, lost, next_cursor }))

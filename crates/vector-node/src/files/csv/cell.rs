@@ -1,53 +1,84 @@
-//! Gives a CSV cell its type. It is a number only if JSON would write one so, which leaves `007` and `+49 30` as text.
+//! Reads a CSV cell as a type, with the file's way to write numbers and dates.
 
-use anyhow::{bail, ensure};
+use std::borrow::Cow;
+
+use anyhow::{Context, ensure};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
-use crate::files::columns::Columns;
 use crate::files::point::excerpt;
+use crate::files::types::{NULL, Type, is_json, is_nan, is_number, quoted, timestamp};
 
-/// What a column of metadata holds.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Any,
-    Text,
-    /// The column `metadata`.
-    Object,
+/// How a file writes its values.
+pub(super) struct Syntax {
+    pub(super) delimiter: u8,
+    pub(super) has_decimal_comma: bool,
+    pub(super) date_formats: Vec<String>,
+    /// The sample has a number without quotes.
+    pub(super) has_unquoted_numbers: bool,
 }
 
-/// Returns the JSON of a cell that is not empty.
-pub(super) fn to_json(cell: &str, kind: Kind, columns: &Columns, delimiter: u8) -> anyhow::Result<String> {
-    let (text, as_text) = (cell.trim_ascii(), || Value::from(cell).to_string());
-    let is_json = |text: &str| serde_json::from_str::<&RawValue>(text).is_ok();
-    // A hash such as 12e3456 is beyond the range of a float.
-    let is_number = |text: &str| text.parse::<f64>().is_ok_and(f64::is_finite) && is_json(text);
-    match kind {
-        Kind::Text => return Ok(as_text()),
-        Kind::Object => ensure!(
-            text.starts_with('{') && is_json(text),
-            "expected a JSON object, but found `{}`: in Python, save `json.dumps(value)`",
-            excerpt(text)
-        ),
-        Kind::Any => {}
+impl Syntax {
+    /// See [`Type::parse`].
+    pub(super) fn parse(&self, kind: Type, cell: &str) -> Option<String> {
+        kind.parse(&self.standardize(kind, cell)?)
     }
-    let with_point = text.contains(',').then(|| text.replace(',', ".")).filter(|text| is_number(text));
-    Ok(match with_point {
-        Some(number) if columns.decimal_comma => number,
-        // Spreadsheets separate by semicolons where numbers have a decimal comma.
-        Some(_) if delimiter == b';' => {
-            bail!("`{}` may be a number or text: pass --decimal-comma, or --text-column", excerpt(text))
+
+    /// See [`Type::convert`].
+    pub(super) fn convert(&self, kind: Type, cell: &str) -> anyhow::Result<String> {
+        let json = self.standardize(kind, cell).and_then(|text| kind.convert(&text).ok());
+        let hint = match kind {
+            Type::Number if cell.contains(',') || self.has_decimal_comma => ": see --decimal-comma",
+            Type::Date | Type::Timestamp => ": see --date-format",
+            _ => "",
+        };
+        json.with_context(|| format!("`{}` does not fit the declared type {kind}{hint}", excerpt(cell)))
+    }
+
+    fn standardize<'a>(&self, kind: Type, cell: &'a str) -> Option<Cow<'a, str>> {
+        match kind {
+            // Where numbers have a decimal comma, a point separates thousands.
+            Type::Number if self.has_decimal_comma => {
+                (!cell.contains('.')).then(|| cell.replace(',', ".").into())
+            }
+            Type::Date | Type::Timestamp => {
+                let iso = self
+                    .date_formats
+                    .iter()
+                    .find_map(|format| timestamp::from_format(cell.trim_ascii(), format));
+                Some(iso.map_or(Cow::Borrowed(cell), Cow::Owned))
+            }
+            _ => Some(cell.into()),
         }
-        Some(_) => as_text(),
-        // There, a point separates thousands.
-        None if columns.decimal_comma && text.contains('.') && is_number(text) => as_text(),
-        None if is_number(text) || (text.starts_with(['[', '{']) && is_json(text)) => text.to_owned(),
-        None if ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)) => {
-            text.to_ascii_lowercase()
-        }
-        None if ["NaN", "nan"].contains(&text) => Value::Null.to_string(),
-        None => python_strings(text).map_or_else(as_text, |strings| Value::from(strings).to_string()),
-    })
+    }
+
+    /// Spreadsheets separate by semicolons where numbers have a decimal comma.
+    pub(super) fn is_ambiguous(&self, text: &str) -> bool {
+        self.delimiter == b';'
+            && !self.has_decimal_comma
+            && text.contains(',')
+            && is_number(&text.replace(',', "."))
+    }
+
+    /// Gives a cell a type of its own. These are the rules of release 0.1.12, and must not change.
+    pub(super) fn parse_any(&self, cell: &str) -> anyhow::Result<String> {
+        let text = cell.trim_ascii();
+        ensure!(
+            !self.is_ambiguous(text),
+            "`{}` may be a number or text: pass --decimal-comma, or --text-column",
+            excerpt(text)
+        );
+        Ok(match self.parse(Type::Number, text) {
+            Some(number) => number,
+            None if text.starts_with(['[', '{']) && is_json(text) => text.to_owned(),
+            None if ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)) => {
+                text.to_ascii_lowercase()
+            }
+            None if is_nan(text) => NULL.to_owned(),
+            None => {
+                python_strings(text).map_or_else(|| quoted(cell), |strings| Value::from(strings).to_string())
+            }
+        })
+    }
 }
 
 /// Parses a list of strings without escapes, as pandas saves a list (`['a', "b's"]`) or an array (`['a' 'b']`).

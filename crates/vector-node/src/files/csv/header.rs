@@ -4,40 +4,93 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 
-use super::cell::Kind;
-use crate::files::columns::{Columns, absent, find};
-use crate::files::point::excerpt;
-use crate::files::record::{METADATA, first_repeated};
+use super::records::{Cell, Record};
+use crate::files::columns::{Choice, Columns};
+use crate::files::point::{check_finite, excerpt};
+use crate::files::record::first_repeated;
+use crate::files::vector_text;
+
+const NAME_COLUMNS: &str = "name its columns, such as --column-names id,text,vector";
 
 /// The positions of the columns.
 pub(super) struct Header {
     pub(super) names: Vec<String>,
     /// `None` if the rows are numbered.
     pub(super) id: Option<usize>,
-    pub(super) vector: Vector,
-    pub(super) metadata: Vec<(usize, Kind)>,
-    /// The first row has only numbers, so it is a vector.
+    vector: Vector,
+    pub(super) metadata: Vec<(usize, Choice)>,
+    /// The first row is a point: it has only numbers, or an option names the columns.
     pub(super) is_absent: bool,
 }
 
-pub(super) enum Vector {
+enum Vector {
     Text(usize),
     /// In the order of the components.
     Components(Vec<usize>),
 }
 
 impl Header {
-    pub(super) fn parse(cells: &[&str], columns: &Columns) -> anyhow::Result<Self> {
-        let names: Vec<&str> = cells.iter().map(|cell| cell.trim()).collect();
+    /// Also resolves `--text-column` in `columns`.
+    pub(super) fn read(first: &Record, columns: &mut Columns) -> anyhow::Result<Self> {
+        let is_named = !columns.csv.column_names.is_empty();
+        let names: Vec<String> = match is_named {
+            true => expand(&columns.csv.column_names, first.raw_cells().len())?,
+            false => first.cells()?.into_iter().map(|cell| cell.text.into_owned()).collect(),
+        };
+        let names: Vec<&str> = names.iter().map(|name| name.trim()).collect();
+        ensure!(
+            columns.find_vector(&names).is_ok() || !names.iter().any(|name| is_vector(name)),
+            "the first row has a vector, so the file has no header: {NAME_COLUMNS}"
+        );
+        columns.declare_text_columns(&names)?;
+        let header = Self::parse(&names, columns)?;
+        columns.check_names(&names)?;
+        Ok(Self { is_absent: header.is_absent || is_named, ..header })
+    }
+
+    /// Returns a row's cells, of which there is one for each name, and its vector.
+    pub(super) fn split<'a>(&self, record: &'a Record) -> anyhow::Result<(Vec<Cell<'a>>, Vec<f32>)> {
+        let (cells, width) = (record.cells()?, self.names.len());
+        ensure!(
+            cells.get(width..).is_some_and(|extra| extra.iter().all(|cell| cell.text.is_empty())),
+            "expected {width} cells, but the row has {}: quote each cell that contains the delimiter, \
+             or see --delimiter and --quoting",
+            cells.len()
+        );
+        let vector = match &self.vector {
+            Vector::Text(at) => vector_text::parse(&cells[*at].text)?,
+            Vector::Components(positions) => {
+                let parse = |(n, at): (usize, &usize)| {
+                    vector_text::parse_component(n, &cells[*at].text.replace(',', "."))
+                };
+                let vector = positions.iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
+                check_finite(&vector).map(|()| vector)?
+            }
+        };
+        Ok((cells, vector))
+    }
+
+    /// Returns a text such as `embedding` or `dim_0..dim_383`.
+    pub(super) fn vector_name(&self) -> String {
+        match &self.vector {
+            Vector::Text(at) => self.names[*at].clone(),
+            Vector::Components(_) if self.is_absent => "*".to_owned(),
+            Vector::Components(all) => format!("{}..{}", self.names[all[0]], self.names[all[all.len() - 1]]),
+        }
+    }
+
+    fn parse(cells: &[&str], columns: &Columns) -> anyhow::Result<Self> {
+        let choices = columns.choices(cells);
+        let names = Choice::hide_skipped(&choices, cells);
         let owned = || names.iter().map(|name| (*name).to_owned()).collect();
         let numbered = numbered(&names);
         if numbered.len() < names.len()
             && columns.vector_column.as_deref() != Some("*")
-            && names.iter().all(|name| name.replace(',', ".").parse::<f32>().is_ok())
+            && names.iter().all(|name| is_component(name))
         {
             ensure!(
                 columns.id_column.is_none() && columns.vector_column.is_none(),
-                "the file has no header, so its columns have no names"
+                "the file has no header, so its columns have no names: pass them, such as --column-names 'id,*'"
             );
             let counts_from_one = names.iter().enumerate().all(|(at, name)| *name == (at + 1).to_string());
             ensure!(
@@ -49,25 +102,26 @@ impl Header {
             return Ok(Self { names: owned(), id: None, vector, metadata: Vec::new(), is_absent: true });
         }
         if let Some(name) = first_repeated(names.iter().copied().filter(|name| !name.is_empty())) {
-            bail!("the header has the column `{}` twice", excerpt(name));
+            bail!(
+                "the header has the column `{}` twice: pass --skip-column, or --column-names with --skip-rows 1",
+                excerpt(name)
+            );
         }
         let vector = Vector::find(&names, numbered, columns)?;
         let of_vector = vector.positions();
         // pandas writes its index first, without a name. Reading that file and saving it again names it so.
-        let index = matches!(names[0], "" | "Unnamed: 0").then_some(0);
+        let index = (matches!(names[0], "" | "Unnamed: 0") && choices[0] != Choice::Skip).then_some(0);
         let id = match columns.find_id(&names)? {
             None if index.is_some() && !columns.numbers_rows() => index,
             None if of_vector.len() == names.len() => None,
             None => columns.require_id(&names)?,
             found => found,
         };
-        let mut kinds: Vec<Kind> =
-            names.iter().map(|name| if *name == METADATA { Kind::Object } else { Kind::Any }).collect();
-        for name in &columns.text_column {
-            kinds[find(&names, &[name]).ok_or_else(|| absent("--text-column", name, &names))?] = Kind::Text;
-        }
-        let is_metadata = |at: usize| !of_vector.contains(&at) && ![id, index].contains(&Some(at));
-        let metadata: Vec<_> = kinds.into_iter().enumerate().filter(|(at, _)| is_metadata(*at)).collect();
+        let is_metadata = |at: usize| {
+            choices[at] != Choice::Skip && !of_vector.contains(&at) && ![id, index].contains(&Some(at))
+        };
+        let metadata: Vec<_> =
+            choices.iter().copied().enumerate().filter(|(at, _)| is_metadata(*at)).collect();
         if id == index && columns.id_column.is_none() {
             let others: Vec<&str> = metadata.iter().map(|(at, _)| names[*at]).collect();
             columns.note_substitute_ids("the first column's values", &others);
@@ -89,7 +143,8 @@ impl Vector {
         };
         if components.is_empty() {
             bail!(
-                "{error}; for a column per component, use a name such as 'dim_*'; the header must be the first row"
+                "{error}; for a column per component, use a name such as 'dim_*'; \
+                 if the header is further down, pass --skip-rows; if the file has none, {NAME_COLUMNS}"
             );
         }
         Ok(Self::Components(components))
@@ -103,14 +158,48 @@ impl Vector {
     }
 }
 
+pub(super) fn has_vector_column(names: &[&str], columns: &Columns) -> bool {
+    Vector::find(names, numbered(names), columns).is_ok()
+}
+
+pub(super) fn is_component(cell: &str) -> bool {
+    cell.replace(',', ".").parse::<f32>().is_ok()
+}
+
+/// Whether a cell is a list of numbers in brackets.
+pub(super) fn is_vector(cell: &str) -> bool {
+    cell.starts_with(['[', '{']) && vector_text::parse(cell).is_ok()
+}
+
+/// Returns the names of `--column-names` for a row with `width` cells. A `*` becomes 0, 1, 2 and so on.
+fn expand(given: &[String], width: usize) -> anyhow::Result<Vec<String>> {
+    let mut names = given.to_vec();
+    if let Some(at) = given.iter().position(|name| name == "*").filter(|_| given.len() <= width) {
+        names.splice(at..=at, (0..=width - given.len()).map(|number| number.to_string()));
+    }
+    ensure!(
+        names.len() == width,
+        "--column-names must have a name for each cell, but has {} for {width}: see also --delimiter and --skip-rows",
+        given.len()
+    );
+    Ok(names)
+}
+
 /// Returns the positions of the columns whose name is `prefix` and a number, so `v*` doesn't take `views` for a component.
 /// They are ordered by that number, because a program that sorts by name puts `v10` before `v2`.
 fn with_prefix(names: &[&str], prefix: &str) -> Vec<usize> {
     let number_at = |at: usize| -> Option<u32> {
-        names[at].strip_prefix(prefix)?.trim_start_matches(['_', '.', ' ']).parse().ok()
+        let (_, rest) = names[at]
+            .split_at_checked(prefix.len())
+            .filter(|(start, _)| start.eq_ignore_ascii_case(prefix))?;
+        rest.trim_start_matches(['_', '.', ' ']).parse().ok()
     };
     let mut positions: Vec<usize> = (0..names.len()).filter(|at| number_at(*at).is_some()).collect();
     positions.sort_by_key(|at| number_at(*at));
+    // With both `x0` and `X0`, the case tells two vectors apart.
+    if positions.windows(2).any(|pair| number_at(pair[0]) == number_at(pair[1])) {
+        positions.retain(|at| names[*at].starts_with(prefix));
+    }
     positions
 }
 

@@ -1,8 +1,13 @@
+use clap::Parser;
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::sample::SAMPLE_LINES;
 use super::*;
 
 /// Returns each point as `line id vector metadata`.
 fn read_with(text: &[u8], columns: Columns) -> Result<Vec<String>, String> {
-    let describe = |Point { location, id, vector, metadata }| {
+    let describe = |Point { location, id, vector, metadata, .. }| {
         format!(
             "{location} {id} {vector:?} {}",
             metadata.as_deref().map_or("", serde_json::value::RawValue::get)
@@ -26,6 +31,8 @@ fn each_programs_dialect_gives_the_same_points() {
     let tabs = "id\t0\t1\ttext\na\t1\t2,5\t\"x, \"\"y\"\"\nz\"\nb\t3\t4\tü";
     for text in [pandas, excel, tabs] {
         for line_end in ["\n", "\r\n", "\r"] {
+            let escaped = line_end.escape_default().to_string();
+            let expected = expected.map(|point| point.replace("\\n", &escaped));
             assert_eq!(read(&text.replace('\n', line_end)).unwrap(), expected, "{text:?} {line_end:?}");
         }
     }
@@ -47,9 +54,9 @@ fn matrix_without_ids_gets_row_numbers() {
 }
 
 #[test]
-fn components_are_ordered_by_their_numbers() {
+fn components_are_ordered_by_their_numbers_in_any_case() {
     let columns = Columns { vector_column: Some("v*".to_owned()), ..Columns::default() };
-    let read = read_with(b"v1,v10,id,v2\n1,10,a,2\n", columns);
+    let read = read_with(b"V1,V10,id,v2\n1,10,a,2\n", columns);
     assert_eq!(read.unwrap(), ["line 2 a [1.0, 2.0, 10.0] "]);
 }
 
@@ -82,7 +89,7 @@ fn lists_and_missing_numbers_are_read_as_python_prints_them() {
 #[test]
 fn error_names_the_line_and_the_cause() {
     let cases: &[(&[u8], &str)] = &[
-        (b"Report\nid,vector\n", "line 1: there is no `vector` among `Report`"),
+        (b"Report\nid,vec\n", "line 1: there is no `vector` among `Report`"),
         (b"vector,text\n", "line 1: there is no `id` among `vector`, `text`"),
         (b"id,vector,id\n", "line 1: the header has the column `id` twice"),
         (b"id,vector\na,[1,2]\n", "line 2: expected 2 cells, but the row has 3"),
@@ -90,12 +97,136 @@ fn error_names_the_line_and_the_cause() {
         (b"id,vector,text\n\na,[1],J\xfcrgen\n", "line 3: the text is not UTF-8"),
         (b"id,vector,\na,[1],x\n", "line 2: column 3 has a value, but no name"),
         (b"id;vector;n\na;[1];1,5\n", "line 2: column `n`: `1,5` may be a number or text"),
-        (b"id,vector,metadata\na,[1],{'a': 1}\n", "line 2: column `metadata`: expected a JSON object"),
+        (b"id,vector,metadata\na,[1],{a: 1}\n", "line 2: column `metadata`: expected a JSON object"),
+        (b"id,vector,text\na,[1],\"Heroes\" by Bowie\n", "line 2: text follows a closing quote"),
+        (b"id,text,vector\na,\"x,[1]\nb,y\",[2]\n", "line 2: a quoted cell runs to line 3"),
+        (b"a,x,[1]\nid,text,vector\nc,y,[2]\n", "line 1: the first row has a vector"),
         (b"id,0,1\na,1,\n", "line 2: vector[1] must be a number, but is empty"),
         (b"id,0,1\na,1,nan\n", "line 2: vector[1] is NaN"),
     ];
     for (text, start) in cases {
         let error = read_with(text, Columns::default()).unwrap_err();
         assert!(error.starts_with(start), "{start}: {error}");
+    }
+}
+
+fn options(flags: &str) -> Columns {
+    #[derive(Parser)]
+    #[command(no_binary_name = true)]
+    struct Flags {
+        #[command(flatten)]
+        columns: Columns,
+    }
+    Flags::try_parse_from(flags.split_whitespace()).unwrap().columns
+}
+
+/// Imports a column with these cells, and returns its values. A missing field is null.
+fn values(delimiter: char, cells: &[&str], flags: &str) -> Result<Value, String> {
+    let rows: String = cells.iter().map(|cell| format!("1{delimiter}{cell}{delimiter}[1]\n")).collect();
+    let text = format!("id{delimiter}c{delimiter}vector\n{rows}");
+    let points = Csv::new(text.as_bytes(), options(flags)).unwrap().unwrap();
+    let values = points.map(|point| point.map(|point| json!(point.metadata)["c"].clone()));
+    values.collect::<anyhow::Result<Value>>().map_err(|error| format!("{error:#}"))
+}
+
+#[test]
+fn column_has_one_type() {
+    let cases: &[(&[&str], Value)] = &[
+        (&["Prose", "{}", "NaN", "[12]", "true"], json!(["Prose", "{}", "NaN", "[12]", "true"])),
+        (&["10115", "01067"], json!(["10115", "01067"])),
+        (&["\"1.10\"", "\"1.1\""], json!(["1.10", "1.1"])),
+        (&["1", "NA", "", "2.5"], json!([1, null, null, 2.5])),
+        (&["DE", "NA", "", "\"\""], json!(["DE", "NA", null, ""])),
+        (&["t", "f"], json!([true, false])),
+        (&["m", "f"], json!(["m", "f"])),
+        (&["{}", "{1,NULL}", "{{2},{3}}"], json!([[], [1, null], [[2], [3]]])),
+        (&["{12}", r#"{007,"a \"b"}"#], json!([["12"], ["007", "a \"b"]])),
+        (&["{}", "{'page': 1}", "[1 2]"], json!([{}, {"page": 1}, [1, 2]])),
+        (&["2024-03-01"], json!(["2024-03-01"])),
+        (&["2024-03-01 15:00:00+01", "infinity"], json!(["2024-03-01T14:00:00.000000Z", "infinity"])),
+    ];
+    for (cells, expected) in cases {
+        assert_eq!(&values('|', cells, "").unwrap(), expected);
+    }
+    assert_eq!(values(';', &["01.03.2024"], "--date-format %d.%m.%Y").unwrap(), json!(["2024-03-01"]));
+}
+
+#[test]
+fn type_any_turns_the_conversions_off() {
+    for cell in ["t", "{a}", "[1 2]", "2024-03-01 15:00:00"] {
+        assert_eq!(values('|', &[cell], "--column-type *=any").unwrap(), json!([cell]));
+    }
+    assert_eq!(values('|', &["\"1\"", "NA", "\"\""], "--column-type C=any").unwrap(), json!([1, "NA", null]));
+}
+
+#[test]
+fn misfit_after_the_sample_keeps_its_value_unless_the_type_is_declared() {
+    let cells = [vec!["1"; SAMPLE_LINES], vec!["007", "n/a", "TRUE"]].concat();
+    let read = values(',', &cells, "").unwrap();
+    assert_eq!(json!(read.as_array().unwrap()[SAMPLE_LINES - 1..]), json!([1, "007", "n/a", true]));
+    let error = values(',', &["007", "n/a"], "--column-type c=number").unwrap_err();
+    assert_eq!(error, "line 3: column `c`: `n/a` does not fit the declared type number");
+}
+
+#[test]
+fn quoting_of_tsv_is_inferred() {
+    let literal: [&[&str]; 4] = [
+        &["\"We ship,", "if", "it works,\" she said."],
+        &["\"We ship,", "if it works\""],
+        &[r"C:\new\table"],
+        &[r"\nu", r"\alpha"],
+    ];
+    for cells in literal {
+        assert_eq!(values('\t', cells, "").unwrap(), json!(cells));
+    }
+    assert_eq!(
+        values('\t', &[r"a\nb", r"C:\\d", r"\N", ""], "").unwrap(),
+        json!(["a\nb", r"C:\d", null, ""])
+    );
+    assert_eq!(values('\t', &[r"a\nb"], "").unwrap(), json!(["a\nb"]));
+    assert_eq!(values('\t', &[r"a\nb"], "--quoting none").unwrap(), json!([r"a\nb"]));
+}
+
+#[test]
+fn title_and_totals_are_left_out() {
+    let table = "id;n;0;1\na;1;1;2\nb;2;3;4\n";
+    let expected = [r#"line 4 a [1.0, 2.0] {"n":1}"#, r#"line 5 b [3.0, 4.0] {"n":2}"#];
+    for (title, footer, flags) in [
+        ("Products;;;\n;;;\n", "Total;all;4;6\n;;;\n", ""),
+        ("Embeddings\nMay 1, 2024\n", "TOTAL:;3;;\n", ""),
+        ("2024\n\n", "(2 rows)\n", ""),
+        ("\"\n1;2\n", "Mean;x;2;3\nMax;x;3;4\n", "--skip-rows 2 --skip-footer 2"),
+    ] {
+        assert_eq!(read_with([title, table, footer].concat().as_bytes(), options(flags)).unwrap(), expected);
+    }
+    assert_eq!(read(&format!("{table}total;3;5;5\n")).unwrap().len(), 3, "the embedding of a word");
+    let with_totals = format!("{table}Total;3;4;6\n");
+    assert_eq!(read_with(with_totals.as_bytes(), options("--skip-footer 0")).unwrap().len(), 3);
+}
+
+#[test]
+fn options_name_and_skip_columns() {
+    for (text, flags) in [
+        ("a|x|[1,2,3,4]", "--column-names id,image,vector --skip-column image"),
+        ("a,1,2,3,4", "--column-names id,*"),
+    ] {
+        assert_eq!(read_with(text.as_bytes(), options(flags)).unwrap(), ["line 1 a [1.0, 2.0, 3.0, 4.0] "]);
+    }
+    let error = read_with(b"id,vector\n", options("--skip-column secret")).unwrap_err();
+    assert!(error.contains("--skip-column is `secret`"), "{error}");
+}
+
+proptest! {
+    #[test]
+    fn text_survives_each_quoting(texts in prop::collection::vec("[anNé\"\\\\\t\r\n, ]{1,6}", 1..4)) {
+        let quote: fn(&str) -> String = |text| format!("\"{}\"", text.replace('"', "\"\""));
+        let escape: fn(&str) -> String =
+            |text| text.replace('\\', "\\\\").replace('\t', "\\t").replace('\r', "\\r").replace('\n', "\\n");
+        for (write, quoting) in [(quote, "csv"), (escape, "postgres")] {
+            let cells: Vec<String> = texts.iter().map(|text| write(text)).collect();
+            let cells: Vec<&str> = cells.iter().map(String::as_str).collect();
+            let read = values('\t', &cells, &format!("--text-column c --quoting {quoting}"));
+            prop_assert_eq!(read, Ok(json!(texts)));
+        }
     }
 }

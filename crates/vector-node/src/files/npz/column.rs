@@ -1,7 +1,7 @@
 //! Reads the elements of a one-dimensional NumPy array as JSON values.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{self, BufReader, Seek};
 
 use anyhow::{Context, bail};
 use serde_json::Value;
@@ -43,11 +43,15 @@ impl Column {
             (_, Some("S"), Some(width)) => (Kind::Bytes, width),
             // Objects are stored as a pickle, which only Python can read.
             _ => bail!(
-                "its dtype is {:?}, but must be a number, bool or string: save `array.astype(str)`",
+                "its dtype is {:?}, but must be a number, bool or string: save `numpy.asarray(x, dtype=str)`, or pass --skip-column",
                 array.dtype
             ),
         };
         Ok(Self { data, kind, width, is_big_endian: array.dtype.starts_with('>') })
+    }
+
+    pub(super) fn rewind(&mut self) -> io::Result<()> {
+        self.data.rewind()
     }
 
     /// Returns the next element. NaN and infinity are null.

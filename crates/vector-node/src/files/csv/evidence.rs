@@ -1,0 +1,154 @@
+//! Infers the type of a CSV column from its cells in the sample. It is text unless all of them fit one other type.
+
+use std::collections::BTreeSet;
+
+use super::cell::Syntax;
+use super::records::Cell;
+use crate::files::columns::type_option;
+use crate::files::point::{Location, excerpt};
+use crate::files::types::{Type, is_nan, is_number};
+
+/// In order of preference.
+const CANDIDATES: [Type; 8] = [
+    Type::Number,
+    Type::Boolean,
+    Type::Date,
+    Type::Timestamp,
+    Type::Json,
+    Type::NumberArray,
+    Type::BooleanArray,
+    Type::TextArray,
+];
+/// What R, pandas, spreadsheets and databases write for a missing value, or a number that JSON lacks. In text, these are text.
+const MARKERS: [&str; 15] = [
+    "",
+    "NA",
+    "N/A",
+    "n/a",
+    "#N/A",
+    "<NA>",
+    "NULL",
+    "null",
+    "None",
+    "NaT",
+    "\\N",
+    "inf",
+    "-inf",
+    "Infinity",
+    "-Infinity",
+];
+/// A text column gets a warning if one in this many of its values fits another type.
+const MIXED_RATIO: usize = 10;
+
+/// What the cells of one column have been.
+#[derive(Default)]
+pub(super) struct Evidence {
+    /// The number of cells that are neither empty nor markers.
+    values: usize,
+    /// One for each of the candidates.
+    fits: [Fit; CANDIDATES.len()],
+    pub(super) markers: BTreeSet<&'static str>,
+    has_nan: bool,
+    /// Some cell has no quotes, although it may be empty.
+    pub(super) has_unquoted: bool,
+    /// The number of values such as `"1.10"`.
+    quoted_numbers: usize,
+    /// The advice that applies to all values.
+    advice: Option<&'static str>,
+}
+
+#[derive(Default)]
+struct Fit {
+    count: usize,
+    first_misfit: Option<(Location, String)>,
+}
+
+impl Evidence {
+    pub(super) fn observe(&mut self, cell: &Cell<'_>, location: Location, syntax: &Syntax) {
+        let text = cell.text.trim_ascii();
+        self.has_unquoted |= !cell.is_quoted;
+        self.has_nan |= is_nan(text);
+        if cell.text.is_empty() || is_nan(text) {
+            return;
+        }
+        if let Some(marker) = MARKERS.into_iter().find(|marker| *marker == text) {
+            self.markers.insert(marker);
+            return;
+        }
+        self.advice = advice_for(text).filter(|advice| self.values == 0 || self.advice == Some(*advice));
+        self.values += 1;
+        self.quoted_numbers += usize::from(cell.is_quoted && is_number(text));
+        for (kind, fit) in CANDIDATES.into_iter().zip(&mut self.fits) {
+            // An ambiguous number counts, so that its row is refused with the options that resolve it.
+            if syntax.parse(kind, text).is_some() || (kind == Type::Number && syntax.is_ambiguous(text)) {
+                fit.count += 1;
+            } else {
+                fit.first_misfit.get_or_insert_with(|| (location, excerpt(text)));
+            }
+        }
+    }
+
+    /// Returns `None` if all cells were empty.
+    pub(super) fn decide(&self, syntax: &Syntax) -> Option<Type> {
+        match self.values {
+            0 if !self.markers.is_empty() => Some(Type::Text),
+            0 => self.has_nan.then_some(Type::Number),
+            _ if self.is_quoted_as_text(syntax) => Some(Type::Text),
+            _ => Some(
+                self.best().filter(|(_, fit)| fit.count == self.values).map_or(Type::Text, |(kind, _)| kind),
+            ),
+        }
+    }
+
+    /// Returns a warning if a text column was probably meant to have another type.
+    pub(super) fn doubt(&self, name: &str, syntax: &Syntax) -> Option<String> {
+        let (kind, fit) = self.best().filter(|_| !self.is_quoted_as_text(syntax))?;
+        let (location, misfit) = fit.first_misfit.as_ref()?;
+        let advice = if fit.count * MIXED_RATIO >= self.values {
+            let (declared, any) = (type_option(name, kind), type_option(name, Type::Any));
+            format!(
+                "other cells have the type {kind}, so correct it, pass {declared}, or pass {any} for a type per cell"
+            )
+        } else {
+            self.advice?.to_owned()
+        };
+        Some(format!(
+            "{location}: `{misfit}` makes the column `{}` text: {advice}; {} confirms it",
+            excerpt(name),
+            type_option(name, Type::Text)
+        ))
+    }
+
+    /// A program that leaves other numbers unquoted has quoted these because they are strings.
+    fn is_quoted_as_text(&self, syntax: &Syntax) -> bool {
+        syntax.has_unquoted_numbers && self.quoted_numbers > 0 && self.quoted_numbers == self.fits[0].count
+    }
+
+    /// Returns the first of the types that fit the most values.
+    fn best(&self) -> Option<(Type, &Fit)> {
+        CANDIDATES.into_iter().zip(&self.fits).rev().max_by_key(|(_, fit)| fit.count)
+    }
+}
+
+/// Recognizes a value that can't be converted without a guess.
+fn advice_for(text: &str) -> Option<&'static str> {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let first_word = text.split(' ').next()?;
+    let parts =
+        first_word.splitn(4, ['/', '.', '-']).map(|part| if is_digits(part) { part.len() } else { 0 });
+    let is_date = match parts.collect::<Vec<_>>()[..] {
+        [1 | 2, 1 | 2, 4] | [4, 1 | 2, 1 | 2] | [2, 2, 2] => true,
+        [1 | 2, 1 | 2, 2] => first_word.contains('/'),
+        _ => false,
+    };
+    let amount = text.trim_matches(['-', '$', '€', '£', '%', ' ', '\u{a0}']);
+    if is_date {
+        Some("if it has dates, pass their format, such as --date-format '%d/%m/%Y'")
+    } else if text.contains([',', '$', '€', '£', '%']) && amount.split([',', '.']).all(is_digits) {
+        Some("if it has numbers, save them without units and grouping, and pass --decimal-comma for 1,5")
+    } else if text.starts_with(['[', '{']) && text.ends_with([']', '}']) {
+        Some("if it has lists or objects, save them as JSON")
+    } else {
+        None
+    }
+}

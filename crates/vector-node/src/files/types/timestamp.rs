@@ -1,0 +1,95 @@
+//! Converts instants to the form that the Python client sends in filters, such as `2024-05-01T12:00:00.000000Z`.
+//!
+//! That form is in UTC and has a fixed width, so its byte order is the order in time. An instant without a zone counts as UTC.
+
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta};
+
+/// A smaller number, which is within about three years of 1970, more likely counts seconds.
+const MIN_MILLIS: u64 = 100_000_000_000;
+
+/// Parses exactly `YYYY-MM-DD`.
+pub(super) fn parse_date(text: &str) -> Option<NaiveDate> {
+    let [_, _, _, _, b'-', _, _, b'-', _, _] = text.as_bytes() else { return None };
+    NaiveDate::from_ymd_opt(digits(&text[..4])?.cast_signed(), digits(&text[5..7])?, digits(&text[8..])?)
+}
+
+/// Parses a date, with an optional time and zone, as ISO 8601 and SQL write them.
+pub(super) fn parse(text: &str) -> Option<String> {
+    let (date, rest) = text.split_at_checked(10)?;
+    let date = parse_date(date)?;
+    if rest.is_empty() {
+        return stored(date.and_time(NaiveTime::MIN));
+    }
+    let rest = rest.strip_prefix(['T', ' '])?;
+    let (time, zone) = ["%H:%M:%S%.f", "%H:%M"]
+        .into_iter()
+        .find_map(|format| NaiveTime::parse_and_remainder(rest, format).ok())?;
+    // `09:00-10:00` is more likely a period than a time with a zone.
+    if zone.contains('-') && rest.len() - zone.len() <= "09:00".len() && text[10..].starts_with(' ') {
+        return None;
+    }
+    stored(date.and_time(time).checked_sub_signed(parse_offset(zone.trim_ascii_start())?)?)
+}
+
+/// Parses milliseconds since 1970, which pandas writes to JSON by default.
+pub(super) fn parse_millis(text: &str) -> Option<String> {
+    let millis = text.parse::<i64>().ok().filter(|millis| millis.unsigned_abs() >= MIN_MILLIS)?;
+    stored(DateTime::from_timestamp_millis(millis)?.naive_utc())
+}
+
+/// Rewrites a date or an instant from a format of `strftime` to ISO 8601.
+pub(in crate::files) fn from_format(text: &str, format: &str) -> Option<String> {
+    // `%Y` would read `24` as a year of the first century.
+    let date = NaiveDate::parse_from_str(text, format).ok().filter(|date| date.year() >= 100)?;
+    let zoned = DateTime::parse_from_str(text, format).map(|instant| instant.naive_utc());
+    match zoned.or_else(|_| NaiveDateTime::parse_from_str(text, format)) {
+        Ok(instant) => stored(instant),
+        // An incomplete time, such as `%I` without `%p`, must not be dropped.
+        Err(_) if ["%H", "%I", "%M"].iter().any(|field| format.contains(field)) => None,
+        Err(_) => Some(date.to_string()),
+    }
+}
+
+/// Parses `+02`, `+0200` or `+02:00`. PostgreSQL adds seconds for dates before standard time.
+fn parse_offset(zone: &str) -> Option<TimeDelta> {
+    if matches!(zone, "" | "Z" | "UTC") {
+        return Some(TimeDelta::zero());
+    }
+    let compact = zone.strip_prefix(['+', '-'])?.replace(':', "");
+    let number = digits(&format!("{compact:0<6}")).filter(|_| matches!(compact.len(), 2 | 4 | 6))?;
+    let offset = NaiveTime::from_hms_opt(number / 10_000, number / 100 % 100, number % 100)? - NaiveTime::MIN;
+    Some(if zone.starts_with('-') { -offset } else { offset })
+}
+
+fn digits(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+fn stored(utc: NaiveDateTime) -> Option<String> {
+    (1..=9999).contains(&utc.year()).then(|| utc.format("%Y-%m-%dT%H:%M:%S%.6fZ").to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_programs_form_gives_the_same_instant() {
+        let times = [
+            " 12:00",
+            " 12:00:00 UTC",
+            "T12:00:00.000000999Z",
+            " 14:00:00+02",
+            "T06:30:00.0-0530",
+            " 12:53:28+00:53:28",
+        ];
+        for time in times {
+            assert_eq!(parse(&format!("2024-05-01{time}")).unwrap(), "2024-05-01T12:00:00.000000Z", "{time}");
+        }
+        for text in
+            ["2024-02-30", "2024-05-01 12:00 lunch", "2024-05-01 09:00-10:00", "9999-12-31 23:00:00-02"]
+        {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+}
