@@ -2,6 +2,7 @@
 # Tests ruvector-sidecar and the programs of examples/sidecar in real clusters of the binaries in BIN_DIR. Needs Linux.
 #
 #   scripts/test-sidecar.sh BIN_DIR [NAME...]    NAME runs tests/sidecar/test_NAME.py alone; NAME.Class.test_x runs one test
+# `ruvector` runs only if you name it, since it installs that npm package.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 . "$root/scripts/toolchain.sh"
@@ -37,7 +38,13 @@ export tools
 
 if [ $# = 0 ]; then
     # shellcheck disable=SC2046
-    set -- $(basename -s .py tests/sidecar/test_*.py | sed 's/^test_//')
+    set -- $(basename -s .py tests/sidecar/test_*.py | sed 's/^test_//; /^ruvector$/d')
+fi
+if [[ " $*" == *" ruvector"* ]]; then
+    command -v npm >/dev/null || apt_install npm
+    install -D -m 644 -t "$tools/npm" examples/sidecar/ruvector/package.json
+    npm install --prefix "$tools/npm" --no-package-lock --ignore-scripts --no-audit --no-fund --loglevel=error
+    export NODE_PATH="$tools/npm/node_modules"
 fi
 begin_work sidecar
 printf '%s\n' "$@" >"$work/names"

@@ -56,7 +56,7 @@ share() {
 share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link","a stalled disk","a broken collection"} \
     "chaos without control nodes" "damaged files"
 share 1 simulation migrations model
-share 1 demo openapi dashboard deploy "default rustls"
+share 1 demo openapi dashboard deploy "default rustls" ruvector
 # A rolling upgrade covers the same steps.
 if [ "${RELEASES-}" != none ]; then share 0 "rolling restart"; fi
 runs() { [ -z "${left_out[$1]-}" ]; }
@@ -116,6 +116,7 @@ cluster_steps() {
     # The demo runs in this lane, since it uses the same ports as the test of the manual.
     check demo scripts/demo.sh --built "$built"
     check sidecar scripts/test-sidecar.sh "$built"
+    check ruvector scripts/test-sidecar.sh "$built" ruvector
 }
 
 tool_steps() {

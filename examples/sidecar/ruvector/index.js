@@ -1,0 +1,80 @@
+// Shards Ruvector (docs/start/ruvector.md). Usage: node index.js DIMENSIONS [METRIC]. Those configure the collection `default`.
+// Config: {"dimensions": 3, "metric": "cosine"}. Value: {"vector": [...], "metadata": ...}. Query: {"vector": [...], "k": 10}.
+const net = require("node:net");
+const readline = require("node:readline");
+const { VectorDB, isNative } = require("ruvector");
+
+const DEFAULT_CONFIG = { dimensions: Number(process.argv[2]), metric: process.argv[3] };
+if (!isNative()) throw new Error("ruvector has no native module for this platform");
+if (!(DEFAULT_CONFIG.dimensions > 0)) throw new Error("usage: node index.js DIMENSIONS [METRIC]");
+
+// Bad input must never reach the native code, since a crash there ends the indexes of all collections.
+function checkVector(vector, { dimensions }) {
+  const fits = (number) => typeof number === "number" && Math.abs(number) < 1e15; // Distances must fit a float32.
+  if (!Array.isArray(vector) || vector.length !== dimensions || !vector.every(fits)) {
+    throw new Error(`vector must have ${dimensions} numbers between -1e15 and 1e15`);
+  }
+}
+
+// One copy of a shard. Each method handles the sidecar's request of that name.
+class Index {
+  open({ dir, config }) {
+    this.config = config ?? DEFAULT_CONFIG;
+    const { dimensions, metric = "euclidean" } = this.config;
+    if (!["euclidean", "cosine"].includes(metric)) throw new Error("metric must be euclidean or cosine");
+    // Ruvector reserves memory for `maxElements`, but grows beyond it.
+    this.db = new VectorDB({ dimensions, metric, storagePath: `memory://${dir}`, hnsw: { maxElements: 1000 } });
+    this.inserted = 0;
+  }
+
+  // Ruvector can't list its ids. So each index starts empty, and the sidecar sends all rows.
+  stamps() {
+    return { rows: [] };
+  }
+
+  validate({ config, values }) {
+    for (const value of values) checkVector(value?.vector, config ?? DEFAULT_CONFIG);
+  }
+
+  async apply({ put, remove }) {
+    await this.db.deleteMany(remove);
+    // As text, any JSON is valid metadata for Ruvector.
+    const entry = ({ key, value }) => ({ id: key, vector: value.vector, metadata: { json: JSON.stringify(value.metadata) } });
+    await this.db.insertBatch(put.map(entry));
+    this.inserted += put.length;
+  }
+
+  async query({ query: { vector, k = 10, ...unknown } }) {
+    checkVector(vector, this.config);
+    if (!Number.isInteger(k) || k < 1 || k > 10000) throw new Error("k must be from 1 to 10000");
+    if (Object.keys(unknown).length > 0) throw new Error("a query has only vector and k");
+    // Deleted and replaced vectors stay in Ruvector's graph, and count toward its k.
+    for (let wanted = k; ; wanted *= 4) {
+      const found = await this.db.search({ vector, k: wanted });
+      if (found.length < k && wanted < this.inserted) continue;
+      const hit = ({ id, score, metadata }) => ({ key: id, score, metadata: metadata?.json && JSON.parse(metadata.json) });
+      return { result: found.slice(0, k).map(hit) };
+    }
+  }
+}
+
+// Opens a connection to the sidecar, and calls `handle` with each request.
+function connect(handle) {
+  const socket = net.connect(process.env.RUVECTOR_SOCKET);
+  readline.createInterface({ input: socket }).on("line", (line) => handle(JSON.parse(line))).on("error", () => {});
+  return socket.on("error", () => socket.destroy());
+}
+
+function serveIndex() {
+  const index = new Index();
+  const socket = connect(async (request) => {
+    try {
+      socket.write(JSON.stringify((await index[request.op](request)) ?? {}) + "\n");
+    } catch (error) {
+      socket.write(JSON.stringify({ error: error.message }) + "\n");
+    }
+  });
+}
+
+const first = connect((request) => request.op === "connect" && serveIndex());
+first.on("close", () => process.exit(0)).write('{"protocol":1}\n');
