@@ -61,9 +61,20 @@ pub(super) async fn note_pause(target: &Target, cluster: &Connected) {
     }
 }
 
+pub(super) async fn is_default_unused(cluster: &Connected) -> bool {
+    Catalog::fetch(cluster).await.is_ok_and(|catalog| catalog.is_default_unused())
+}
+
+/// For a drain or a removal that began while `default` was in use.
+pub(super) async fn note_release(cluster: &Connected) {
+    let text = "It was released, since it was empty at its nodes' last reports. If one has crashed or is cut off, its disk \
+                may have later writes.";
+    note_unused_default(cluster, text).await;
+}
+
 /// For a command that concerns `default`.
 pub(super) async fn note_unused_default(cluster: &Connected, consequence: &str) {
-    if Catalog::fetch(cluster).await.is_ok_and(|catalog| catalog.is_default_unused()) {
+    if is_default_unused(cluster).await {
         note(&format!("Warning: no data node holds the collection `default`. {consequence}"));
     }
 }

@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::wire::Intent;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use serde_json::json;
 
+use super::caveats;
 use super::connected::{Connected, filtered, typed};
 use super::drain::{self, Drain};
 use super::failure::Failure;
@@ -68,7 +69,9 @@ impl Verb {
         let done = |json, id: &NodeId, outcome: &str| {
             target.output.print(&json, &View::done(id, &format!("{id} {outcome}.")))
         };
-        match self {
+        let may_release = matches!(self, Self::Drain(_) | Self::Remove { .. })
+            && !caveats::is_default_unused(&cluster).await;
+        let result = match self {
             Self::List { rack, zone } => {
                 let (json, nodes) =
                     cluster.list("nodes", &filtered("/v1/nodes", &[("rack", rack), ("zone", zone)])).await?;
@@ -119,7 +122,11 @@ impl Verb {
                 );
                 target.output.print(&json, &View::text(&text))
             }
+        };
+        if may_release && result.is_ok() {
+            caveats::note_release(&cluster).await;
         }
+        result
     }
 }
 
