@@ -83,7 +83,7 @@ pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> 
     let batch = parse(&headers, body, "`rows`, each with `key` and `value`", take).await?;
     let (epoch, options) = (requested_epoch(&headers)?, service.node.store_options().clone());
     let collection = service.node.collection_id();
-    let permit = options.indexes.validations.clone().acquire_owned().await;
+    let permit = options.indexes.validation_permits(collection).await;
     let validated = tokio::task::spawn_blocking(move || {
         // The thread keeps the permit, since it continues if the client disconnects.
         let _permit = permit;

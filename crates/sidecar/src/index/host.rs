@@ -1,5 +1,6 @@
 //! Holds what the indexes of a node share: the program, the limits on background calls, and the connections for validation.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::{Arc, LazyLock, Weak};
@@ -10,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::recurring::Recurring;
 use serde_json::value::RawValue;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Collection, Index};
 use crate::now_ms;
@@ -19,7 +20,8 @@ use crate::protocol::{Done, Request};
 
 /// How many indexes are opened at once.
 pub(super) const MAX_OPENS: u32 = 8;
-/// How many requests are validated at once. A collection with as many late validations gets no further ones.
+/// How many requests of one collection are validated at once. The node allows twice as many, so that a slow collection delays no
+/// other. A collection with as many late validations gets no further ones.
 const MAX_VALIDATIONS: usize = 4;
 /// How often an empty validation shows that the program doesn't hang.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +34,9 @@ pub(super) static CORES: LazyLock<usize> =
 pub(crate) struct Indexes {
     pub(crate) program: Arc<Program>,
     pub(crate) rejected_rows: Counter,
-    pub(crate) validations: Arc<Semaphore>,
+    validations: Arc<Semaphore>,
+    /// Has the collections with requests in validation.
+    validations_by_collection: Mutex<BTreeMap<CollectionId, Arc<Semaphore>>>,
     /// A thousand indexes that were all rebuilt at once would slow each other down beyond the timeout.
     pub(super) opens: Semaphore,
     pub(super) batches: Semaphore,
@@ -47,7 +51,7 @@ impl Indexes {
     pub(crate) fn new(program: Arc<Program>) -> Arc<Self> {
         let (rejected_rows, all, idle_validators, rejections) = Default::default();
         let (validations, opens, batches) = (
-            Arc::new(Semaphore::new(MAX_VALIDATIONS)),
+            Arc::new(Semaphore::new(2 * MAX_VALIDATIONS)),
             Semaphore::new(MAX_OPENS as usize),
             Semaphore::new((*CORES).clamp(2, 8)),
         );
@@ -55,6 +59,7 @@ impl Indexes {
             program,
             rejected_rows,
             validations,
+            validations_by_collection: Mutex::default(),
             opens,
             batches,
             queries: Semaphore::new(*CORES * QUERIES_PER_CORE),
@@ -90,6 +95,19 @@ impl Indexes {
     fn validator(&self, link: &Arc<Link>) -> Result<Connection, CallError> {
         let mut idle = std::iter::from_fn(|| self.idle_validators.lock().pop());
         idle.find(|idle| Arc::ptr_eq(idle.link(), link)).map_or_else(|| link.connect(), Ok)
+    }
+
+    /// Waits until a request of `collection` may be validated.
+    pub(crate) async fn validation_permits(
+        &self,
+        collection: CollectionId,
+    ) -> Option<[OwnedSemaphorePermit; 2]> {
+        let own = {
+            let mut all = self.validations_by_collection.lock();
+            all.retain(|_, permits| Arc::strong_count(permits) > 1);
+            all.entry(collection).or_insert_with(|| Arc::new(Semaphore::new(MAX_VALIDATIONS))).clone()
+        };
+        Some([own.acquire_owned().await.ok()?, self.validations.clone().acquire_owned().await.ok()?])
     }
 
     /// Asks the program whether it can index `values`. Blocks.
