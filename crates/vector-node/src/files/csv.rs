@@ -148,7 +148,7 @@ impl<R: BufRead> Csv<R> {
             && lines.last().is_some_and(is_point)
     }
 
-    /// Warns of the first cell that PostgreSQL's text format would give another value.
+    /// Warns of the first cell that suggests another quoting.
     fn check_quoting(&mut self, cells: &[Cell<'_>], location: Location) {
         let doubt = self.metadata.iter().find_map(|column| {
             let Cell { text, is_quoted, .. } = &cells[column.position];
@@ -157,8 +157,13 @@ impl<R: BufRead> Csv<R> {
                 && !text.is_empty()
                 && !text.contains(['\t', '\r', '\n', '"', ',']);
             let has_escape = !*is_quoted && (*text == POSTGRES_NULL || unescape(text).is_some());
-            let what = if is_quotation { "loses its quotes" } else { "keeps its backslashes" };
-            (is_quotation || has_escape).then(|| format!("`{}` {what}", excerpt(text)))
+            let has_doubled_quote = !*is_quoted && text.starts_with('"') && text.contains("\"\"");
+            let doubts = [
+                (is_quotation, "loses its quotes"),
+                (has_escape, "keeps its backslashes"),
+                (has_doubled_quote, "keeps its quotes"),
+            ];
+            doubts.iter().find(|(applies, _)| *applies).map(|(_, what)| format!("`{}` {what}", excerpt(text)))
         });
         if let Some(doubt) = doubt {
             self.watches_quoting = false;

@@ -7,8 +7,8 @@ use super::records::{Record, Records};
 
 const LABELS: [&str; 9] =
     ["total", "totals", "grand total", "sum", "summe", "gesamt", "ergebnis", "totale", "totaal"];
-/// A spreadsheet saves a sum as it displays it, often with two decimals.
-const TOLERANCE: f64 = 0.01;
+/// The relative error of a row of totals. A spreadsheet saves numbers as it displays them, often with two decimals.
+const TOLERANCE: f64 = 0.05;
 
 /// An iterator over the records before the skipped ones. It also says whether each may be a footer.
 pub(super) struct Body<R> {
@@ -60,8 +60,8 @@ impl Sums {
     }
 
     pub(super) fn matches(&self, vector: &[f32]) -> bool {
-        let is_close =
-            |(sum, total): (&f64, &f32)| (sum - f64::from(*total)).abs() <= TOLERANCE * sum.abs().max(1.0);
-        self.0.len() == vector.len() && self.0.iter().zip(vector).all(is_close)
+        let error: f64 = self.0.iter().zip(vector).map(|(sum, total)| (sum - f64::from(*total)).abs()).sum();
+        let size: f64 = self.0.iter().map(|sum| sum.abs()).sum();
+        self.0.len() == vector.len() && error <= TOLERANCE * size
     }
 }
