@@ -161,6 +161,7 @@ class Formats(SharedCluster):
         cases = [("text", 12, "12"), ("number", "007", 7), ("number", "+1.5", 1.5), ("boolean", "Yes", True), ("boolean", 0, False)]
         cases += [("timestamp", "2024-03-01 15:00:00+05:30", at), ("timestamp", 1_709_285_400_000, at)]
         cases += [("timestamp", "2024-03-01", "2024-03-01T00:00:00.000000Z"), ("json", "{'a': [None]}", {"a": [None]})]
+        cases += [("date", "2024-03-01T00:00:00.000", "2024-03-01"), ("bool", "n", False), ("number", "NaN", None)]
         table = pa.table({"id": ["a"], "vector": [[1.0, 2.0]], **{f"c{n}": [case[1]] for n, case in enumerate(cases)}})
         for name, write in writers(table):
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:

@@ -69,7 +69,7 @@ def type_name(kind: Any) -> str:
         return "json"
     if types.is_integer(plain) or types.is_floating(plain) or types.is_decimal(plain):
         return "number"
-    tests = {"boolean": types.is_boolean, "timestamp": types.is_timestamp, "null": types.is_null}
+    tests = {"boolean": types.is_boolean, "date": types.is_date, "timestamp": types.is_timestamp, "null": types.is_null}
     return next((name for name, test in tests.items() if test(plain)), "text")
 
 
@@ -78,7 +78,9 @@ def cells_of(column: Any) -> list[Any]:
     try:
         column = column.cast(metadata_type(column.type), safe=False)
     except pa.ArrowException as error:
-        return [Bad(f"cannot convert the value: {error}")] * len(column)
+        if len(column) == 1:
+            return [Bad(f"cannot convert the value: {error}")]
+        return [cell for at in range(len(column)) for cell in cells_of(column.slice(at, 1))]
     cells = list[Any]()
     for cell in column:
         try:

@@ -21,7 +21,7 @@ _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _INSTANT = re.compile(
     r"(\d{4})-(\d\d)-(\d\d)(?:[T ](\d\d):(\d\d)(?::(\d\d)(?:\.(\d+))?)? ?(?:Z|UTC|([+-])([01]\d|2[0-3])(?::?([0-5]\d))?)?)?", re.ASCII
 )
-_BOOLEANS = {**dict.fromkeys(("true", "t", "yes", "1"), True), **dict.fromkeys(("false", "f", "no", "0"), False)}
+_BOOLEANS = {**dict.fromkeys(("true", "t", "yes", "y", "1"), True), **dict.fromkeys(("false", "f", "no", "n", "0"), False)}
 #: As milliseconds, a smaller number is before March 1973. It more likely counts seconds.
 _MIN_EPOCH_MS = 10**11
 
@@ -30,7 +30,7 @@ def convert(kind: str, cell: Any) -> Any:
     """Converts a cell to one of `TYPES`. Raises ValueError if it doesn't fit."""
     value = plain_cell(cell)
     if isinstance(value, str) and kind not in ("text", ANY):
-        value = value.strip() or None
+        value = None if value.strip() in ("", "NaN", "nan") else value.strip()
     return None if value is None else TYPES[kind](value)
 
 
@@ -84,10 +84,19 @@ def _timestamp(value: Any) -> str:
     raise ValueError(f"{value!r:.60} is neither a timestamp such as 2024-03-01 09:30:00, nor milliseconds such as 1709285400000")
 
 
+def _date(value: Any) -> str:
+    with suppress(ValueError):
+        day, time = _timestamp(value).split("T")
+        if time == "00:00:00.000000Z":
+            return day
+    raise ValueError(f"{value!r:.60} is not a date such as 2024-03-01")
+
+
 TYPES: Mapping[str, Callable[[Any], Any]] = {
     "text": _text,
     "number": _number,
     "boolean": _boolean,
+    "date": _date,
     "timestamp": _timestamp,
     "json": lambda value: parse_json(value) if isinstance(value, str) else value,
     ANY: lambda value: value,

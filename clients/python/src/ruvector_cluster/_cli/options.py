@@ -71,6 +71,7 @@ def _row_number(text: str) -> int:
 
 def _declaration(text: str) -> tuple[str, str]:
     name, equals, kind = text.rpartition("=")
+    kind = {"string": "text", "bool": "boolean"}.get(kind, kind)
     if not equals or kind not in TYPES:
         raise argparse.ArgumentTypeError(f"{text!r} is not NAME=TYPE with one of the types {', '.join(TYPES)}")
     return name, kind
