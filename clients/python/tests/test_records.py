@@ -172,7 +172,7 @@ class Encoding(OneNode):
     def test_frames_of_polars(self) -> None:
         frame = pl.DataFrame({"id": [7], "vector": np.ones((1, 1)), "score": np.float32([0.7])})
         self.call("put_many", frame)
-        self.client(self.seed).vectors.put_array(frame["id"], frame["vector"], frame.select("score"))
+        self.client(self.seed).vectors.put_array(frame["id"], frame["vector"].to_numpy(), frame.select("score"))
         self.assertEqual(self.stored, [{"id": "7", "vector": [1], "metadata": {"score": 0.7}}] * 2)
         self.assertRegex(str(self.error_of(ConfigError, "put_many", frame.lazy())), "LazyFrame.*collect")
 

@@ -44,7 +44,8 @@ def _type_of(text: str) -> str:
     with suppress(ValueError):
         return "number" if str(_number(text)) == text else "text"
     with suppress(ValueError):
-        return "timestamp" if ":" in text and _timestamp(text) else "text"
+        _timestamp(text)
+        return "timestamp" if ":" in text else "date"
     return "boolean" if text.lower() in ("true", "false") else "text"
 
 
