@@ -48,6 +48,7 @@ struct List {
 }
 
 impl List {
+    #[inline]
     fn targets(&self) -> &[Label] {
         &self.targets[..self.count as usize]
     }
@@ -128,6 +129,7 @@ impl Derivation {
         Links::from_image(&Image::of(&self.levels, self.entry, |label, level| self.links(label, level))?)
     }
 
+    #[inline]
     fn links(&self, label: Label, level: usize) -> &[Label] {
         match level {
             0 => self.lowest[label as usize].targets(),
@@ -176,8 +178,10 @@ impl Derivation {
         let mut seeds = Vec::new();
         for near in self.parent.links(origin, 0) {
             let slots = self.parent.links(near, 0).chain([near]);
-            seeds.extend(slots.map(|slot| self.labels[slot as usize]).filter(|label| *label < new));
+            seeds.extend(slots.map(|slot| self.labels[slot as usize]));
         }
+        // A filter in the loop would wait for each label in turn.
+        seeds.retain(|label| *label < new);
         self.searches += 1;
         self.retain_unvisited(&mut seeds);
         seeds

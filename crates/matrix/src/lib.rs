@@ -74,6 +74,12 @@ fn append(part: &mut Vec<u32>, row_words: usize, most_rows: usize) -> &mut [u32]
     &mut part[start..]
 }
 
+/// Divides by `d`, given `u64::MAX / d`. That is exact for 32 bits, and several times as fast as the processor's division.
+#[inline(always)]
+fn divide(dividend: u32, reciprocal: u64) -> u32 {
+    (((u128::from(dividend) + 1) * u128::from(reciprocal)) >> u64::BITS) as u32
+}
+
 /// A growable array of vectors with equal dimensions.
 #[derive(Debug)]
 pub struct Matrix {
@@ -82,6 +88,8 @@ pub struct Matrix {
     row_words: usize,
     remainder_words: usize,
     block_rows: u32,
+    /// `u64::MAX / block_rows`.
+    reciprocal: u64,
     /// All but the last one are full, and none is empty.
     blocks: Vec<Block>,
     rows: usize,
@@ -94,7 +102,8 @@ impl Matrix {
         let (row_words, remainder_words) =
             (precision.row_words(dimensions), precision.remainder_words(dimensions));
         let block_rows = (BLOCK_WORDS / row_words.max(1)).max(1) as u32;
-        Self { dimensions, precision, row_words, remainder_words, block_rows, blocks: Vec::new(), rows: 0 }
+        let (reciprocal, blocks) = (u64::MAX / u64::from(block_rows), Vec::new());
+        Self { dimensions, precision, row_words, remainder_words, block_rows, reciprocal, blocks, rows: 0 }
     }
 
     /// Returns the number of components of each vector.
@@ -122,18 +131,18 @@ impl Matrix {
     }
 
     /// Returns a row's block, and the ranges of its words and of its remainders there.
-    #[inline]
+    #[inline(always)]
     fn locate(&self, index: usize) -> (usize, Range<usize>, Range<usize>) {
-        // Some processors divide 64 bits three times as slowly.
         let index = u32::try_from(index).expect("a matrix has fewer than 2^32 rows");
-        let (block, row) = ((index / self.block_rows) as usize, (index % self.block_rows) as usize);
+        let block = divide(index, self.reciprocal);
+        let (block, row) = (block as usize, (index - block * self.block_rows) as usize);
         let range = |words: usize| row * words..(row + 1) * words;
         (block, range(self.row_words), range(self.remainder_words))
     }
 
     /// Returns a row. Panics if there is none at `index`.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn row(&self, index: usize) -> Row<'_> {
         let (Self { dimensions, precision, .. }, (block, words, remainders)) = (self, self.locate(index));
         let block = &self.blocks[block];

@@ -250,6 +250,7 @@ impl<'a> Row<'a> {
     /// Returns the approximate squared distance to another row, for choosing links. Panics if that has other dimensions or
     /// another precision.
     #[must_use]
+    #[inline]
     pub fn squared_distance(self, other: Self) -> f32 {
         assert_eq!((self.dimensions, self.precision), (other.dimensions, other.precision));
         let estimate = kernels::squared_distance(self, other);
@@ -270,6 +271,7 @@ impl<'a> Row<'a> {
     }
 
     /// The codes alone can't tell apart vectors that are close to each other, compared with their lengths.
+    #[inline]
     fn needs_remainders(self, squared_distance: f32, error: f32) -> bool {
         let is_reliable =
             squared_distance.is_finite() && squared_distance > (MIN_DISTANCE_PER_ERROR * error).powi(2);

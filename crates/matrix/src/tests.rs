@@ -110,3 +110,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn division_by_a_reciprocal_is_exact() {
+    for divisor in 1..=crate::BLOCK_WORDS as u32 {
+        let last_multiple = u32::MAX / divisor * divisor;
+        for dividend in [0, divisor - 1, divisor, last_multiple - 1, last_multiple, u32::MAX] {
+            assert_eq!(crate::divide(dividend, u64::MAX / u64::from(divisor)), dividend / divisor);
+        }
+    }
+}
