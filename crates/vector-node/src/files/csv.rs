@@ -44,7 +44,7 @@ pub(super) struct Csv<R> {
     sums: Sums,
     /// The number of rows so far, including bad ones.
     row: u64,
-    /// The file is TSV whose quoting was inferred, and no cell has contradicted that yet.
+    /// The delimiter is usual in psql's text format, the quoting was inferred, and no cell has contradicted that yet.
     watches_quoting: bool,
 }
 
@@ -66,7 +66,7 @@ impl<R: BufRead> Csv<R> {
                 date_formats: columns.csv.date_format.clone(),
                 has_unquoted_numbers: false,
             },
-            watches_quoting: dialect.delimiter == b'\t'
+            watches_quoting: matches!(dialect.delimiter, b'\t' | b'|')
                 && dialect.quoting != Quoting::Postgres
                 && columns.csv.quoting.is_none(),
             header,
@@ -155,7 +155,7 @@ impl<R: BufRead> Csv<R> {
             let is_quotation = *is_quoted
                 && column.evidence.has_unquoted
                 && !text.is_empty()
-                && !text.contains(['\t', '\r', '\n', '"', ',']);
+                && !text.contains(['\t', '\r', '\n', '"', ',', '|']);
             let has_escape = !*is_quoted && (*text == POSTGRES_NULL || unescape(text).is_some());
             let has_doubled_quote = !*is_quoted && text.starts_with('"') && text.contains("\"\"");
             let doubts = [
