@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::operator::NodeDetails;
 use serde_json::json;
 
 use super::caveats;
-use super::connected::{Connected, filtered, typed};
+use super::connected::{filtered, typed};
 use super::drain::{self, Drain};
 use super::failure::Failure;
 use super::maintenance::Maintenance;
