@@ -112,9 +112,11 @@ impl<S: ShardStore> DataNode<S> {
         // Only the control cluster can take a replica back into the in-sync set, so a node without it doesn't wait.
         let has_caught_up = !has_lease || self.readiness().observe(replicas, Instant::now());
         let has_own_fault = failing.iter().any(|(shard, cause)| {
+            // Without a lease, no verdict comes. Storage usually fails on one node, but a bad row reaches every index.
+            let presumed = (!has_lease && *cause != CopyFault::Index).then_some(Verdict::Own);
+            let verdict = inner.lease.faults().of(*shard).or(presumed);
             let collection = map.collection_of(*shard).and_then(|id| map.collection_by_id(id));
-            collection.as_ref().is_some_and(is_active)
-                && self.readiness().counts(*cause, inner.lease.faults().of(*shard))
+            collection.as_ref().is_some_and(is_active) && self.readiness().counts(*cause, verdict)
         });
         has_caught_up && !has_own_fault && !inner.lease.disk().is_unusable() && !self.is_cut_off(&map)
     }
