@@ -206,7 +206,7 @@ pub(super) fn worst_first(one: &Collection) -> (bool, Reverse<Option<HealthStatu
 
 fn table(rows: Vec<Vec<String>>) -> View {
     View {
-        columns: &["COLLECTION", "STATE", "HEALTH", "ALIASES", "SHARDS", "FACTOR", "VECTORS", "RULES"],
+        columns: &["COLLECTION", "STATE", "ALIASES", "SHARDS", "FACTOR", "VECTORS", "HEALTH", "RULES"],
         wide_columns: &["ID", "MIN-IN-SYNC", "SPLIT-BYTES", "CONFIG"],
         rows,
         ..View::default()
@@ -221,11 +221,11 @@ fn row(Collection { record, shards, vectors, health, .. }: &Collection) -> Vec<S
     vec![
         handle(record),
         record.state.name().to_owned(),
-        maybe(health.as_ref().map(|health| word(&health.status))),
         list(&record.aliases),
         shards.to_string(),
         record.replication_factor.to_string(),
         maybe(*vectors),
+        maybe(health.as_ref().map(|health| word(&health.status))),
         maybe(rules.reduce(|all, rule| all + "; " + &rule)),
         format!("@{}", record.id),
         record.min_in_sync.to_string(),
