@@ -144,7 +144,7 @@ fn planned_changes(
     decision.balancing = Some(planned.is_levelling);
     decision.load_watch = watched(metadata, leader_view, &planned, now);
     planned.assigned.retain(|(shard, _)| is_settled || !metadata.collection_of(*shard).is_default());
-    let mut changes = assignments(metadata, &planned);
+    let mut changes = assignments(metadata, leader_view, &planned);
     if !leader_view.all_holders_reported(metadata) {
         // Skip balancing until every node with copies has reported whether it can serve.
         planned.plan.moves.truncate(planned.forced);
@@ -278,9 +278,10 @@ pub(super) fn is_settled(metadata: &Metadata, now_ms: u64) -> bool {
     now_ms >= last_ms.saturating_add(settling_ms) || now_ms >= first_ms.saturating_add(MAX_SETTLING_MS)
 }
 
-fn assignments(metadata: &Metadata, planned: &Planned) -> Vec<Change> {
+fn assignments(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned) -> Vec<Change> {
     let change = |(id, copies): &(ShardId, Vec<NodeId>)| {
         let shard = metadata.shard(*id)?;
+        let copies = super::release::first_copies(metadata, leader_view, shard, copies)?;
         let (primary, replicas) = copies.split_first()?;
         Some(Change::Assign {
             shard: *id,

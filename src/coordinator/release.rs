@@ -2,10 +2,10 @@
 //! of named collections.
 //!
 //! Heartbeats lag behind writes. So a release deletes no copy, and a drain ends only once its node has stopped serving the
-//! released shards, and still reports them as empty.
+//! released shards, and still reports them as empty. A released shard that has rows is assigned only to their node.
 
 use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_protocol::wire::HeldShard;
+use ruvector_cluster_protocol::wire::{HeldShard, Intent};
 
 use crate::leader_view::LeaderView;
 use crate::metadata::collections::{CollectionCommand, RELEASES_DEFAULT};
@@ -82,10 +82,50 @@ pub(crate) fn written_shard(state: &Metadata, view: &LeaderView, node: &NodeId) 
 
 /// Whether the node's drain must not end yet, because its released copies may have rows.
 pub(super) fn delays_drain(state: &Metadata, view: &LeaderView, node: &NodeRow) -> bool {
-    let has_stopped_serving = view
-        .nodes
+    state.shard_counts_in(CollectionId::DEFAULT).unassigned > 0
+        && state.shards().any(ShardRow::is_released)
+        && (!(has_final_report(view, node) || node.is_down())
+            || written_shard(state, view, &node.id).is_some())
+}
+
+/// Whether the node has listed its copies since it last lost a primary role.
+fn has_final_report(view: &LeaderView, node: &NodeRow) -> bool {
+    view.nodes
         .get(&node.id)
-        .is_some_and(|last| last.complete && last.installed_revision >= node.assigned_revision);
-    state.shard(ShardId(0)).is_some_and(ShardRow::is_released)
-        && (!(has_stopped_serving || node.is_down()) || written_shard(state, view, &node.id).is_some())
+        .is_some_and(|last| last.complete && last.installed_revision >= node.assigned_revision)
+}
+
+/// Returns the nodes on which to initialize `shard` in place of the `planned` ones, or `None` if that must wait. Empty copies
+/// elsewhere would supersede the rows that were written just before a release.
+pub(super) fn first_copies<'a>(
+    state: &'a Metadata,
+    view: &LeaderView,
+    shard: &ShardRow,
+    planned: &'a [NodeId],
+) -> Option<&'a [NodeId]> {
+    let written = |node: &NodeId| {
+        view.held(node, shard.id).filter(|held| has_rows(held)).map(|held| (held.epoch, held.position))
+    };
+    if !shard.is_released() {
+        // The node that got its rows back may have failed before it initialized the shard.
+        let may_have_returned = state.has_named_only_nodes() && state.collection_of(shard.id).is_default();
+        let must_wait = may_have_returned && shard.copies().any(|node| written(node).is_some());
+        return (!must_wait).then_some(planned);
+    }
+    let is_given_up = |node: &NodeRow| node.is_down() && node.intent == Intent::Drained;
+    if !state.nodes_of_default().all(|node| is_given_up(node) || has_final_report(view, node)) {
+        return None;
+    }
+    let Some(newest) = state.nodes_of_default().filter_map(|node| written(&node.id)).max() else {
+        return Some(planned);
+    };
+    let takes_copies = |node: &NodeRow| {
+        !node.is_down()
+            && node.intent == Intent::Schedulable
+            && node.capacity.0 > 0
+            && state.exclusion(CollectionId::DEFAULT, node).is_none()
+    };
+    let holder =
+        state.nodes_of_default().find(|node| written(&node.id) == Some(newest) && takes_copies(node))?;
+    Some(std::slice::from_ref(&holder.id))
 }

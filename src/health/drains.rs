@@ -169,8 +169,7 @@ pub(crate) fn blocked(
     }
     if let Some(shard) = release::written_shard(state, leader_view, node) {
         let detail = format!(
-            "`default` was written to while it was being released: `nodes undrain {node}` serves those rows again. Do that \
-             before you add another node for `default`"
+            "`default` was written to while it was being released: `nodes undrain {node}` serves those rows again"
         );
         return vec![BlockedShard { shard, detail }];
     }

@@ -72,6 +72,14 @@ fn write_just_before_the_release_keeps_the_drain_from_ending() {
     assert_eq!((intent(&world, "x"), world.nodes[&id("x")].held.len()), (Intent::Draining, 8));
     let blocked = drains::blocked(&world.metadata, &world.leader_view, &id("x"), world.now(), 1);
     assert!(blocked[0].detail.contains("`nodes undrain x`"), "{blocked:?}");
+
+    world.join_capable("new");
+    world.converge();
+    assert!(world.metadata.shard(ShardId(7)).unwrap().is_released(), "only x may get it");
+    assert_eq!(intent(&world, "x"), Intent::Draining);
+    world.wish("x", Wish::EndDrain);
+    world.tick_until(|world| !world.metadata.shard(ShardId(7)).unwrap().is_released());
+    assert_eq!(world.metadata.shard(ShardId(7)).unwrap().in_sync, [id("x")]);
 }
 
 #[test]
