@@ -3,8 +3,8 @@
 use super::cell::Syntax;
 use super::evidence::Evidence;
 use super::records::Cell;
-use crate::files::columns::{Choice, note_late_type, warn_of_misfit};
-use crate::files::point::Location;
+use crate::files::columns::{Choice, note_late_type, type_option, warn_of_misfit};
+use crate::files::point::{Location, excerpt};
 use crate::files::progress::print_line;
 use crate::files::record::{self, METADATA};
 use crate::files::types::{NULL, Type, is_nan};
@@ -49,6 +49,15 @@ impl Column {
             && let Some(doubt) = self.evidence.doubt(&self.name, syntax)
         {
             print_line(&format!("warning: {doubt}"));
+        }
+        if matches!(self.typing, Typing::Inferred(kind) if kind != Type::Text)
+            && let Some(marker) = self.evidence.markers.iter().find(|marker| !marker.is_empty())
+        {
+            print_line(&format!(
+                "warning: a cell such as `{marker}` in the column `{}` gives no field: {} keeps it",
+                excerpt(&self.name),
+                type_option(&self.name, Type::Any)
+            ));
         }
     }
 

@@ -66,7 +66,8 @@ fn delimiter_of(line: &[u8]) -> u8 {
     match DELIMITERS.into_iter().rev().max_by_key(count).filter(|best| count(best) > 0) {
         // Without a header, decimal commas outnumber the delimiters.
         Some(b',') if count(&b',') <= count(&b';') + 1 && count(&b';') > 0 => b';',
-        Some(b',') if unquoted.trim_ascii().contains(&b'\t') && line.iter().any(u8::is_ascii_digit) => b'\t',
+        // So do the commas of a vector.
+        Some(b',') if count(&b'\t') > 0 && String::from_utf8_lossy(line).split('\t').any(is_vector) => b'\t',
         Some(best) => best,
         None if String::from_utf8_lossy(line).split_ascii_whitespace().all(is_number) => b' ',
         None => b',',

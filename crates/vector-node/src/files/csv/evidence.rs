@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use chrono::NaiveDate;
+
 use super::cell::Syntax;
 use super::records::Cell;
 use crate::files::columns::type_option;
@@ -37,6 +39,8 @@ const MARKERS: [&str; 15] = [
     "Infinity",
     "-Infinity",
 ];
+/// Dates as spreadsheets display them. `%B` also accepts an abbreviation.
+const NAMED_MONTHS: [&str; 3] = ["%d %B %Y", "%d-%B-%Y", "%B %d, %Y"];
 /// A text column gets a warning if one in this many of its values fits another type.
 const MIXED_RATIO: usize = 10;
 
@@ -139,7 +143,7 @@ fn advice_for(text: &str) -> Option<&'static str> {
     let is_date = match parts.collect::<Vec<_>>()[..] {
         [1 | 2, 1 | 2, 4] | [4, 1 | 2, 1 | 2] | [2, 2, 2] => true,
         [1 | 2, 1 | 2, 2] => first_word.contains('/'),
-        _ => false,
+        _ => NAMED_MONTHS.iter().any(|format| NaiveDate::parse_and_remainder(text, format).is_ok()),
     };
     let amount = text.trim_matches(['-', '$', '€', '£', '%', ' ', '\u{a0}']);
     if is_date {

@@ -60,8 +60,17 @@ impl Sums {
     }
 
     pub(super) fn matches(&self, vector: &[f32]) -> bool {
-        let error: f64 = self.0.iter().zip(vector).map(|(sum, total)| (sum - f64::from(*total)).abs()).sum();
         let size: f64 = self.0.iter().map(|sum| sum.abs()).sum();
-        self.0.len() == vector.len() && error <= TOLERANCE * size
+        let is_close = |step: f64| {
+            let errors = self
+                .0
+                .iter()
+                .zip(vector)
+                .enumerate()
+                .map(|(at, (sum, total))| (*sum + step * (at as f64) - f64::from(*total)).abs());
+            errors.sum::<f64>() <= TOLERANCE * size
+        };
+        // The sum of a whole column includes a header such as 0, 1, 2.
+        self.0.len() == vector.len() && (is_close(0.0) || is_close(1.0))
     }
 }

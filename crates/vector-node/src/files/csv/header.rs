@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 
 use super::records::{Cell, Record};
 use crate::files::columns::{Choice, Columns};
@@ -114,7 +114,9 @@ impl Header {
         let id = match columns.find_id(&names)? {
             None if index.is_some() && !columns.numbers_rows() => index,
             None if of_vector.len() == names.len() => None,
-            None => columns.require_id(&names)?,
+            None => columns
+                .require_id(&names)
+                .map_err(|error| anyhow!("{error}; if the header is further down, pass --skip-rows"))?,
             found => found,
         };
         let is_metadata = |at: usize| {

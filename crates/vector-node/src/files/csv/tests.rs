@@ -194,6 +194,7 @@ fn title_and_totals_are_left_out() {
     for (title, footer, flags) in [
         ("Products;;;\n;;;\n", "Total;all;4;6\n;;;\n", ""),
         ("Embeddings\nMay 1, 2024\n", "TOTAL:;3;;\n", ""),
+        ("\n\n", "Sum;3;4;7\n", ""),
         ("2024\n\n", "(2 rows)\n", ""),
         ("\"\n1;2\n", "Mean;x;2;3\nMax;x;3;4\n", "--skip-rows 2 --skip-footer 2"),
     ] {
