@@ -222,6 +222,11 @@ class SidecarCluster(Cluster):
         """Returns what health says about failing copies."""
         return " ".join(reason.detail for reason in self.client.health().reasons if reason.code == "copies_failing")
 
+    def advice(self) -> str:
+        """Returns the details and the advice of all reasons in health."""
+        health = Api(lambda: HTTPConnection(self.seeds[0], timeout=DEADLINE_S)).send("GET", "health").body
+        return " ".join(f"{reason['detail']} {reason['advice']}" for reason in health["reasons"])
+
     def close(self) -> None:
         self.client.close()
         super().close()

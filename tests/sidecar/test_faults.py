@@ -103,7 +103,7 @@ class Faults(SidecarTest):
         self.assertIn("asked for an error", self.cluster.index_failures())
         wait_for("the outage of the collection", lambda: self.cluster.client.health(collection="default").status == "unavailable")
         wait_for("ready nodes despite the shared fault", lambda: all(one.api.is_ready() for one in self.cluster.sidecars.values()))
-        wait_for("the advice", lambda: "replace or delete that row" in str(self.cluster.client.health().reasons))
+        wait_for("the advice", lambda: "replace or delete that row" in self.cluster.advice())
         self.api.write({key: self.rows[key]})
         self.assert_nothing_is_lost()
         self.assertEqual(self.primary.program_pid(), pid)

@@ -93,8 +93,8 @@ class OneNode(SidecarTest):
     def test_health_blames_the_node_for_rows_that_another_copy_has_indexed(self) -> None:
         self.broken.set_fault("error")
         self.working.api.write(ROWS)
-        wait_for("the advice", lambda: f"fix the program on {self.broken.name}" in str(self.cluster.client.health().reasons))
-        self.assertNotIn("delete", str(self.cluster.client.health().reasons))
+        wait_for("the advice", lambda: f"fix the program on {self.broken.name}" in self.cluster.advice())
+        self.assertNotIn("delete", self.cluster.advice())
 
     def test_health_shows_mixed_index_versions(self) -> None:
         def notices() -> list[str]:
