@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
 use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
 use crate::copies::{Copies, NodeStore, Outcome};
+pub use crate::gateway::limits::turns::release_core;
 pub use crate::gateway::traffic::RequestKind;
 pub use crate::key_map::KeyMap;
 pub use crate::node::collection_metrics::{RequestMeter, add_memory_shares};

@@ -34,6 +34,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ruvector_cluster_data_node::node::{HOLD_MS, Row, SearchFault, ShardStore, StoreFault, View};
 use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::unstable::release_core;
 use ruvector_cluster_protocol::recurring::Recurring;
 use ruvector_cluster_row_file::RowFile;
 use serde_json::value::RawValue;
@@ -198,8 +199,7 @@ impl Index {
         else {
             return Err(SearchFault::Behind("too many queries wait for the program".to_owned()).into());
         };
-        // This pauses with the index's lock held. The queries that wait for that lock pause too, since the permits leave each a thread.
-        let yield_now = || _ = view.keep_searching();
+        // A query that has to wait releases its core. The permits leave each a thread for that.
         let (mark, until_ms) = (self.backlog.lock().end(), now_ms() + HOLD_MS);
         while view.keep_searching() && now_ms() < until_ms {
             let is_open = self.backlog.lock().is_open();
@@ -211,22 +211,26 @@ impl Index {
                 None => {}
             }
             if !is_open {
+                release_core();
                 thread::sleep(POLL);
                 continue;
             }
-            let Some(mut calls) = self.calls.try_lock_for(POLL) else { continue };
+            let Some(mut calls) = self.calls.try_lock_for(POLL) else {
+                release_core();
+                continue;
+            };
             let Some(mut caller) = calls.caller(self).filter(|caller| !caller.session.connection.is_late())
             else {
                 continue;
             };
-            caller.yield_now = &yield_now;
+            caller.yield_now = &release_core;
             if !self.backlog.lock().has_passed(mark) {
                 caller.refresh(|| self.backlog.lock().pop())?;
                 continue;
             }
             let changes = changes_for(view, &mut caller)?;
             caller.apply(changes, until_ms)?;
-            return match caller.session.connection.call_yielding(&Request::Query { query }, &yield_now) {
+            return match caller.session.connection.call_yielding(&Request::Query { query }, &release_core) {
                 Err(CallError::Unsent(failure)) => Err(SearchFault::Failed(failure.to_string()).into()),
                 Err(CallError::Late(why)) => {
                     self.note_late(&why);

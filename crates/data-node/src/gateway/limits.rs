@@ -19,7 +19,7 @@
 
 mod bodies;
 mod threads;
-mod turns;
+pub(crate) mod turns;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

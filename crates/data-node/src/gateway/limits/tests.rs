@@ -196,6 +196,19 @@ async fn search_of_many_shards_lets_others_run_between_them() {
 }
 
 #[tokio::test]
+async fn search_that_waits_for_another_process_holds_no_core() {
+    let threads = StoreThreads::start(1).unwrap();
+    let (waiting, other) = (threads.search(), threads.search());
+    let (respond, response) = std::sync::mpsc::channel::<()>();
+    let wait = move || {
+        turns::release_core();
+        response.recv_timeout(Duration::from_secs(30)).is_ok() && turns::keep_searching()
+    };
+    let ended = tokio::join!(job(&waiting, wait), job(&other, move || respond.send(()).is_ok()));
+    assert_eq!(ended, (Some(true), Some(true)));
+}
+
+#[tokio::test]
 async fn panic_in_a_search_frees_its_core() {
     let threads = StoreThreads::start(1).unwrap();
     assert_eq!(job(&threads.search(), || panic!("a damaged file")).await, None::<()>);

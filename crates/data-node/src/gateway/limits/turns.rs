@@ -6,7 +6,7 @@
 //! search waits for about one slice of each long search, however large that is.
 //!
 //! Invariant: paused jobs precede the other jobs of their search. So a search has at most one started job
-//! per core.
+//! per core, apart from those that have called [`release_core`].
 //!
 //! Caveat: a paused job keeps its thread. If no spare thread is left, a job doesn't pause.
 
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::store::View;
@@ -32,7 +32,7 @@ thread_local! {
 /// The cores of a node.
 pub(super) struct Scheduler {
     queue: Mutex<Queue>,
-    spare_threads: Semaphore,
+    spare_threads: Arc<Semaphore>,
 }
 
 /// No job waits while a core is free.
@@ -61,13 +61,15 @@ struct Core(Option<Arc<Scheduler>>);
 pub(crate) struct Turn {
     search: Arc<Search>,
     core: Option<Core>,
+    /// Replaces the core after [`release_core`].
+    spare_thread: Option<OwnedSemaphorePermit>,
     began: Instant,
 }
 
 impl Scheduler {
     pub(super) fn new(cores: usize, spare_threads: usize) -> Arc<Self> {
         let queue = Mutex::new(Queue { free_cores: cores, jobs: VecDeque::new() });
-        Arc::new(Self { queue, spare_threads: Semaphore::new(spare_threads) })
+        Arc::new(Self { queue, spare_threads: Arc::new(Semaphore::new(spare_threads)) })
     }
 
     /// Takes the first waiting job. If there is none, counts a core as free.
@@ -97,7 +99,7 @@ impl Search {
             Ok(core) => core,
             Err(granted) => granted.await.ok()?,
         };
-        Some(Turn { search: self.clone(), core: Some(core), began: Instant::now() })
+        Some(Turn { search: self.clone(), core: Some(core), spare_thread: None, began: Instant::now() })
     }
 
     fn core_or_enqueue(self: &Arc<Self>) -> Result<Core, oneshot::Receiver<Core>> {
@@ -192,12 +194,26 @@ pub(super) fn keep_searching() -> bool {
     TURN.with_borrow_mut(|turn| {
         // A search that is called directly has no request, and no competitors.
         let Some(turn) = turn else { return true };
-        if turn.began.elapsed() >= SLICE {
+        if turn.spare_thread.is_none() && turn.began.elapsed() >= SLICE {
             turn.pause();
             turn.began = Instant::now();
         }
         !turn.search.is_cancelled.load(Ordering::Relaxed)
     })
+}
+
+/// Lets the search on this thread finish without a core, since it only waits for another process. Otherwise it would idle
+/// through a slice in every round. Does nothing if no spare thread is left.
+pub fn release_core() {
+    TURN.with_borrow_mut(|turn| {
+        if let Some(turn) = turn
+            && turn.spare_thread.is_none()
+            && let Ok(thread) = turn.search.scheduler.spare_threads.clone().try_acquire_owned()
+        {
+            turn.spare_thread = Some(thread);
+            turn.core = None;
+        }
+    });
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
