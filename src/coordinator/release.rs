@@ -42,7 +42,7 @@ fn has_rows(held: &HeldShard) -> bool {
 }
 
 /// Returns the release that is due, because all nodes of `default` are draining.
-pub(super) fn due(state: &Metadata, view: &LeaderView) -> Vec<CollectionCommand> {
+pub(crate) fn due(state: &Metadata, view: &LeaderView) -> Vec<CollectionCommand> {
     plan(state, view, |node| node.is_leaving() && (node.is_down() || has_fresh_report(state, view, node)))
 }
 

@@ -4,6 +4,7 @@ mod disks;
 mod fencing;
 mod indexes;
 mod links;
+mod unused_default;
 mod vector_count;
 
 use std::collections::BTreeMap;

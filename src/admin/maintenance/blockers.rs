@@ -41,7 +41,7 @@ fn blocker(record: &CollectionRecord, copies: usize) -> Option<(String, String)>
         (cause, "To see whether they get more", "health".to_owned())
     } else if factor == 1 {
         let cause = "has only one copy, and would be unavailable".to_owned();
-        let advice = "Accept that, or add a copy on another eligible data node";
+        let advice = "Accept the outage, or add a copy on another eligible data node";
         (cause, advice, format!("collections set @{id} --replication-factor 2"))
     } else if min_in_sync == factor {
         let cause =

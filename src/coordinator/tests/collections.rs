@@ -2,7 +2,6 @@
 
 mod growth;
 mod lifecycle;
-mod unused_default;
 
 use std::collections::BTreeSet;
 
@@ -75,7 +74,7 @@ impl World {
     }
 
     /// Returns the number of the collection's copies on each node.
-    fn copies_in(&self, collection: CollectionId) -> Vec<usize> {
+    pub(crate) fn copies_in(&self, collection: CollectionId) -> Vec<usize> {
         let on = |node| self.metadata.shards_in(collection).filter(|row| row.role_of(node).is_some()).count();
         self.nodes.keys().map(on).collect()
     }
@@ -85,7 +84,7 @@ impl World {
     }
 
     /// Runs until nothing is left to do, even after the cool-down.
-    fn converge(&mut self) {
+    pub(crate) fn converge(&mut self) {
         loop {
             self.settle_within(1_500);
             let before = self.migrations_decided();

@@ -1,22 +1,25 @@
 //! The release of an empty `default` lets its nodes leave, and never gives up a row.
 
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::Intent;
 
-use super::*;
 use crate::coordinator::release;
+use crate::coordinator::tests::world::{World, id};
 use crate::health::{drain_plan, drains};
-use crate::metadata::{RaiseCheckpoints, Wish};
+use crate::metadata::check::check;
+use crate::metadata::{Op, RaiseCheckpoints, Wish};
 
 /// Builds a cluster of named collections in which `strays` hold an empty `default`.
 fn with_strays(strays: &[&str]) -> World {
-    let mut world = cluster(2);
+    let mut world = World::founded(8, 3);
+    ["d1", "d2"].into_iter().for_each(|name| world.join_named_only(name));
     world.sizes = (0..8).map(|shard| (ShardId(shard), 0)).collect();
     for name in strays {
         world.join_capable(name);
         world.fence(name);
     }
+    world.tick_until(|world| world.metadata.shard_counts().degraded == 8);
     world.converge();
-    assert_eq!(world.metadata.shard_counts().degraded, 8);
     world
 }
 
