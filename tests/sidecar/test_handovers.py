@@ -59,10 +59,10 @@ class Handovers(SidecarTest):
         self.assertGreater(seconds, 10)
 
     def test_promotion_waits_for_the_index(self) -> None:
-        wait_for("the replica's index", lambda: self.replica.api.call("GET", "info")["index_backlog"] == 0)
+        # A promotion is refused until the index needs less than 5 s. A restarted sidecar begins with small batches, and so gets there gradually.
+        self.assertEqual(self.replica.terminate(), 0)
         self.replica.set_fault(SLOW)
-        self.rows = {key: -1 for key in self.rows}
-        self.primary.api.write(self.rows)
+        self.replica.start()
         wait_for("health to name the replica", lambda: self.replica.name in self.cluster.index_failures())
         migration = self.cluster.migrate(0, self.replica)
         self.assertEqual(self.cluster.client.migration(migration.id, wait_ms=2_000).phase, "queued")
