@@ -78,6 +78,8 @@ mod step;
 
 use std::fmt;
 
+#[cfg(test)]
+pub(super) use step::check_operation;
 pub use step::check_step;
 
 use super::effects::{Effects, Modified};

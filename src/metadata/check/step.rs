@@ -14,12 +14,20 @@ use super::{Findings, Violation};
 
 /// Returns the violations in the transition that one command caused. Scans all shards and nodes.
 pub fn check_step(before: &Metadata, after: &Metadata, command: &Command) -> Vec<Violation> {
+    check_operation(before, after, &command.clone().into())
+}
+
+/// Like [`check_step`], for any operation.
+pub(in crate::metadata) fn check_operation(
+    before: &Metadata,
+    after: &Metadata,
+    operation: &Op,
+) -> Vec<Violation> {
     let mut findings = Findings::default();
-    let operation = command.clone().into();
     check_heads(before, after, false, &mut findings);
     for was in before.shards() {
         if let Some(now) = after.shard(was.id) {
-            check_shard_step((before, was), (after, now), &operation, &mut findings);
+            check_shard_step((before, was), (after, now), operation, &mut findings);
         }
     }
     for was in before.nodes() {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{AssignedSplits, Assignment, FullAssignments};
 
-use crate::metadata::check::{check, check_step};
+use crate::metadata::check::{check, check_operation};
 use crate::metadata::collections::CollectionCommand;
 use crate::metadata::integrity::IntegrityChange;
 use crate::metadata::*;
@@ -43,7 +43,7 @@ impl Checked {
         let (at, time_ms) = (format!("after entry {}, {json}", self.index), before.log_time_ms() + 10);
         let effects = apply_log_entry(&mut self.state, self.index, time_ms, entry);
         assert_eq!(check(&self.state), [], "{at}");
-        assert_eq!(check_step(&before, &self.state, &equivalent_command(&entry.op)), [], "{at}");
+        assert_eq!(check_operation(&before, &self.state, &entry.op), [], "{at}");
         check_assignments(&before, &self.state, &entry.op, &at);
 
         let followed = apply_for(Reader::Nobody, &mut self.restarted, self.index, time_ms, entry);
@@ -125,15 +125,6 @@ fn assert_same_in_memory(loaded: &Metadata, state: &Metadata, at: &str) {
     }
     for node in state.nodes() {
         assert_eq!(view::full_assignments(loaded, &node.id), view::full_assignments(state, &node.id), "{at}");
-    }
-}
-
-/// Returns a command for which `check_step` allows the same as for the operation.
-fn equivalent_command(op: &Op) -> Command {
-    match (op.as_command(), op.changes()) {
-        (Some(command), _) => command.clone(),
-        (None, Some(changes)) => Command::Coordinate { changes: changes.to_vec() },
-        (None, None) => Command::SetPaused { paused: false },
     }
 }
 
