@@ -40,6 +40,9 @@ _SIMILARITY: Mapping[str, Callable[[float], float]] = {
     "euclidean": lambda score: 1 - score / math.sqrt(2),
 }
 
+#: LangChain's name for the search that takes a minimum relevance.
+_THRESHOLD_SEARCH = "similarity_score_threshold"
+
 #: The other names that data nodes accept for a metric.
 _METRIC_ALIASES = {"l2": "euclidean", "euclid": "euclidean", "ip": "dot"}
 
@@ -237,7 +240,7 @@ class RuvectorStore(VectorStore):
             # It is a distance in some stores, and a similarity in others.
             raise TypeError(
                 "a plain search takes no `score_threshold`: give a distance as `max_score`, or use "
-                "`as_retriever(search_type='similarity_score_threshold')` for a relevance"
+                f"a retriever with the search type {_THRESHOLD_SEARCH!r} for a relevance"
             )
         # Other stores fetch this many hits and filter them afterwards. Here the filter applies first.
         kwargs.pop("fetch_k", None)
