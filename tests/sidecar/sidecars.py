@@ -177,6 +177,7 @@ class SidecarCluster(Cluster):
         self._command = command
         self._flags = ["--coordinators", self.seeds[0], *flags]
         self.sidecars: dict[str, Sidecar] = {}
+        self.control_api = Api(lambda: HTTPConnection(self.seeds[0], timeout=DEADLINE_S))
         self.client = Client(self.seeds, timeout=DEADLINE_S, deadline=DEADLINE_S)
         for _ in range(nodes):
             self.add()
@@ -224,7 +225,7 @@ class SidecarCluster(Cluster):
 
     def advice(self) -> str:
         """Returns the details and the advice of all reasons in health."""
-        health = Api(lambda: HTTPConnection(self.seeds[0], timeout=DEADLINE_S)).send("GET", "health").body
+        health = self.control_api.send("GET", "health").body
         return " ".join(f"{reason['detail']} {reason['advice']}" for reason in health["reasons"])
 
     def close(self) -> None:

@@ -58,18 +58,6 @@ class Handovers(SidecarTest):
         self.assertIs(self.cluster.primary(0), self.spare)
         self.assertGreater(seconds, 10)
 
-    def test_promotion_waits_for_the_index(self) -> None:
-        # A promotion is refused until the index needs less than 5 s. A restarted sidecar begins with small batches, and so gets there gradually.
-        self.assertEqual(self.replica.terminate(), 0)
-        self.replica.set_fault(SLOW)
-        self.replica.start()
-        wait_for("health to name the replica", lambda: self.replica.name in self.cluster.index_failures())
-        migration = self.cluster.migrate(0, self.replica)
-        self.assertEqual(self.cluster.client.migration(migration.id, wait_ms=2_000).phase, "queued")
-        self.replica.set_fault("")
-        migration, _ = self.query_during(migration)
-        self.assertEqual((migration.kind, migration.phase), ("promote", "done"))
-
     def test_move_to_an_index_without_progress_is_aborted(self) -> None:
         self.cluster.set_policy(phase_timeout_ms=3_000)
         self.spare.set_fault("never opens")
@@ -95,6 +83,38 @@ class Handovers(SidecarTest):
         wait_for("the repair", lambda: self.spare.name in self.cluster.client.shard(0).in_sync)
         self.replica.set_fault("")
         self.assertEqual(self.spare.api.indexed(), self.rows)
+
+
+class Promotions(SidecarTest):
+    @classmethod
+    def new_cluster(cls) -> SidecarCluster:
+        return SidecarCluster(nodes=2, num_shards=1, flags=["--call-timeout", "60s"])
+
+    def test_promotion_waits_for_the_index(self) -> None:
+        client, primary, replica = self.cluster.client, self.cluster.primary(0), self.cluster.replica(0)
+        # A failing index is refused as a target. So this one is held where it seems to need about 1 s: not ready, and not behind.
+        replica.set_fault("slow 0.5")
+        primary.api.write({"a": 0})
+        wait_for("a slow batch", lambda: any(call["op"] == "apply" for call in replica.take_calls()))
+        replica.set_fault("waiting")
+        rows = {"a": {"do": "wait"}, "b": 1}
+        primary.api.write(rows)
+        wait_for("the held batch", lambda: {"op": "wait"} in replica.take_calls())
+        primary.api.write({"c": 2})
+        rows["c"] = 2
+        wait_for("a heartbeat since then", lambda: self.cluster.control_api.call("GET", f"nodes/{replica.name}")["vectors"] == len(rows))
+
+        migration = self.cluster.migrate(0, replica)
+        self.assertEqual(client.migration(migration.id, wait_ms=2_000).phase, "queued")
+        replica.set_fault("")
+        deadline = time.monotonic() + DEADLINE_S
+        while not migration.is_ended:
+            self.assertLess(time.monotonic(), deadline, migration)
+            migration = client.migration(migration.id, wait_ms=200)
+            rows["c"] = time.monotonic_ns()
+            primary.api.write(rows)
+            self.assertEqual((primary.api.indexed(), replica.api.indexed()), (rows, rows))
+        self.assertEqual((migration.kind, migration.phase), ("promote", "done"))
 
 
 class Splits(SidecarTest):
