@@ -146,8 +146,7 @@ class Formats(SharedCluster):
             for name, write in writers(table):
                 with self.subTest(name, seed=seed), tempfile.TemporaryDirectory() as folder:
                     write(Path(folder, name))
-                    # A TSV file with backslashes may also be PostgreSQL's.
-                    self.load(Path(folder, name), *(["--quoting", "csv"] if name.endswith(".tsv") else []))
+                    self.load(Path(folder, name))
                     self.assert_stored(expected)
             frames = {"pandas": table.to_pandas(), "arrow": table.to_pandas(types_mapper=pd.ArrowDtype), "polars": pl.from_arrow(table)}
             for name, frame in frames.items():
