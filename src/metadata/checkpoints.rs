@@ -61,13 +61,14 @@ impl Metadata {
         declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
     }
 
-    /// Returns the state without its checkpoints, which can differ between states of the same revision.
+    /// Returns the state without its checkpoints and start reports, which can differ between states of the same revision.
     #[must_use]
     pub fn without_checkpoints(&self) -> Self {
         let mut state = self.clone();
         state.tables.checkpoints = self.tables.checkpoints.emptied();
         state.tables.stores = self.tables.stores.emptied();
         state.tables.fenced = self.tables.fenced.emptied();
+        state.tables.restarts = self.tables.restarts.emptied();
         state
     }
 }

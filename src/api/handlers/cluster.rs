@@ -51,7 +51,7 @@ pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Hand
 }
 
 /// Returns the XXH64 of the replicated state in hexadecimal. All control nodes have the same hash at the same revision. Excludes
-/// what changes without a new revision (log time, idempotency records).
+/// what changes without a new revision (log time, idempotency records, checkpoints, start reports).
 fn state_hash(state: &Metadata) -> String {
     let mut text = String::new();
     for (key, value) in state.without_checkpoints().to_rows() {

@@ -56,6 +56,9 @@ impl Checked {
         // Checkpoints and start reports have no revision, so that they wake no watcher.
         let is_versioned = is_upgrade || !matches!(entry.op, Op::RaiseCheckpoints(_) | Op::RecordStart(_));
         assert_eq!(has_new_revision, has_changed && is_versioned, "{at}");
+        if has_changed && !has_new_revision {
+            assert!(hashed_rows(&self.state) == hashed_rows(&before), "one revision has two hashes {at}");
+        }
         assert!(effects.outcome.result.is_ok() || is_upgrade || !has_changed, "rejected with an effect {at}");
 
         assert_same_rows(self.state.local_rows(), &self.stored, &at);
@@ -126,6 +129,12 @@ fn assert_same_in_memory(loaded: &Metadata, state: &Metadata, at: &str) {
     for node in state.nodes() {
         assert_eq!(view::full_assignments(loaded, &node.id), view::full_assignments(state, &node.id), "{at}");
     }
+}
+
+/// Returns the rows that `state_hash` covers.
+fn hashed_rows(state: &Metadata) -> Rows {
+    let versioned = state.without_checkpoints();
+    versioned.to_rows().filter(|(key, _)| key != b"head" && !key.starts_with(b"k/")).collect()
 }
 
 /// Returns whether a repetition without an idempotency key must change nothing. That is the rule for a new command.
