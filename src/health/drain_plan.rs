@@ -75,7 +75,6 @@ enum Obstacle {
     Down,
     Unhealthy,
     ZeroCapacity,
-    Deleting,
     HasCopy,
 }
 
@@ -94,7 +93,6 @@ impl Obstacle {
                 "Nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
             }
             Self::ZeroCapacity => "Nodes with capacity 0",
-            Self::Deleting => "Nodes that are deleting an older copy",
             Self::HasCopy => "Nodes that already have a copy",
         }
     }
@@ -207,9 +205,6 @@ impl<'a> Shortage<'a> {
                 Obstacle::Unhealthy
             }
             Intent::Schedulable if node.capacity.0 == 0 => Obstacle::ZeroCapacity,
-            Intent::Schedulable if self.state.retiring_row(shard.id, &node.id).is_some() => {
-                Obstacle::Deleting
-            }
             Intent::Schedulable => match (self.room.space(node), self.room.size_of(shard.id, bytes.max(1))) {
                 // The spread constraints are the only remaining cause.
                 (space, size) if space.fits(size) => Obstacle::SameDomain,
@@ -322,7 +317,6 @@ impl<'a> Shortage<'a> {
             | Obstacle::Down
             | Obstacle::Unhealthy
             | Obstacle::ZeroCapacity
-            | Obstacle::Deleting
             | Obstacle::HasCopy => plain(node, tally),
         };
         format!("{}: {}", obstacle.describe(), listed(nodes.iter().map(entry), nodes.len()))
@@ -332,9 +326,6 @@ impl<'a> Shortage<'a> {
         let nodes = |obstacle| self.obstacles.get(&obstacle).into_iter().flat_map(BTreeMap::keys).copied();
         let mut remedies = Vec::new();
         let first = |obstacle| nodes(obstacle).next();
-        if let Some(node) = first(Obstacle::Deleting) {
-            remedies.push(format!("retry when {node} has deleted its older copy"));
-        }
         if let Some(node) = first(Obstacle::Draining) {
             remedies.push(format!("`nodes undrain {node}`"));
         }

@@ -356,7 +356,9 @@ impl Source<'_> {
             spec
         };
         let mut specs: Vec<ShardSpec> = ids.iter().zip(&summaries).enumerate().map(spec).collect();
-        for row in self.metadata.retiring() {
+        // A drain can wait until a live node has deleted its older copy.
+        let is_awaited = |node: &NodeId| self.assume_draining.is_some() && self.metadata.is_alive(node);
+        for row in self.metadata.retiring().filter(|row| !is_awaited(&row.node)) {
             if let (Some(place), Some(node)) = (place_of(&ids, row.shard), index(nodes, &row.node))
                 && specs[place].usage != ShardUse::Unassigned
             {

@@ -240,10 +240,12 @@ fn shards_without_a_source_are_listed_separately() {
 }
 
 #[test]
-fn waiting_is_the_first_remedy_for_a_target_that_deletes_its_copy() {
+fn drain_is_accepted_while_its_only_target_deletes_an_older_copy() {
     let mut cluster = Cluster::of(&[("a", "r1", None), ("b", "r2", None)], &[&["a"]]);
     let (shard, node) = (ShardId(0), id("b"));
     let if_epoch = cluster.state.shard(shard).unwrap().epoch;
     cluster.apply(Command::Coordinate { changes: vec![Change::Retire { shard, node, if_epoch }] });
-    assert_says(&cluster.refusal("a"), &["To fix this: retry when b has deleted its older copy; or"]);
+    assert!(cluster.state.retiring_row(shard, &id("b")).is_some());
+    let targets: Vec<_> = cluster.drain("a").unwrap().moves.into_iter().map(|step| step.to).collect();
+    assert_eq!(targets, [Some(id("b"))]);
 }
