@@ -255,6 +255,8 @@ impl Running {
             serving::serve_with(listener, self.router.clone(), client_bounds(), tls, serving.clone());
         let server = self.clients.spawn(accepting);
         let fatal = tokio::select! {
+            // A failure must be returned even if the caller has already reacted to it with a shutdown.
+            biased;
             error = node.fatal() => Some(error),
             Some(_) = maintenance => None,
             () = shutdown.cancelled() => None,

@@ -240,7 +240,7 @@ async fn run(
     let (stop_data, stop_serving) = (CancellationToken::new(), CancellationToken::new());
     let node = running.node.clone();
     let state = running.state.clone();
-    let data = tokio::spawn(run_data_node(part, control, state, refused, stop_data.clone()));
+    let data = tokio::spawn(run_data_node(part, control, state, node.phase(), refused, stop_data.clone()));
     let mut serving = tokio::spawn(running.serve(listener, stop_serving.clone()));
     let early_exit = tokio::select! {
         biased;
@@ -273,10 +273,18 @@ async fn run(
 async fn run_data_node(
     part: DataNode,
     control: ControlClient,
-    state: watch::Receiver<Arc<Metadata>>,
+    mut state: watch::Receiver<Arc<Metadata>>,
+    mut phase: watch::Receiver<Phase>,
     refused: watch::Sender<Option<String>>,
     stopping: CancellationToken,
 ) {
+    // Until the cluster has admitted the control node, its name may be another process's, so the data node must not register.
+    tokio::select! {
+        biased;
+        true = async { state.wait_for(|state| state.founded().is_some()).await.is_ok() } => {}
+        true = async { phase.wait_for(|phase| *phase == Phase::Running).await.is_ok() } => {}
+        () = stopping.cancelled() => return,
+    }
     let why = match tokio::spawn(part.run(control, state, stopping)).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => with_causes(&error),

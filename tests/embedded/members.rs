@@ -91,14 +91,17 @@ async fn a_node_that_fails_ends_its_own_cluster_and_no_other() {
     // The node has another node's name but its own directory, so the cluster rejects it.
     let taken = ClusterConfig { node_id: "node-1".to_owned(), ..initial_member(2) };
     let third = Cluster::new(taken).await.unwrap();
-    third.start().await.unwrap();
-    let failed = third.wait_for_stable().await.unwrap_err();
-    assert!(matches!(&failed, ClusterError::Failed(_)), "{failed}");
-    let why = std::error::Error::source(&failed).and_then(std::error::Error::source).unwrap().to_string();
-    assert!(why.contains("node-1 is taken"), "{why}");
-    assert!(matches!(third.nodes().await, Err(ClusterError::Failed(_))));
-    assert!(matches!(third.stop().await, Err(ClusterError::Failed(_))));
-    third.stop().await.unwrap();
+    // The rejection races with the data node's start and with the shutdown.
+    for _ in 0..10 {
+        third.start().await.unwrap();
+        let failed = third.wait_for_stable().await.unwrap_err();
+        assert!(matches!(&failed, ClusterError::Failed(_)), "{failed}");
+        let why = std::error::Error::source(&failed).and_then(std::error::Error::source).unwrap().to_string();
+        assert!(why.contains("node-1 is taken"), "{why}");
+        assert!(matches!(third.nodes().await, Err(ClusterError::Failed(_))));
+        assert!(matches!(third.stop().await, Err(ClusterError::Failed(_))));
+        third.stop().await.unwrap();
+    }
     for cluster in &clusters {
         assert_eq!(view(cluster).await.members.len(), 2);
         cluster.nodes().await.unwrap();
