@@ -31,7 +31,8 @@ use column::Column;
 use footer::{Body, Sums};
 use header::Header;
 pub(super) use options::CsvOptions;
-use records::{Cell, Dialect, IF_UNQUOTED, POSTGRES_NULL, Quoting, Record, Records, unescape};
+use records::{Cell, Dialect, IF_UNQUOTED, POSTGRES_NULL, Record, Records};
+pub(super) use records::{Quoting, unescape};
 use sample::{Rejoined, Sample};
 
 /// An iterator over the points of a CSV file.

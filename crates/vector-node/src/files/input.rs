@@ -131,7 +131,8 @@ pub(super) fn open(
     let file = file.context("cannot open the file")?;
     ensure!(
         !file.metadata()?.is_dir(),
-        "it is a directory: import each file in it, or use `vector-node restore` for a backup"
+        "it is a directory: import each file in it, or use `vector-node restore` for a backup, or \
+         `python -m ruvector_cluster import` for Parquet files"
     );
     let offset = Offset(file.try_clone()?);
     let is_regular = file.metadata()?.is_file();
@@ -184,9 +185,11 @@ fn read_points(
 fn check_options(format: Format, columns: &Columns) -> anyhow::Result<()> {
     let names_columns =
         columns.id_column.is_some() || columns.vector_column.is_some() || columns.check_names(&[]).is_err();
+    let takes_csv_options =
+        format == Format::Csv || (format == Format::Jsonl && columns.csv.apply_to_json_lines());
     let why = if matches!(format, Format::Npy | Format::Fvecs) && names_columns {
         "--id-column, --vector-column, --column-type and --skip-column don't apply to .npy and .fvecs, which have only vectors"
-    } else if format != Format::Csv && columns.csv != CsvOptions::default() {
+    } else if !takes_csv_options && columns.csv != CsvOptions::default() {
         "--column-names, --delimiter, --quoting, --skip-rows, --skip-footer and --date-format apply only to CSV: \
          if the file is CSV, pass `--format csv`"
     } else {

@@ -5,6 +5,7 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, anyhow, bail};
 
 use super::columns::Columns;
+use super::csv::unescape;
 use super::json_records::{JsonRecords, Unparsed};
 use super::point::{Location, MAX_RECORD_BYTES, excerpt};
 
@@ -12,6 +13,8 @@ use super::point::{Location, MAX_RECORD_BYTES, excerpt};
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 pub(super) const TRUNCATED: &str =
     "the file ends in the middle of this line, so it is truncated: copy or create it again";
+pub(super) const IF_ESCAPED: &str =
+    "all backslashes are doubled: if psql's \\copy wrote this file, pass --quoting postgres";
 
 /// Returns an iterator over the points of JSON Lines.
 pub(super) fn points<R: BufRead>(reader: R, columns: Columns) -> JsonRecords<Lines<R>> {
@@ -74,6 +77,14 @@ pub(super) fn check_start(line: &[u8]) -> anyhow::Result<()> {
     }
 }
 
+/// Returns whether the lines look like the output of psql's `\copy`: they have backslashes, all of those are doubled, and single
+/// ones give valid JSON. An ordinary file can look the same, for example with the path `C:\temp`.
+pub(super) fn seem_escaped<'a>(lines: impl Iterator<Item = &'a str>) -> bool {
+    let is_json = |text: String| serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok();
+    let mut with_backslash = lines.filter(|line| line.contains('\\')).peekable();
+    with_backslash.peek().is_some() && with_backslash.all(|line| unescape(line).is_some_and(is_json))
+}
+
 /// Adds the likely cause and a remedy to the parser's error.
 pub(super) fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
     let message = error.to_string();
@@ -81,7 +92,9 @@ pub(super) fn explain(error: &serde_json::Error, line: &str) -> anyhow::Error {
     let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
     let column = error.column();
     let rest = line.get(column.saturating_sub(1)..).unwrap_or_default();
-    if error.is_eof() && !line.ends_with('\n') {
+    if seem_escaped(std::iter::once(line)) {
+        anyhow!("invalid JSON at column {column}, and {IF_ESCAPED}")
+    } else if error.is_eof() && !line.ends_with('\n') {
         anyhow!(TRUNCATED)
     } else if error.is_eof() {
         anyhow!(
@@ -205,6 +218,26 @@ mod tests {
         let first =
             r#"{"t":"2024-05-01 12:00","at":"2024-05-01T12:00:00.000000Z","note":"2024-05-01 12:00"}"#;
         assert_eq!(stored, [first, r#"{"k":1,"at":null,"note":"\"NaN"}"#]);
+    }
+
+    #[test]
+    fn output_of_psql_copy_is_read_with_the_option_that_the_error_names() {
+        let line = r#"{"id":"a","vector":[1],"text":"say \\"hi\\"\\nC:\\\\x"}"#;
+        assert!(read(line.as_bytes()).unwrap_err().contains("pass --quoting postgres"));
+        let mut columns = Columns::default();
+        columns.csv.quoting = Some(crate::files::csv::Quoting::Postgres);
+        let point = points(line.as_bytes(), columns).next().unwrap().unwrap();
+        assert_eq!(point.metadata.unwrap().get(), r#"{"text":"say \"hi\"\nC:\\x"}"#);
+    }
+
+    #[test]
+    fn one_ordinary_escape_shows_that_a_file_is_not_from_psql_copy() {
+        let doubled = r#"{"text":"a\\nb"}"#;
+        assert!(seem_escaped(["{}", doubled].into_iter()));
+        assert!(!seem_escaped(["{}"].into_iter()));
+        for ordinary in [r#"{"text":"a\nb"}"#, r#"{"text":"\u00fc"}"#, r#"{"path":"C:\\Users"}"#] {
+            assert!(!seem_escaped([doubled, ordinary].into_iter()), "{ordinary}");
+        }
     }
 
     #[test]

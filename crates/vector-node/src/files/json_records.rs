@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use anyhow::anyhow;
 
 use super::columns::Columns;
+use super::csv::{Quoting, unescape};
 use super::fields::{Fields, SAMPLE_RECORDS};
 use super::point::{BadRow, Location, Point};
 use super::progress::print_line;
@@ -51,8 +52,12 @@ impl<I: Iterator<Item = Unparsed>> JsonRecords<I> {
             sample.push_back(record);
         }
         let is_whole_file = sample.len() < SAMPLE_RECORDS && bytes < SAMPLE_BYTES;
-        let names =
-            self.infer_types(sample.iter().flatten().filter_map(|(_, text)| str::from_utf8(text).ok()));
+        let texts = sample.iter().flatten().filter_map(|(_, text)| str::from_utf8(text).ok());
+        let is_lines = matches!(sample.front(), Some(Ok((Location::Line(_), _))));
+        if is_lines && self.columns.csv.quoting.is_none() && json_lines::seem_escaped(texts.clone()) {
+            print_line(&format!("warning: {}; otherwise, pass --quoting none", json_lines::IF_ESCAPED));
+        }
+        let names = self.infer_types(texts);
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         match self.columns.check_names(&names) {
             Err(error) if is_whole_file && !names.is_empty() => sample.push_front(Err(error)),
@@ -67,6 +72,8 @@ impl<I: Iterator<Item = Unparsed>> JsonRecords<I> {
     fn infer_types<'a>(&mut self, sample: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
         let (mut names, mut first) = (BTreeSet::new(), None);
         for text in sample {
+            let unescaped = self.unescape(text);
+            let text = unescaped.as_deref().unwrap_or(text);
             let repaired = parse_entries(text).err().and_then(|_| self.repair(text));
             let Ok(entries) = parse_entries(repaired.as_deref().unwrap_or(text)) else { continue };
             if let Ok(Roles { id, vector, metadata }) = Roles::find(&entries, &self.columns) {
@@ -81,6 +88,11 @@ impl<I: Iterator<Item = Unparsed>> JsonRecords<I> {
             self.fields.print(id.as_deref(), &vector);
         }
         names
+    }
+
+    /// Returns the record without PostgreSQL's escapes, if the user has declared them and it has any.
+    fn unescape(&self, text: &str) -> Option<String> {
+        (self.columns.csv.quoting == Some(Quoting::Postgres)).then(|| unescape(text))?
     }
 
     /// Returns the record with null for each NaN and infinity, if that makes it valid and leaves its vector intact.
@@ -104,6 +116,8 @@ impl<I: Iterator<Item = Unparsed>> JsonRecords<I> {
             Some(_) => anyhow!("byte {} is not UTF-8: {}", error.valid_up_to() + 1, encoding::NAME_ENCODING),
             None => anyhow!(json_lines::TRUNCATED),
         })?;
+        let unescaped = self.unescape(text);
+        let text = unescaped.as_deref().unwrap_or(text);
         let explain = |error: serde_json::Error| match is_line {
             true => json_lines::explain(&error, text),
             false => anyhow!("invalid JSON, such as NaN: {error} of this element"),

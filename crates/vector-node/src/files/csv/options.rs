@@ -13,9 +13,9 @@ pub(in crate::files) struct CsvOptions {
     /// The character between cells, or `tab` [default: inferred]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// How cells protect delimiters and line ends [default: inferred]
+    /// How cells protect delimiters and line ends. `postgres` and `none` also apply to JSON Lines [default: inferred]
     #[arg(long, value_enum)]
-    pub(super) quoting: Option<Quoting>,
+    pub(in crate::files) quoting: Option<Quoting>,
     /// The number of lines to leave out at the start [default: any title above the header]
     #[arg(long, value_name = "LINES")]
     pub(super) skip_rows: Option<u64>,
@@ -25,6 +25,13 @@ pub(in crate::files) struct CsvOptions {
     /// A format of dates or timestamps besides ISO 8601, such as '%d.%m.%Y %H:%M'. May be repeated.
     #[arg(long, value_name = "FORMAT", value_parser = date_format)]
     pub(super) date_format: Vec<String>,
+}
+
+impl CsvOptions {
+    /// Returns whether all given options have a meaning for JSON Lines.
+    pub(in crate::files) fn apply_to_json_lines(&self) -> bool {
+        *self == Self { quoting: self.quoting.filter(|quoting| *quoting != Quoting::Csv), ..Self::default() }
+    }
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {

@@ -18,7 +18,7 @@ pub(super) const POSTGRES_NULL: &str = "\\N";
 
 /// How cells protect delimiters and line ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Quoting {
+pub(in crate::files) enum Quoting {
     /// A cell may be in double quotes, as in RFC 4180
     Csv,
     /// Quotes and backslashes are ordinary text
@@ -90,7 +90,7 @@ impl Record {
 }
 
 /// Decodes the escapes that PostgreSQL's `COPY TO` writes. Returns `None` if the cell has no backslash, or any other escape.
-pub(super) fn unescape(cell: &str) -> Option<String> {
+pub(in crate::files) fn unescape(cell: &str) -> Option<String> {
     let (plain, rest) = cell.split_at(cell.find('\\')?);
     let (mut chars, mut text) = (rest.chars(), plain.to_owned());
     while let Some(next) = chars.next() {
