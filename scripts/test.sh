@@ -24,7 +24,7 @@ export PROPTEST_RNG_SEED=$seed RUVECTOR_CLUSTER_BIN=$built
 
 # The workspace's default members, except the root package.
 libraries=(
-    ruvector-cluster-{client,data-node,hnsw,matrix,mutants,process,protocol,raft,released,row-file,security,server,storage}
+    ruvector-cluster-{backup,client,data-node,hnsw,matrix,mutants,process,protocol,raft,released,row-file,security,server,storage}
     ruvector-sidecar vector-node data-node
 )
 # The tools whose tests only compute.

@@ -20,6 +20,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     (".", &["check", "client", "data-node", "protocol", "raft", "storage", "witness", "axum"]),
     ("raft", &["openraft", "storage", "axum"]),
     ("storage", &["sled"]),
+    ("crates/backup", &["data-node", "protocol", "axum"]),
     ("crates/data-node", &["protocol"]),
     ("crates/hnsw", &[]),
     ("crates/matrix", &[]),
@@ -897,6 +898,16 @@ fn the_client_library_brings_data_nodes_nothing_of_the_control_nodes() {
     assert!(client.contains("reqwest"), "{client:?}");
     let brought: Vec<_> = NOT_FOR_DATA_NODES.iter().filter(|name| client.contains(**name)).collect();
     assert!(brought.is_empty(), "{brought:?}");
+}
+
+#[test]
+fn only_the_data_node_programs_depend_on_object_store() {
+    let has_it = |package: &str| {
+        let lines = cargo_tree(&["-e", "normal,build", "-p", package]);
+        lines.iter().any(|line| line.starts_with("object_store "))
+    };
+    assert!(has_it("vector-node") && has_it("ruvector-sidecar"));
+    assert!(!has_it("ruvector-cluster") && !has_it("ruvector-cluster-client"));
 }
 
 #[test]

@@ -51,6 +51,9 @@ pub use error::SecurityError;
 pub use https::{Https, SendError, send};
 pub use own_certificate::OwnCertificate;
 pub use peer_client::{PeerClient, ReceiveWindow};
+// For the backup commands' connections to S3. Not part of the API, since it changes with the version of rustls.
+#[doc(hidden)]
+pub use provider::PROVIDER;
 pub use roles::{Identity, Need, Role};
 pub use roster::{Denied, Proof, Roster};
 pub use scope::ScopedToken;

@@ -22,7 +22,7 @@ use rustls::{Error, SignatureScheme};
 use webpki::ring as verify;
 
 /// Passed explicitly to each TLS config, and never installed as the process default.
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
         cipher_suites: suites::ALL.to_vec(),
         kx_groups: key_exchange::ALL.to_vec(),

@@ -1,0 +1,1 @@
+//! Backs up and restores the rows of a cluster, for `vector-node` and `ruvector-sidecar`.
