@@ -8,6 +8,11 @@ use serde_json::Value;
 use crate::files::point::excerpt;
 use crate::files::types::{NULL, Type, is_json, is_nan, is_number, quoted, timestamp};
 
+/// What spreadsheets save for TRUE and FALSE in German, French, Spanish, Portuguese, Italian, Dutch, Polish and Russian.
+const TRANSLATED_TRUE: [&str; 8] =
+    ["WAHR", "VRAI", "VERDADERO", "VERDADEIRO", "VERO", "WAAR", "PRAWDA", "ИСТИНА"];
+const TRANSLATED_FALSE: [&str; 6] = ["FALSCH", "FAUX", "FALSO", "ONWAAR", "FAŁSZ", "ЛОЖЬ"];
+
 /// How a file writes its values.
 pub(super) struct Syntax {
     pub(super) delimiter: u8,
@@ -47,6 +52,8 @@ impl Syntax {
                     .find_map(|format| timestamp::from_format(cell.trim_ascii(), format));
                 Some(iso.map_or(Cow::Borrowed(cell), Cow::Owned))
             }
+            Type::Boolean if TRANSLATED_TRUE.contains(&cell.trim_ascii()) => Some("true".into()),
+            Type::Boolean if TRANSLATED_FALSE.contains(&cell.trim_ascii()) => Some("false".into()),
             _ => Some(cell.into()),
         }
     }

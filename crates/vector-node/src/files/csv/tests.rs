@@ -41,6 +41,13 @@ fn each_programs_dialect_gives_the_same_points() {
 }
 
 #[test]
+fn translated_booleans_are_inferred_but_ordinary_words_are_not() {
+    let expected =
+        [r#"line 2 a [1.0] {"ok":true,"word":"wahr"}"#, r#"line 3 b [2.0] {"ok":false,"word":"FAUX"}"#];
+    assert_eq!(read("id;vector;ok;word\na;[1];WAHR;wahr\nb;[2];FALSCH;FAUX\n").unwrap(), expected);
+}
+
+#[test]
 fn matrix_without_ids_gets_row_numbers() {
     for text in ["1.0e+00 2.5e+00\n", "1,2.5\n", "1,0;2,5\n"] {
         assert_eq!(read(text).unwrap(), ["line 1 0 [1.0, 2.5] "], "{text}");
