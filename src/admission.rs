@@ -7,6 +7,7 @@
 //! Caveat: the state may change before a proposal is applied. A rule that safety depends on therefore belongs in `apply`, or
 //! needs a precondition in the command, such as `if_epoch`.
 
+pub(crate) mod backups;
 pub(crate) mod collections;
 pub(crate) mod members;
 pub(crate) mod migrations;

@@ -11,6 +11,7 @@
 //!   scripts that wait for a healthy cluster.
 //! - The findings cover all collections. The shards of a collection that is `creating` or `dropped` cause only notices.
 
+pub(crate) mod backups;
 pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod collections;

@@ -148,7 +148,7 @@ impl Work {
         registry.register_with_unit("raft_log_sync_duration", help, Unit::Seconds, work.sync_seconds.clone());
         let help = "Time from proposing a request's change until it is committed and applied";
         registry.register_with_unit("commit_duration", help, Unit::Seconds, work.commit_seconds.clone());
-        let help = "When this process last sent a complete backup; 0 if it has sent none";
+        let help = "When this process last sent a complete backup of the metadata; 0 if it has sent none";
         registry.register_with_unit("last_backup_timestamp", help, Unit::Seconds, work.last_backup_s.clone());
         registry.register(
             "failovers",

@@ -206,14 +206,24 @@ pub(super) fn worst_first(one: &Collection) -> (bool, Reverse<Option<HealthStatu
 
 fn table(rows: Vec<Vec<String>>) -> View {
     View {
-        columns: &["COLLECTION", "STATE", "ALIASES", "SHARDS", "FACTOR", "VECTORS", "HEALTH", "RULES"],
+        columns: &[
+            "COLLECTION",
+            "STATE",
+            "ALIASES",
+            "SHARDS",
+            "FACTOR",
+            "VECTORS",
+            "HEALTH",
+            "RULES",
+            "LAST-BACKUP",
+        ],
         wide_columns: &["ID", "MIN-IN-SYNC", "SPLIT-BYTES", "CONFIG"],
         rows,
         ..View::default()
     }
 }
 
-fn row(Collection { record, shards, vectors, health, .. }: &Collection) -> Vec<String> {
+fn row(Collection { record, shards, vectors, health, last_backup_at, .. }: &Collection) -> Vec<String> {
     let PlacementRules { require, exclude, .. } = &record.placement;
     let rules = [("require", require), ("exclude", exclude)].into_iter().flat_map(|(kind, rules)| {
         rules.iter().map(move |(label, values)| format!("{kind} {label}={}", list(values)))
@@ -227,6 +237,7 @@ fn row(Collection { record, shards, vectors, health, .. }: &Collection) -> Vec<S
         maybe(*vectors),
         maybe(health.as_ref().map(|health| word(&health.status))),
         maybe(rules.reduce(|all, rule| all + "; " + &rule)),
+        maybe(last_backup_at.map(time)),
         format!("@{}", record.id),
         record.min_in_sync.to_string(),
         if record.split_auto {

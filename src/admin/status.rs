@@ -3,7 +3,7 @@
 use futures::future::OptionFuture;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails, VectorCount};
-use ruvector_cluster_protocol::wire::{Intent, NodeStatus};
+use ruvector_cluster_protocol::wire::{DataBackups, Intent, NodeStatus};
 
 use super::collections::catalog::{Catalog, all_shards};
 use super::failure::{Exit, Failure};
@@ -130,10 +130,21 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
         format!("Settings: without_quorum={value} replication_factor={}", status.replication_factor)
     }));
     lines.push(format!(
-        "Last backup: {}",
+        "Last backup: {} (metadata)",
         status.last_backup_at.map_or("none since the control nodes started".to_owned(), time)
     ));
+    lines.extend(status.data_backups.map(|all| format!("Last backup of the data: {}", data_backups(all))));
     View { above: lines, ..View::default() }
+}
+
+fn data_backups(all: DataBackups) -> String {
+    match (all.oldest_at.map(time), all.missing) {
+        (None, _) => "none".to_owned(),
+        (Some(oldest), 0) => oldest,
+        (Some(oldest), missing) => {
+            format!("none for {}, {oldest} or later for the others", counted(missing, "collection"))
+        }
+    }
 }
 
 fn vectors(count: VectorCount) -> String {
@@ -148,6 +159,17 @@ fn vectors(count: VectorCount) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn collection_without_a_backup_is_not_hidden_by_the_others() {
+        let mut all = DataBackups::default();
+        all.missing = 1;
+        assert_eq!(data_backups(all), "none");
+        all.oldest_at = "2020-01-02T03:04:05Z".parse().ok();
+        assert_eq!(data_backups(all), "none for 1 collection, 2020-01-02T03:04:05Z or later for the others");
+        all.missing = 0;
+        assert_eq!(data_backups(all), "2020-01-02T03:04:05Z");
+    }
 
     #[test]
     fn partial_count_is_not_shown_as_the_total() {

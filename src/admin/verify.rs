@@ -9,6 +9,7 @@ use super::failure::{Exit, Failure};
 use super::output::{View, word};
 use super::target::Target;
 use super::waiting::{self, Wait};
+use crate::health::backups::RESTORE_ADVICE;
 use crate::health::damage::{FILES_ADVICE, PROBLEMS};
 use crate::text::{counted, some};
 
@@ -77,6 +78,7 @@ fn describe(verification: &Verification, follow: &str) -> String {
         let copies = verification.damage.iter().filter_map(|one| problem.describe(&one.node, &one.copy));
         if let Some(copies) = copies.reduce(|all, copy| all + "\n  " + &copy) {
             lines.push(format!("There are {}:\n  {copies}\n{}.", problem.what, problem.advice));
+            lines.extend(problem.is_restorable.then(|| format!("{RESTORE_ADVICE}.")));
         }
     }
     if verification.damaged_files > 0 {

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use http::HeaderValue;
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::backups::ReportBudget;
 use crate::api::caller::Caller;
 use crate::api::error::{ErrorCode, HttpError, bootstrapped};
 use crate::api::limits::Limits;
@@ -93,6 +94,7 @@ pub struct App {
     pub(crate) stalls: Stalls,
     pub(crate) vector_count: VectorCountCache,
     pub(crate) earlier_history: EarlierHistory,
+    pub(crate) backup_reports: Mutex<ReportBudget>,
 }
 
 impl App {
@@ -139,6 +141,7 @@ impl App {
             stalls: Stalls::default(),
             vector_count: VectorCountCache::default(),
             earlier_history: EarlierHistory::default(),
+            backup_reports: Mutex::default(),
         })
     }
 

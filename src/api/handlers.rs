@@ -10,6 +10,7 @@ pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod collections;
 pub(crate) mod dashboard;
+pub(crate) mod data_backups;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod health;

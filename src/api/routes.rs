@@ -18,13 +18,13 @@ use ruvector_cluster_protocol::wire::security::{
     TokenDetails,
 };
 use ruvector_cluster_protocol::wire::{
-    AddMemberRequest, AliasesRequest, AliasesResponse, ClusterView, Collection, CreateCollectionRequest,
-    CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, Forecast, FullAssignments,
-    FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member, MigrateRequest,
-    MigrationDetails, NodeHistory, PatchCollectionRequest, PatchNodeRequest, PatchSettingsRequest, Plan,
-    RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
-    ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest, UndropRequest, Verification,
-    VerificationRequest, WatchResponse, WhatIfRequest,
+    AddMemberRequest, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, ClusterView, Collection,
+    CreateCollectionRequest, CurrentGeneration, DrainRequest, Explanation, ForcePrimaryRequest, Forecast,
+    FullAssignments, FullHeartbeat, FullRegistration, FullShardMap, Hotspots, MaintenanceRequest, Member,
+    MigrateRequest, MigrationDetails, NodeHistory, PatchCollectionRequest, PatchNodeRequest,
+    PatchSettingsRequest, Plan, RebalancePolicy, RebalanceRequest, Route as KeyRoute, RouteRequest,
+    RouteResponse, RuntimeSettings, ShardDetails, SplitRequest, StartReport, StartResponse, TransferRequest,
+    UndropRequest, Verification, VerificationRequest, WatchResponse, WhatIfRequest,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -34,9 +34,9 @@ use crate::admission::resume::ResumeOptions;
 use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
-    assignments, backup, certificates, cluster, collections, dashboard, events, explain, health, hotspots,
-    map, members, migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security,
-    settings, shards, splits, status, tokens, vector_count, verifications, watch,
+    assignments, backup, certificates, cluster, collections, dashboard, data_backups, events, explain,
+    health, hotspots, map, members, migrations, nodes, probes, rebalance, reports, resume, row_views, scrape,
+    security, settings, shards, splits, status, tokens, vector_count, verifications, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -110,6 +110,8 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/collections/{id}",          Admin,    Leader(Write),        Only(&["grace_ms"]), () => Collection, collections::delete;
     /// Gives a dropped collection a name again
     POST   "/v1/collections/{id}/undrop",   Admin,    Leader(Write),        NOTHING, UndropRequest => Collection, collections::undrop;
+    /// Records when a complete backup of a collection's data started
+    POST   "/v1/collections/{id}/backups",  Reader,   Leader(Write),        NOTHING, BackupReport => BackupResponse, data_backups::record;
     /// Creates, switches and removes aliases, atomically
     POST   "/v1/aliases",                   Admin,    Leader(Write),        NOTHING, AliasesRequest => AliasesResponse, collections::aliases;
 

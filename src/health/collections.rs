@@ -25,6 +25,7 @@ pub(crate) fn describe(
     let mut collection = Collection::default();
     collection.warnings = super::rules::rule_warnings(state, row);
     collection.record = view::collections::record(state, row);
+    collection.last_backup_at = view::collections::last_backup_at(state, row.id);
     let is_unused = row.id.is_default() && state.is_default_unused();
     collection.shards = if is_unused { 0 } else { state.shard_counts_in(row.id).total };
     let Some(leader_view) = leader_view else { return collection };

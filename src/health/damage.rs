@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailab
 use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
+use super::backups::restore_advice;
 use super::collections::{is_active, naming};
 use crate::coordinator::storage_reports::StorageReports;
 use crate::leader_view::LeaderView;
@@ -29,6 +30,8 @@ pub(crate) struct Problem {
     code: &'static str,
     pub(crate) what: &'static str,
     pub(crate) advice: &'static str,
+    /// Whether a restore into the serving collection replaces such rows.
+    pub(crate) is_restorable: bool,
     /// Whether a copy with such rows serves no searches.
     blocks_searches: bool,
     /// Returns the number of such rows in a copy, and their first ids.
@@ -41,6 +44,7 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
         what: "rows that are lost, because no copy has them intact",
         advice: "Reads of these ids fail, and searches skip them. They return if a node that had an earlier copy \
                  comes back with them. Otherwise write them again, or delete them",
+        is_restorable: true,
         blocks_searches: false,
         rows: |copy| (copy.lost_rows, copy.lost_ids.as_slice()),
     },
@@ -50,6 +54,7 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
         advice: "These copies serve no searches meanwhile. The rows are repaired automatically once the \
                  shards' other copies are back, or the disk's read errors have passed. Write or delete these \
                  ids only if neither will happen",
+        is_restorable: false,
         blocks_searches: true,
         rows: |copy| (copy.damaged_rows, copy.damaged_ids.as_slice()),
     },
@@ -57,6 +62,7 @@ pub(crate) const PROBLEMS: [Problem; 3] = [
         code: "rows_differ",
         what: "rows that differ between in-sync copies, with no majority to decide",
         advice: "Write these ids again",
+        is_restorable: false,
         blocks_searches: false,
         rows: |copy| (copy.differing_rows, copy.differing_ids.as_slice()),
     },
@@ -77,7 +83,12 @@ impl Problem {
         copies: impl Iterator<Item = (&'a NodeId, &'a CopyIntegrity)>,
     ) -> Option<Finding> {
         let copies: Vec<_> = copies.filter(|(_, copy)| (self.rows)(copy).0 > 0).collect();
-        let remedy = format!("shards verify {} --wait", copies.first()?.1.shard);
+        let &(first_node, first) = copies.first()?;
+        let remedy = format!("shards verify {} --wait", first.shard);
+        let advice = match restore_advice(state, first_node, first.shard).filter(|_| self.is_restorable) {
+            Some(restore) => format!("{}. {restore}. Then", self.advice),
+            None => format!("{}. Then", self.advice),
+        };
         let active = || copies.iter().filter(|(_, copy)| is_active(state, copy.shard));
         let has_primary = active().any(|(node, copy)| {
             state.shard(copy.shard).is_some_and(|row| row.primary.as_ref() == Some(*node))
@@ -91,7 +102,7 @@ impl Problem {
         let nodes: BTreeSet<&NodeId> = copies.iter().map(|(node, _)| *node).collect();
         let collections = naming(state, copies.iter().map(|(_, copy)| copy.shard));
         let finding = Finding::new(status, self.code, format!("{}: {described}{collections}", self.what));
-        Some(finding.about(nodes).remedy(&format!("{}. Then", self.advice), &remedy))
+        Some(finding.about(nodes).remedy(&advice, &remedy))
     }
 }
 

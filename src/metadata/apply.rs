@@ -73,7 +73,8 @@ pub const MAX_BATCH: usize = 1_000;
 ///   verifications and damage are events. Tables have their own rows.
 /// - Version 9: the state has named collections. An initializing shard starts another epoch if its primary can't
 ///   create its copy.
-/// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection.
+/// - Version 10: the state has settings for nodes that restart, and for shards that grow with their collection. It has the time
+///   of each collection's last backup.
 pub const COMMAND_VERSION: u32 = 10;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.

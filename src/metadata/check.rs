@@ -69,6 +69,7 @@
 //!     purge. `default` is never dropped, and its row has the cluster's settings.
 //! 19. Each shard belongs to one collection, which exists and has all its first shards. No purged id is a collection's.
 //! 20. A node that holds only named collections has no copy of `default`.
+//! 21. Only an existing collection has a last backup. Its time is at most the log time, and never decreases.
 
 mod collections;
 mod derived;
@@ -129,6 +130,7 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     derived::check_derived(state, &mut findings);
     collections::check_names(state, &mut findings);
     collections::check_shards(state, &mut findings);
+    collections::check_backups(state, &mut findings);
     findings.0
 }
 

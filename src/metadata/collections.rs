@@ -16,7 +16,7 @@ mod unused_default;
 use std::sync::Arc;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_protocol::ids::{CollectionId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{CollectionId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     CollectionState, DEFAULT_COLLECTION, ShardCounts, ShardStatus, StoredCollection,
 };
@@ -40,6 +40,8 @@ pub(crate) const KNOWS_SPLIT_AUTO: u32 = 10;
 pub(crate) const KNOWS_KINDS: u32 = 10;
 /// The first command version in which a resume leaves out the collections that were purged after the backup.
 pub(crate) const RESTORES_PURGES: u32 = 10;
+/// The first command version that records the time of each collection's last backup.
+pub(crate) const RECORDS_BACKUPS: u32 = 10;
 /// The maximum number of named collections, including dropped ones.
 pub(crate) const MAX_COLLECTIONS: usize = 256;
 
@@ -262,6 +264,16 @@ impl Metadata {
     /// Whether any collection's split policy satisfies `test`.
     pub(crate) fn any_split_policy(&self, test: impl Fn(SplitPolicy) -> bool) -> bool {
         test(self.split_policy()) || self.named_collections().any(|row| test(row.settings.split_policy()))
+    }
+
+    /// Returns the log time at which the last complete backup of a collection started.
+    pub(crate) fn last_backup_ms(&self, id: CollectionId) -> Option<u64> {
+        self.tables.backups.get(&id).copied()
+    }
+
+    /// Returns the kind that a data node has declared.
+    pub(crate) fn kind_of(&self, node: &NodeId) -> Option<&str> {
+        self.tables.kinds.get(node).map(String::as_str)
     }
 
     /// Returns the names that a token may use, or `None` if it applies to all collections.

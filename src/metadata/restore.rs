@@ -228,6 +228,8 @@ fn restored_tables(backup: &Tables, raise: Raise) -> Tables {
             Arc::new(CollectionRow { purge_at_ms, ..CollectionRow::clone(row) })
         }),
         last_collection_shard: backup.last_collection_shard.clone(),
+        // Later backups of the data are forgotten, so these times can only be too early.
+        backups: backup.backups.clone(),
         purged: backup.purged.emptied(),
         token_scopes: backup.token_scopes.clone(),
     }

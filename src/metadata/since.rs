@@ -9,8 +9,8 @@
 
 use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::collections::{
-    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_SPLIT_AUTO, NewCollection, RELEASES_DEFAULT,
-    RESTORES_PURGES,
+    CollectionCommand, KNOWS_COLLECTIONS, KNOWS_KINDS, KNOWS_SPLIT_AUTO, NewCollection, RECORDS_BACKUPS,
+    RELEASES_DEFAULT, RESTORES_PURGES,
 };
 use super::command::{
     Change, Choice, Command, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
@@ -95,6 +95,7 @@ impl Op {
                 | CollectionCommand::CreateToken { token: _, collections: _ },
             ) => KNOWS_COLLECTIONS,
             Self::Collection(CollectionCommand::ReleaseDefault(_)) => RELEASES_DEFAULT,
+            Self::Collection(CollectionCommand::RecordBackup { id: _, started_ms: _ }) => RECORDS_BACKUPS,
         }
     }
 }

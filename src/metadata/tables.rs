@@ -80,6 +80,8 @@ tables! {
     collections: CollectionId => Arc<CollectionRow> = "collection";
     /// The highest shard id that a named collection has used. `last_shard` would lock out nodes that can't split.
     last_collection_shard: () => ShardId = "last_collection_shard";
+    /// The log time at which a collection's last complete backup started. In its row, that would change all its assignments.
+    backups: CollectionId => u64 = "backup";
     /// The collections that were purged last, oldest first.
     purged: () => Arc<Vec<Purged>> = "purged";
     /// The incarnation of a node that supports collections.

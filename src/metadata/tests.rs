@@ -1,5 +1,6 @@
 //! Tests of the whole state machine: random command sequences and golden scripts.
 
+mod backups;
 mod batched_reports;
 mod bounds;
 pub(crate) mod collections;

@@ -1,9 +1,9 @@
-// The table of collections. The watch keeps their records current, and a poll adds their vectors and health.
+// The table of collections. The watch keeps their records current, and a poll adds their vectors, health and last backup.
 
 /** @import {Model} from "./model.js" */
 /** @import {CollectionRecord} from "./types.js" */
 import { h } from "./dom.js";
-import { count, number, time, UNKNOWN } from "./format.js";
+import { ago, count, number, time, UNKNOWN } from "./format.js";
 import { byName } from "./model.js";
 import { badge, heading, table } from "./parts.js";
 
@@ -71,9 +71,9 @@ export function collectionsView(model) {
   return [
     heading("Collections", count(records.length, "collection")),
     h("div", { class: "panel scroll", tabindex: 0, role: "group", "aria-label": "All collections" },
-      table(["Name", "Aliases", "State", "Shards", "Factor", "Rules", "Vectors", "Health", "Error"], rows.map(({ record, current }) => {
+      table(["Name", "Aliases", "State", "Shards", "Factor", "Rules", "Vectors", "Health", "Last backup", "Error"], rows.map(({ record, current }) => {
         const shards = shardsOf.get(record.id) ?? [];
-        const { vectors, error } = model.polled.get(record.id) ?? {};
+        const { vectors, error, last_backup_at } = model.polled.get(record.id) ?? {};
         return [
           record.id,
           [h("b", "", record.name), h("span", "muted", ` @${record.id}`)],
@@ -84,6 +84,7 @@ export function collectionsView(model) {
           rules(record).join("; "),
           vectors == null ? UNKNOWN : number(vectors),
           health(model, record, current),
+          last_backup_at ? ago(last_backup_at, model.now) : model.polled.has(record.id) ? "none" : UNKNOWN,
           error,
         ];
       }))),

@@ -90,7 +90,15 @@ export function healthView(model, status) {
           : `${number(health.shards.total)}${factor}`],
         [`Vectors${status.vectors ? known : ""}`, vectorsText(status)],
         ["Migrations", moving.migrations > 0 ? `${number(moving.migrations)} active` : status.paused ? "paused" : "none"],
-        ["Last backup", status.last_backup_at ? ago(status.last_backup_at, model.now) : "none since start"],
+        ["Metadata backup", status.last_backup_at ? ago(status.last_backup_at, model.now) : "none since start"],
+        ["Data backup", dataBackupsText(model, status)],
       ])),
     health.reasons.map((reason) => finding(model, reason)));
+}
+
+/** Describes the collection whose last backup is the oldest. @param {Model} model @param {Status} status */
+function dataBackupsText(model, { data_backups: backups }) {
+  if (!backups) return "unknown";
+  if (!backups.oldest_at) return "none";
+  return backups.missing > 0 ? `none for ${count(backups.missing, "collection")}` : ago(backups.oldest_at, model.now);
 }

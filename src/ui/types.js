@@ -11,6 +11,7 @@
  *
  * @typedef {{cluster_id: string | null, revision: number, answered_by: string, from_leader: boolean, now: string,
  *   changed_at: string | null, num_shards: number, replication_factor: number, paused: boolean, health: Health,
+ *   data_backups?: {oldest_at: string | null, missing: number} | null,
  *   last_backup_at: string | null, control_nodes: ControlNode[], vectors?: {counted: number, uncounted_shards: number} | null,
  *   moving: {migrations: number, bytes_left: number | null, eta_ms: number | null}}} Status
  *
@@ -31,7 +32,7 @@
  * @typedef {{id: number, name: string, aliases: string[], state: string, num_shards: number, replication_factor: number,
  *   placement: {require?: Record<string, string[]>, exclude?: Record<string, string[]>}, purge_at?: string}} CollectionRecord
  *
- * @typedef {CollectionRecord & {shards: number, vectors: number | null, error: string | null,
+ * @typedef {CollectionRecord & {shards: number, vectors: number | null, error: string | null, last_backup_at?: string,
  *   health?: {status: string, reasons: Reason[]} | null}} Collection
  *
  * @typedef {{shards: Shard[], split_off?: (Shard & {id: number})[]}} MapShards

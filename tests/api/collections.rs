@@ -179,3 +179,30 @@ async fn error_of_a_data_node_ends_the_wait_and_an_orphan_is_purged_only_on_requ
     call(&api, "DELETE", "/v1/collections/@3?grace_ms=0", None, 200).await;
     assert_eq!(heartbeat(&api, report).await["purged"], json!([3]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_backup_only_advances_and_its_reports_are_limited() {
+    let (_cluster, api) = start().await;
+    let docs = create(&api, "docs").await;
+    let (path, report) = ("/v1/collections/docs/backups", |at: &str| Some(json!({"started_at": at})));
+    let at = "2020-01-02T03:04:05Z";
+    // Old reports need no log entry, so they have no limit.
+    for started_at in [at, "2019-01-01T00:00:00Z"].repeat(12) {
+        assert_eq!(
+            call(&api, "POST", path, report(started_at), 200).await.body,
+            json!({"last_backup_at": at})
+        );
+    }
+    call(&api, "POST", path, report("9999-01-01T00:00:00Z"), 422).await;
+    call(&api, "POST", "/v1/collections/other/backups", report(at), 404).await;
+    let shown = call(&api, "GET", "/v1/collections/docs", None, 200).await.body;
+    assert_eq!((&shown["last_backup_at"], &shown["revision"]), (&json!(at), &docs["revision"]));
+
+    for minute in 0..60 {
+        let body = report(&format!("2021-01-01T00:{minute:02}:00Z"));
+        if api.send("POST", path, &[], body.as_ref()).await.unwrap().status == 409 {
+            return;
+        }
+    }
+    panic!("60 reports in a row were recorded");
+}

@@ -110,6 +110,7 @@ async fn data_nodes(served: &Served) {
     has(&node, "", NODE);
     has(&node, "", "vectors");
     has(&get(served, "/v1/status").await, "vectors", "counted uncounted_shards");
+    has(&get(served, "/v1/status").await, "data_backups", "oldest_at missing");
     assert!(node.header("etag").is_some());
     assert!(node.body["last_heartbeat"].is_string() && node.body["size_bytes"].is_number(), "{}", node.body);
 

@@ -1,4 +1,4 @@
-//! A token that is limited to one collection gets no id of another from a control node.
+//! A token that is limited to one collection gets no id of another from a control node, and can't report its backups.
 
 use ruvector_cluster_security::NodeKind;
 use serde_json::{Value, json};
@@ -41,6 +41,26 @@ async fn ids_of_lost_rows_are_shown_only_to_tokens_of_their_collection() {
             .await;
             let seen = world.control(control, &other).get_as::<Value>(&path).await.unwrap().to_string();
             assert!(seen.contains("lost") && !seen.contains("contract"), "{path}: {seen}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_is_reported_only_by_tokens_for_the_collection_or_its_alias() {
+    let world = World::start(2, 1).await;
+    let alias = json!({"changes": [{"alias": "live", "to": "default"}]});
+    world.control(0, &world.holder("admin")).post_as::<Value>("/v1/aliases", &alias).await.unwrap();
+    let report = json!({"started_at": "2020-01-02T03:04:05Z"});
+    for (name, expected) in [("shop", 403), ("live", 200), ("default", 200)] {
+        let token = world.create(name, &format!("reader --collections {name}")).await;
+        for control in 0..2 {
+            let api = world.control(control, &token);
+            let response = wait_for("a decision", DEADLINE, async || {
+                let response = api.send("POST", "/v1/collections/@0/backups", &[], Some(&report)).await?;
+                if response.status >= 503 { Err(format!("{response:?}")) } else { Ok(response) }
+            })
+            .await;
+            assert_eq!(response.status, expected, "{name}: {response:?}");
         }
     }
 }

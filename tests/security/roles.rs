@@ -76,6 +76,7 @@ const CONTROL_NODE: &str = "
     PATCH  /v1/collections/{id}           admin control
     DELETE /v1/collections/{id}           admin control
     POST   /v1/collections/{id}/undrop    admin control
+    POST   /v1/collections/{id}/backups   reader writer operator admin control
     POST   /v1/aliases                    admin control
     POST   /v1/cluster/resume             admin control
     POST   /v1/cluster/adopt              admin control

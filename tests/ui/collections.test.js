@@ -83,3 +83,14 @@ test("a collection whose index fails is unavailable, and comes first", async (t)
   await shows(page, "#collections", /orders .* unavailable .*<img src=x .*apples .* healthy/);
   assert.equal(await page.locator("main img").count(), 0);
 });
+
+test("the page shows which collections have a backup", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  await shows(page, "#health", /Data backup none/i);
+  const report = { started_at: new Date(Date.now() - 3_600_000).toISOString() };
+  await cluster.ask("POST", "collections/apples/backups", report);
+  await shows(page, "#health", /Data backup none for 1 collection/i);
+  await shows(page, "#collections", /apples .* ago/);
+  await cluster.ask("POST", "collections/orders/backups", report);
+  await shows(page, "#health", /Data backup \d.* ago/i);
+});

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import pickle
+from datetime import datetime, timezone
 from typing import Any, AsyncIterator, Callable, Optional
 
 import numpy as np
@@ -94,6 +95,15 @@ class Administration(Scripted):
             call()
             (asked,) = self.control.asked
             self.assertEqual((asked.method, asked.target, json.loads(asked.body or "null")), (method, target, body))
+
+    def test_last_backup_is_a_time_with_a_zone(self) -> None:
+        at = datetime(2020, 1, 2, tzinfo=timezone.utc)
+        client = self.told(collection(4, "docs", last_backup_at="2020-01-02T00:00:00Z"))
+        self.assertRaisesRegex(ConfigError, "time zone", client.record_backup, "docs", at.replace(tzinfo=None))
+        self.assertEqual(client.record_backup("docs", at), at)
+        (asked,) = self.control.asked
+        self.assertEqual((asked.target, json.loads(asked.body)), ("/v1/collections/docs/backups", {"started_at": at.isoformat()}))
+        self.assertEqual(client.collection("docs").last_backup_at, at)
 
     def test_bad_arguments_send_nothing(self) -> None:
         client = self.told({})

@@ -20,7 +20,7 @@ use crate::api::handlers::probes::READY_TIMEOUT;
 use crate::api::handlers::security;
 use crate::api::response::HandlerResult;
 use crate::health::collections::assessment::Assessor;
-use crate::health::{collections, damage};
+use crate::health::{backups, collections, damage};
 use crate::leader_view::LeaderView;
 use crate::metadata::collections::CollectionRow;
 use crate::metadata::{Metadata, NodeRow};
@@ -46,6 +46,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> 
         app.published().active_splits().count() as u64,
     );
     add_collections(&mut scrape, &app.published());
+    add_backups(&mut scrape, &app.published());
     let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
         add_data_nodes(&mut scrape, &app, &leader_view);
         add_damage(&mut scrape, &app);
@@ -103,6 +104,14 @@ fn add_collections(scrape: &mut Scrape, state: &Metadata) {
         ["collection", "status"],
         shards,
     );
+}
+
+fn add_backups(scrape: &mut Scrape, state: &Metadata) {
+    let all: Vec<_> = backups::last_backups(state).collect();
+    let series =
+        all.iter().map(|(row, at)| ([row.name.as_str()], at.map_or(0.0, |at| at.timestamp() as f64)));
+    let help = "When the last complete backup of each active collection started; 0 if it has none";
+    scrape.gauges("collection_last_backup_timestamp_seconds", help, ["collection"], series);
 }
 
 fn add_collection_health(scrape: &mut Scrape, state: &Metadata, leader_view: &LeaderView) {

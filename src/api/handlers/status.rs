@@ -13,6 +13,7 @@ use crate::api::app::App;
 use crate::api::handlers::health::{self, HealthCheck};
 use crate::api::handlers::vector_count;
 use crate::api::response::{self, HandlerResult};
+use crate::health::backups;
 use crate::metadata::view;
 
 /// `GET /v1/status`.
@@ -32,6 +33,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
     status.without_quorum = state.founded().map(|_| state.without_quorum());
     status.last_backup_at =
         reports.iter().flatten().filter_map(|report| report.last_backup_ms).max().map(view::time);
+    status.data_backups = backups::summary(&state);
     status.moving = moving;
     status.moving.migrations = state.active_migrations().count() as u64;
     if let Some(leader) = members.iter().find(|member| health.leader.as_ref() == Some(&member.id)) {

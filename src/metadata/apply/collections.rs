@@ -1,6 +1,7 @@
 //! Applies the commands that create and change collections. The submodules have the other commands.
 
 mod aliases;
+mod backups;
 mod kinds;
 mod purge;
 mod release;
@@ -43,6 +44,9 @@ impl Tx<'_> {
                 self.update_collection(collection, *settings, placement.as_ref(), *if_match).map(named)
             }
             CollectionCommand::ReleaseDefault(shards) => self.release_default(shards).map(done),
+            CollectionCommand::RecordBackup { id, started_ms } => {
+                self.record_backup(*id, *started_ms).map(done)
+            }
             CollectionCommand::SetAliases(edits) => self.set_aliases(edits).map(done),
             CollectionCommand::Drop { collection, grace_ms, if_match } => {
                 self.drop_collection(collection, *grace_ms, *if_match).map(named)

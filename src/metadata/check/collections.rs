@@ -1,4 +1,4 @@
-//! Checks invariants 18 to 20 of `metadata/check.rs`, which concern collections.
+//! Checks invariants 18 to 21 of `metadata/check.rs`, which concern collections.
 
 use std::collections::BTreeSet;
 
@@ -38,4 +38,19 @@ pub(super) fn check_shards(state: &Metadata, findings: &mut Findings) {
     let is_indexed = named.into_iter().eq(state.named_shards.iter().map(|(key, ())| *key));
     findings
         .require(is_indexed, 9, || "the index of the collections' shards does not match the rows".to_owned());
+}
+
+pub(super) fn check_backups(state: &Metadata, findings: &mut Findings) {
+    for (id, started_ms) in state.tables.backups.iter() {
+        let is_valid = state.collection(*id).is_some() && *started_ms <= state.log_time_ms();
+        findings.require(is_valid, 21, || format!("@{id} has a backup at {started_ms}"));
+    }
+}
+
+pub(super) fn check_backups_step(before: &Metadata, after: &Metadata, findings: &mut Findings) {
+    for row in after.collections() {
+        let (was, now) = (before.last_backup_ms(row.id), after.last_backup_ms(row.id));
+        findings
+            .require(now >= was, 21, || format!("the backup of @{} went from {was:?} to {now:?}", row.id));
+    }
 }

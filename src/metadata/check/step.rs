@@ -25,6 +25,7 @@ pub(in crate::metadata) fn check_operation(
 ) -> Vec<Violation> {
     let mut findings = Findings::default();
     check_heads(before, after, false, &mut findings);
+    super::collections::check_backups_step(before, after, &mut findings);
     for was in before.shards() {
         if let Some(now) = after.shard(was.id) {
             check_shard_step((before, was), (after, now), operation, &mut findings);

@@ -64,6 +64,11 @@ pub(crate) enum CollectionCommand {
     },
     /// Makes these empty shards of `default` unassigned, if they still have these epochs. Deletes no copy.
     ReleaseDefault(Vec<(ShardId, Epoch)>),
+    /// Records a complete backup of a collection's data, unless a later one is known. `started_ms` is log time.
+    RecordBackup {
+        id: CollectionId,
+        started_ms: u64,
+    },
     /// Adds a token that is limited to some collections.
     CreateToken {
         token: TokenRow,

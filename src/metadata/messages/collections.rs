@@ -20,6 +20,7 @@ pub(in crate::metadata) enum CollectionMessage {
     Active { name: String, id: CollectionId },
     DefaultReleased { shards: usize },
     Changed { name: String, id: CollectionId },
+    BackedUp { name: String, id: CollectionId },
     AliasChanged { alias: String, from: Option<String>, to: Option<String> },
     Dropped { name: String, id: CollectionId, grace_ms: u64 },
     Undropped { name: String, id: CollectionId },
@@ -49,6 +50,7 @@ impl CollectionMessage {
                 ),
             ),
             Self::Changed { name, id } => ("collection_changed", format!("{name} (@{id}) was changed")),
+            Self::BackedUp { name, id } => ("collection_backed_up", format!("{name} (@{id}) was backed up")),
             Self::AliasChanged { alias, from, to } => {
                 let text = match (from, to) {
                     (Some(from), Some(to)) => format!("the alias {alias} was switched from {from} to {to}"),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{
-    AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, PlacementRules,
+    AssignedCollection, CollectionConfig, CollectionRecord, CollectionState, PlacementRules, Time,
 };
 
 use super::time;
@@ -35,6 +35,11 @@ pub(crate) fn record(state: &Metadata, row: &CollectionRow) -> CollectionRecord 
     (record.created, record.revision) = (row.created, row.revision);
     record.purge_at = row.purge_at_ms.map(|ms| time(state.day_ms(ms)));
     record
+}
+
+/// Returns when the last complete backup of a collection started.
+pub(crate) fn last_backup_at(state: &Metadata, id: CollectionId) -> Option<Time> {
+    state.last_backup_ms(id).map(|ms| time(state.day_ms(ms)))
 }
 
 /// Converts a record that a data node has stored, for a restore.

@@ -41,6 +41,7 @@ async fn damage_affects_health_only_until_it_is_resolved() {
     ] {
         assert_says(&text, "\"007\"");
     }
+    assert_says(&world.reason("rows_lost").await["advice"], "restore TARGET --missing");
     assert_says(&world.get("/metrics").await, "unrepaired_rows{state=\"lost\"} 1");
 
     let copy = json!({"shard": 0, "found_rows": 3, "repaired_rows": 2});

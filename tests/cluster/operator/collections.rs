@@ -43,6 +43,7 @@ async fn collection_is_created_changed_dropped_and_purged() {
             ("collections list", 0, "There is no collection yet"),
             (create, 0, "docs (@4) is active, with 2 shards and a replication factor of 3"),
             ("collections show docs", 0, r#"config:      {"dimensions":3,"x":0.5}"#),
+            ("collections show docs", 0, "last-backup: -"),
             ("shards list", 0, "4      docs"),
             ("shards show 5", 0, "collection: docs"),
             ("route --collection docs key", 0, "key"),

@@ -139,6 +139,14 @@ impl Known {
     fn missing(&self, message: &str, printer: Printer) -> Vec<String> {
         let (mut missing, mut prose) = (Vec::new(), String::new());
         for (index, part) in message.split('`').enumerate() {
+            // Health names this command, which is the same in both programs.
+            if let Some(arguments) = ["vector-node restore ", "ruvector-sidecar restore "]
+                .iter()
+                .find_map(|start| part.strip_prefix(start))
+            {
+                missing.extend(self.missing(arguments, Printer::FileCommands));
+                continue;
+            }
             for line in part.lines() {
                 let (before, command) = self.find_command(line, index % 2 == 1);
                 missing.extend(self.missing_in_command(command));
@@ -272,6 +280,7 @@ fn each_kind_of_mistake_is_found() {
         ("start it with --seeds", Printer::DataNode, "--seeds"),
         ("correct --url or --listen", Printer::FileCommands, "--listen"),
         ("correct --coordinators", Printer::Server, "--coordinators"),
+        ("run `vector-node restore DIR --lost`", Printer::Any, "--lost"),
         ("use --force", Printer::Any, "--force"),
         ("end it (DELETE /v1/nodes/{node}/draining)", Printer::Any, "DELETE /v1/nodes/{node}/draining"),
         ("set RUVECTOR_CLUSTER_SHARDS", Printer::Any, "RUVECTOR_CLUSTER_SHARDS"),

@@ -6,7 +6,8 @@ reaches the collection by that name. The methods wait for that, or for a creatio
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Any, Callable, Iterable, Iterator, Literal, Mapping, Optional, Sequence, Union
 
 from .errors import CollectionFailed, ConfigError, NotFound, WaitExpired
@@ -20,6 +21,11 @@ _WAIT_MS = 60_000
 
 #: The pause between two long polls, in seconds. A poll returns at once while a data node reports an error.
 _PAUSE_S = 0.1
+
+
+@dataclass(frozen=True)
+class _BackupResponse:
+    last_backup_at: datetime
 
 
 class CollectionCalls(Reads, Writes):
@@ -127,6 +133,16 @@ class CollectionCalls(Reads, Writes):
         """Gives a dropped collection a name again, by default its last one. Raises Conflict if that name is taken."""
         path = collection_path(f"@{number('id', id)}")
         return self._write("POST", f"{path}/undrop", {"name": name}, idempotency_key).read(Collection)
+
+    def record_backup(self, name: str, started_at: datetime) -> datetime:
+        """Reports a complete backup that your own tool has made, and returns the collection's `last_backup_at`.
+
+        That time never decreases. `started_at` needs a time zone. Control nodes before 0.1.15 cause NotFound.
+        """
+        if not isinstance(started_at, datetime) or started_at.utcoffset() is None:
+            raise ConfigError(f"started_at must be a datetime with a time zone, not {started_at!r}")
+        body = {"started_at": started_at.isoformat()}
+        return self._write("POST", f"{collection_path(name)}/backups", body, None).read(_BackupResponse).last_backup_at
 
     def change_aliases(
         self, changes: Iterable[AliasChange], *, wait_ms: int = _WAIT_MS, idempotency_key: Optional[str] = None

@@ -1,6 +1,7 @@
 //! Wire types for collections. A collection is a named set of shards with its own settings, config and placement rules. The
 //! shards from bootstrap are the collection `default`.
 
+mod backups;
 mod nodes;
 mod requests;
 
@@ -12,6 +13,7 @@ use super::operator::Finding;
 use super::{HealthStatus, MapShard, Shard, ShardCounts, SplitOffShard, Time};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
 
+pub use backups::*;
 pub use nodes::*;
 pub use requests::*;
 
@@ -137,6 +139,9 @@ pub struct Collection {
     /// Whether it serves. Null if it is dropped, or is a `default` that no data node holds. Not replicated, so a stale read may
     /// have null.
     pub health: Option<CollectionHealth>,
+    /// When the last complete backup of its data started. Absent if none was reported. It doesn't affect `revision`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup_at: Option<Time>,
 }
 
 /// The health of one collection. The problems of other collections don't affect it.

@@ -125,8 +125,11 @@ pub struct ClusterStatus {
     pub without_quorum: Option<WithoutQuorum>,
     /// The cluster's health, including the problems that each control node reports about itself.
     pub health: HealthReport,
-    /// When a control node last sent a complete backup. Each control node remembers this only until it restarts.
+    /// When a control node last sent a backup of the metadata. Each control node remembers this only until it restarts.
     pub last_backup_at: Option<Time>,
+    /// The last backups of the collections' data. Null while the cluster's command version is below 10.
+    #[serde(default)]
+    pub data_backups: Option<super::DataBackups>,
     /// All members, including those that did not respond.
     pub control_nodes: Vec<ControlNode>,
     /// A summary of the running and queued migrations.

@@ -107,6 +107,7 @@ impl Tx<'_> {
             self.remove_shard(id, shard);
         }
         self.rows.extend(self.state.tables.collections.delete(&id));
+        self.rows.extend(self.state.tables.backups.delete(&id));
         self.collections.insert(id);
         self.is_decisive = true;
     }

@@ -30,12 +30,12 @@ impl Generator<'_> {
                     if_match: self.dice.if_match(row.revision),
                 }
             }
-            CollectionKind::ReleaseDefault => {
-                let stays = |node| state.node(node).is_some_and(|row| !row.is_leaving() && !row.is_down());
-                let left = state.shards().filter(|row| row.primary.is_some() && !row.copies().any(stays));
-                let row = self.dice.of(left).or_else(|| self.dice.of(state.shards()));
-                CollectionCommand::ReleaseDefault(Vec::from_iter(row.map(|row| (row.id, row.epoch))))
-            }
+            CollectionKind::ReleaseDefault => self.release(),
+            CollectionKind::RecordBackup => CollectionCommand::RecordBackup {
+                id: self.collection_where(|_| true).id,
+                // Some of these times are in the future.
+                started_ms: state.log_time_ms() / 2 * self.dice.number(4),
+            },
             CollectionKind::SetAliases => {
                 CollectionCommand::SetAliases((0..=self.dice.below(2)).map(|_| self.alias_edit()).collect())
             }
@@ -78,6 +78,14 @@ impl Generator<'_> {
                 CollectionCommand::CreateToken { token: self.token(), collections: vec![self.name()] }
             }
         }
+    }
+
+    fn release(&mut self) -> CollectionCommand {
+        let state = self.state;
+        let stays = |node| state.node(node).is_some_and(|row| !row.is_leaving() && !row.is_down());
+        let left = state.shards().filter(|row| row.primary.is_some() && !row.copies().any(stays));
+        let row = self.dice.of(left).or_else(|| self.dice.of(state.shards()));
+        CollectionCommand::ReleaseDefault(Vec::from_iter(row.map(|row| (row.id, row.epoch))))
     }
 
     pub(super) fn settings_change(&mut self) -> SettingsChange {

@@ -126,6 +126,7 @@ kinds! { CollectionKind of CollectionCommand:
     Create, 9 = CollectionCommand::Create(_),
     Update, 9 = CollectionCommand::Update { .. },
     ReleaseDefault, 10 = CollectionCommand::ReleaseDefault(_),
+    RecordBackup, 10 = CollectionCommand::RecordBackup { .. },
     SetAliases, 9 = CollectionCommand::SetAliases(_),
     Drop, 9 = CollectionCommand::Drop { .. },
     Undrop, 9 = CollectionCommand::Undrop { .. },

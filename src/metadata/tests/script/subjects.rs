@@ -4,7 +4,7 @@
 //!
 //! After `collection`: `register a [named_only]`, `enable a`, `create NAME [shards=2] [rf=1]`,
 //! `update NAME [rf=2] [split_bytes=0] [match=R]`, `alias ALIAS [from=NAME] [to=NAME]`, `drop NAME GRACE_MS`,
-//! `undrop @ID [name=NAME]` and `purge ID [match=R]`.
+//! `undrop @ID [name=NAME]`, `backup ID STARTED_MS` and `purge ID [match=R]`.
 
 use ruvector_cluster_protocol::ids::{CollectionId, Epoch, Revision, ShardId};
 
@@ -64,6 +64,10 @@ impl Runner {
             }]),
             "drop" => CollectionCommand::Drop { collection: name, grace_ms: words.number(2), if_match },
             "undrop" => CollectionCommand::Undrop { collection: name, name: text("name") },
+            "backup" => CollectionCommand::RecordBackup {
+                id: CollectionId(words.number(1) as u32),
+                started_ms: words.number(2),
+            },
             "purge" => {
                 let id = CollectionId(words.number(1) as u32);
                 let current = self.state.collection(id).map(|row| row.revision);

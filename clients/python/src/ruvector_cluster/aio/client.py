@@ -143,6 +143,7 @@ class AsyncClient(Mirror):
     patch_collection = awaited(Client.patch_collection)
     drop_collection = awaited(Client.drop_collection)
     undrop_collection = awaited(Client.undrop_collection)
+    record_backup = awaited(Client.record_backup)
     change_aliases = awaited(Client.change_aliases)
     migrate = awaited(Client.migrate)
     cancel_migration = awaited(Client.cancel_migration)

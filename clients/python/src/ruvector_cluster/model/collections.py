@@ -93,6 +93,8 @@ class Collection(CollectionRecord):
     warnings: tuple[str, ...] = ()
     #: Whether it serves. Not replicated. None if it is dropped or an unused `default`, and from an older control node.
     health: Optional[CollectionHealth] = field(default=None, compare=False)
+    #: When the last complete backup of its data started. None if none was reported, and from an older control node.
+    last_backup_at: Optional[datetime] = None
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,7 @@ class DamagedCopy:
     shard: int
     #: Rows that wait for a good copy.
     damaged_rows: int
-    #: Rows that no copy has. Write them again, or delete them.
+    #: Rows that no copy has. Restore them from a backup with `restore --missing`, write them again, or delete them.
     lost_rows: int
     #: Intact rows that differ between copies. Write them again.
     differing_rows: int

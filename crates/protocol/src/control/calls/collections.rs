@@ -6,8 +6,8 @@ use crate::control::call::encode_query;
 use crate::control::{Call, ControlClient, ControlError};
 use crate::ids::{CollectionId, Revision};
 use crate::wire::{
-    AliasChange, AliasesRequest, AliasesResponse, Collection, CreateCollectionRequest,
-    PatchCollectionRequest, UndropRequest,
+    AliasChange, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
+    CreateCollectionRequest, PatchCollectionRequest, Time, UndropRequest,
 };
 
 /// Each method that changes a collection returns once the change is committed. [`ControlClient::collection`] then waits until
@@ -92,6 +92,23 @@ impl ControlClient {
             .send(&Call::write(Method::POST, format!("/v1/collections/@{id}/undrop"), &request)?)
             .await?
             .body)
+    }
+
+    /// Sends `POST /v1/collections/@ID/backups`, which records a complete backup. An older backup than the last changes nothing.
+    ///
+    /// # Errors
+    /// [`ControlError`]: 404 or 409 until all control nodes are upgraded, 409 after too many reports, and 422 for a future time.
+    pub async fn record_backup(
+        &self,
+        id: CollectionId,
+        started_at: Time,
+    ) -> Result<BackupResponse, ControlError> {
+        let call = Call::write(
+            Method::POST,
+            format!("/v1/collections/@{id}/backups"),
+            &BackupReport { started_at },
+        )?;
+        Ok(self.send(&call).await?.body)
     }
 
     /// Sends `POST /v1/aliases`, which makes all changes or none. Returns the collections that they name.

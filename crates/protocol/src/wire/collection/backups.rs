@@ -1,0 +1,36 @@
+//! Wire types for the time of each collection's last backup. A backup's time is that of its first start, since it may lack later
+//! writes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::wire::Time;
+
+/// The request body of `POST /v1/collections/{id}/backups`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct BackupReport {
+    /// When the complete backup was first started. It may be at most 5 minutes ahead of the leader's clock.
+    pub started_at: Time,
+}
+
+/// The response of `POST /v1/collections/{id}/backups`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct BackupResponse {
+    /// When the collection's last complete backup started. That may be a later one than the request's.
+    pub last_backup_at: Time,
+}
+
+/// A summary of the last backups of all active collections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct DataBackups {
+    /// The earliest `last_backup_at` among them. Null if none has a backup.
+    pub oldest_at: Option<Time>,
+    /// The number of collections without a backup.
+    pub missing: u64,
+}
