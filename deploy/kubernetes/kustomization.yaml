@@ -1,10 +1,11 @@
-# Create the two secrets first (docs/operating/deploy.md#kubernetes), then: kubectl apply -k deploy/kubernetes
+# Create the secrets first (docs/operating/deploy.md#kubernetes), then: kubectl apply -k deploy/kubernetes
 # Running pods get later changes only from: deploy/kubernetes/roll.sh NAMESPACE
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - control.yaml
   - data.yaml
+  - backup.yaml
 # Both entries name the image of deploy/Containerfile. They have separate tags, so that an upgrade can finish the control nodes before
 # it begins with the data nodes. Keep this order: kustomize applies each entry to the result of the one before.
 images:

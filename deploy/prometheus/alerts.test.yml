@@ -348,9 +348,39 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: bad}
             exp_annotations:
-              summary: "Cluster bad had no backup for 36 hours"
+              summary: "Cluster bad had no backup of its metadata for 36 hours"
               remedy: ruvector-cluster snapshot save backup.snapshot
               runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#backup-old
+
+  - interval: 1m
+    input_series:
+      - series: ruvector_cluster_collection_last_backup_timestamp_seconds{cluster="c",collection="never",instance="n1"}
+        values: 0x2300
+      - series: ruvector_cluster_collection_last_backup_timestamp_seconds{cluster="c",collection="old",instance="n1"}
+        values: _x2000 60x300
+      - series: ruvector_cluster_collection_last_backup_timestamp_seconds{cluster="c",collection="new",instance="n1"}
+        values: _x2000 0x300
+      - series: ruvector_cluster_collection_last_backup_timestamp_seconds{cluster="c",collection="saved",instance="n1"}
+        values: 0x1440 86400x860
+      - series: ruvector_cluster_collection_last_backup_timestamp_seconds{cluster="c",collection="saved",instance="lagging"}
+        values: 0x2300
+      - series: ruvector_cluster_collection_last_backup_timestamp_seconds{cluster="c",collection="dropped",instance="n1"}
+        values: 0x1000 stale
+    alert_rule_test:
+      - {alertname: RuvectorDataBackupOld, eval_time: 36h, exp_alerts: []}
+      - alertname: RuvectorDataBackupOld
+        eval_time: 38h
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, collection: never}
+            exp_annotations:
+              summary: "Collection never of cluster c has no recent backup"
+              remedy: ruvector-cluster collections list
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#data-backup-old
+          - exp_labels: {severity: warning, cluster: c, collection: old}
+            exp_annotations:
+              summary: "Collection old of cluster c has no recent backup"
+              remedy: ruvector-cluster collections list
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#data-backup-old
 
   - interval: 1m
     input_series:

@@ -203,9 +203,25 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} had no backup for 36 hours"
+          summary: "Cluster {{ $labels.cluster }} had no backup of its metadata for 36 hours"
           remedy: ruvector-cluster snapshot save backup.snapshot
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#backup-old
+
+      # The time is a backup's start, so raise the limit if backups take over 11 hours. It is 0 without a backup: such a collection
+      # counts once it has existed for 36 hours.
+      - alert: RuvectorDataBackupOld
+        expr: |
+          time() - max by (cluster, collection) (ruvector_cluster_collection_last_backup_timestamp_seconds) > 36 * 3600
+            and on (cluster, collection) (
+              ruvector_cluster_collection_last_backup_timestamp_seconds > 0
+              or last_over_time(ruvector_cluster_collection_last_backup_timestamp_seconds[12h] offset 36h)
+            )
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Collection {{ $labels.collection }} of cluster {{ $labels.cluster }} has no recent backup"
+          remedy: ruvector-cluster collections list
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#data-backup-old
 
       - alert: RuvectorMixedVersions
         expr: count by (cluster) (count by (cluster, version) (ruvector_cluster_build_info{kind="control"})) > 1

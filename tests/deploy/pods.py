@@ -12,14 +12,14 @@ import shutil
 import unittest
 
 import yaml
-from harness import BIN, DEADLINE_S, DEPLOY, Case, Endpoint, endpoint, run, wait_for
+from harness import BIN, CLI, DEADLINE_S, DEPLOY, Case, Endpoint, endpoint, run, wait_for
 
 FOLDER = DEPLOY / "kubernetes"
 KUSTOMIZATION = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
 MANIFESTS = [each for name in KUSTOMIZATION["resources"] for each in yaml.safe_load_all((FOLDER / name).read_text())]
 NAMESPACE = "vectors"
 # As docs/operating/deploy.md creates them.
-SECRETS = {"ruvector-cluster-control": "sec/control/*", "ruvector-cluster-join": "sec/join.json"}
+SECRETS = {"ruvector-cluster-control": "sec/control/*", "ruvector-cluster-join": "sec/join.json", "ruvector-cluster-backup": "access.json"}
 
 
 def of_kind(kind):
@@ -27,19 +27,17 @@ def of_kind(kind):
 
 
 class Pod:
-    def __init__(self, case, stateful_set, ordinal):
-        self.case = case
-        self.name = f"{stateful_set['metadata']['name']}-{ordinal}"
-        self.host = f"{self.name}.{stateful_set['spec']['serviceName']}.{NAMESPACE}.svc"
-        self.spec = stateful_set["spec"]["template"]["spec"]
-        (self.container,) = self.spec["containers"]
+    """One container of a pod."""
+
+    def __init__(self, case, name, spec, container, claims=()):
+        self.case, self.name, self.spec, self.container = case, name, spec, container
         self.dir = case.dir / self.name
         group = self.spec["securityContext"]["fsGroup"]
-        for claim in stateful_set["spec"]["volumeClaimTemplates"]:
+        for claim in claims:
             run("install", "-d", "-m2770", f"-g{group}", self.dir / claim["metadata"]["name"])
         for volume in self.spec["volumes"]:
-            if "emptyDir" in volume:
-                run("install", "-d", "-m2777", f"-g{group}", self.dir / volume["name"])
+            if "secret" not in volume:
+                run("install", "-d", "-m2777" if "emptyDir" in volume else "-m2770", f"-g{group}", self.dir / volume["name"])
                 continue
             folder, secret = self.dir / volume["name"], volume["secret"]
             for file in case.dir.glob(SECRETS[secret["secretName"]]):
@@ -47,12 +45,12 @@ class Pod:
                 (folder / file.name).symlink_to(f"..data/{file.name}")
 
     def command(self):
-        fields, env = {"metadata.name": self.name, "metadata.namespace": NAMESPACE}, {"PATH": "/run/image"}
+        fields, env = {"metadata.name": self.name, "metadata.namespace": NAMESPACE}, {"PATH": "/run/image:/usr/bin"}
 
         def expand(text):
             return re.sub(r"\$\((\w+)\)", lambda found: env[found[1]], text)
 
-        for variable in self.container["env"]:
+        for variable in self.container.get("env", []):
             source = variable.get("valueFrom")
             env[variable["name"]] = fields[source["fieldRef"]["fieldPath"]] if source else expand(variable["value"])
         user = "setpriv --no-new-privs --reuid={runAsUser} --regid={runAsGroup} --groups={fsGroup}"
@@ -82,6 +80,14 @@ class Pod:
         wait_for(f"{probe} of {self.name}", lambda: Endpoint(f"{self.ip}:{port}").text(get["path"]) is not None)
 
 
+class StatefulPod(Pod):
+    def __init__(self, case, stateful_set, ordinal):
+        spec = stateful_set["spec"]["template"]["spec"]
+        (container,) = spec["containers"]
+        super().__init__(case, f"{stateful_set['metadata']['name']}-{ordinal}", spec, container, stateful_set["spec"]["volumeClaimTemplates"])
+        self.host = f"{self.name}.{stateful_set['spec']['serviceName']}.{NAMESPACE}.svc"
+
+
 class Pods(Case):
     def setUp(self):
         self.assertEqual(os.getpid(), 1, "this changes mounts and links, so it runs only in namespaces of its own")
@@ -97,7 +103,7 @@ class Pods(Case):
         # A bridge without an address of its own takes that of a port, and changes it when the port goes.
         run(*"ip link add pods address 02:00:00:00:00:01 up type bridge".split())
         run(*"ip address add 192.0.2.1/24 dev pods".split())
-        self.pods = [Pod(self, each, n) for each in of_kind("StatefulSet") for n in range(each["spec"]["replicas"])]
+        self.pods = [StatefulPod(self, each, n) for each in of_kind("StatefulSet") for n in range(each["spec"]["replicas"])]
         self.numbers = itertools.count(2)
 
     def schedule(self, pods):
@@ -105,7 +111,8 @@ class Pods(Case):
             pod.start(next(self.numbers))
         self.pods[0].wait_for_probe("startupProbe")
         # As in Kubernetes, the names resolve only some time after the processes have started.
-        self.write("hosts", "".join(f"{pod.ip} {pod.host}\n" for pod in self.pods))
+        service = f"{self.pods[0].ip} ruvector-cluster-api ruvector-cluster-api.{NAMESPACE}.svc\n"
+        self.write("hosts", service + "".join(f"{pod.ip} {pod.host}\n" for pod in self.pods))
         for pod in pods:
             for probe in ["startupProbe", "livenessProbe", "readinessProbe"]:
                 pod.wait_for_probe(probe)
@@ -120,6 +127,20 @@ class Pods(Case):
                 pod.stop()
             self.schedule(moved)
             wait_for("the vector", lambda: data.text("/v1/vectors/a"))
+        self.check_backup()
+
+    def check_backup(self):
+        self.write("access.json", run(CLI, "tokens", "create", "backup", "--role", "admin", "--access", self.dir / "sec/admin.json"))
+        (cron_job,) = of_kind("CronJob")
+        spec = cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+        metadata, data = (Pod(self, container["name"], spec, container) for container in spec["containers"])
+        # The second run is like a retry, which must not use up --keep.
+        for pod in [metadata, data, data]:
+            pod.start(next(self.numbers))
+            self.assertEqual(pod.process.wait(DEADLINE_S), 0, pod.name)
+        run(CLI, "snapshot", "inspect", "--from", *metadata.dir.glob("backups/*.snapshot"))
+        run(BIN / "vector-node", "backups", "verify", data.dir / "backups/data")
+        self.assertEqual(len(list(data.dir.glob("backups/data/*/run.json"))), 1)
 
 
 if __name__ == "__main__":

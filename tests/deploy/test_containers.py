@@ -66,6 +66,15 @@ class Kubernetes(Case):
             (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
             self.assertEqual(kustomized(container["image"], entries), f"ruvector-cluster:{stateful_set['metadata']['name']}")
 
+    def test_a_backup_job_has_the_current_image_its_volume_and_no_deadline(self):
+        (cron_job,), (claim,) = pods.of_kind("CronJob"), pods.of_kind("PersistentVolumeClaim")
+        self.assertEqual(cron_job["spec"]["concurrencyPolicy"], "Forbid")
+        self.assertNotIn("activeDeadlineSeconds", json.dumps(cron_job))
+        spec, version = cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"], run(CLI, "--version").split()[1]
+        self.assertEqual([container["image"] for container in spec["containers"]], [f"ruvector-cluster:{version}", f"vector-node:{version}"])
+        self.assertEqual(spec["volumes"][0]["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"])
+        self.assertFalse(spec["enableServiceLinks"])
+
     def test_services_and_budgets_select_their_pods(self):
         services = {service["metadata"]["name"]: service["spec"] for service in pods.of_kind("Service")}
         budgets = [budget["spec"]["selector"] for budget in pods.of_kind("PodDisruptionBudget")]

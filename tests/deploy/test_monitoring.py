@@ -8,7 +8,7 @@ import signal
 from urllib.parse import urlencode
 
 import yaml
-from harness import CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, Endpoint, kill, replaced, run, wait_for
+from harness import BIN, CLI, DEPLOY, PROGRAM, ROOT, Case, Cluster, Endpoint, kill, replaced, run, wait_for
 
 ALERTS = (DEPLOY / "prometheus/alerts.yml").read_text()
 RULES = [rule for group in yaml.safe_load(ALERTS)["groups"] for rule in group["rules"]]
@@ -80,6 +80,11 @@ class Live(Case):
         points = {"points": [{"id": "a", "vector": [1, 2, 3]}]}
         wait_for("a write", lambda: cluster.data[0].text("/v1/vectors", "POST", points))
         run(CLI, "snapshot", "save", self.dir / "backup", *admin)
+        last_backup = 'ruvector_cluster_collection_last_backup_timestamp_seconds{collection="default"}'
+        self.wait_for_series(f"{last_backup} == 0")
+        access = self.write("reader.json", json.dumps(reader))
+        run(BIN / "vector-node", "backup", self.dir / "data", "--url", cluster.data[0].addr, "--access", access)
+        self.wait_for_series(f"count(time() - {last_backup} < 3600) == 3")
 
         run(CLI, "rebalance", "pause", *admin)
         kill(cluster.processes["d3"])

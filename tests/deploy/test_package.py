@@ -49,7 +49,9 @@ class Package(Case):
             run(root / "usr/bin" / program, "--version")
         share = root / "usr/share"
         for file in [*root.glob("usr/lib/systemd/system/*"), share / "ruvector-cluster/prometheus/alerts.yml"]:
-            for path in re.findall(r"/((?:usr|etc)/[\w/]*(?:ruvector-cluster|vector-node|ruvector-sidecar)[\w/.-]*)", file.read_text()):
+            # The operator creates the credentials.
+            text = re.sub(r"/etc/credstore/\S+", "", file.read_text())
+            for path in re.findall(r"/((?:usr|etc)/[\w/]*(?:ruvector-cluster|vector-node|ruvector-sidecar)[\w/.-]*)", text):
                 self.assertTrue((root / path).exists(), f"{file.name} names /{path}")
 
         env = {"HOME": str(self.dir), "PATH": f"{root}/usr/bin:{os.environ['PATH']}"}

@@ -6,7 +6,6 @@ import shlex
 import shutil
 import socket
 import subprocess
-import time
 
 from harness import BIN, CLI, DEADLINE_S, DEPLOY, PROGRAM, ROOT, Case, endpoint, replaced, run, wait_for
 
@@ -16,8 +15,8 @@ SHIPPED_PROGRAM = "/opt/store/venv/bin/python /opt/store/store.py"
 
 def relocated(text, root):
     """Moves the paths of a unit or a configuration below `root`."""
-    text = re.sub(r"/etc/ruvector-cluster|/run/credentials", lambda path: f"{root}{path[0]}", text)
-    return re.sub(r"/usr/bin/(ruvector-cluster|vector-node|ruvector-sidecar)", lambda path: str(BIN / path[1]), text)
+    text = re.sub(r"/etc/ruvector-cluster|/etc/credstore|/run/credentials", lambda path: f"{root}{path[0]}", text)
+    return re.sub(r"/usr/bin/(ruvector-cluster|vector-node|ruvector-sidecar|\$)", lambda path: str(BIN / path[1]), text)
 
 
 class Service:
@@ -29,7 +28,9 @@ class Service:
         self.state.mkdir(parents=True, exist_ok=True)
         self.env = {"PATH": os.defpath, "HOME": str(self.state), "STATE_DIRECTORY": str(self.state)}
         for path in self.values("EnvironmentFile"):
-            with open(path) as file:
+            if path.startswith("-") and not os.path.exists(path[1:]):
+                continue
+            with open(path.removeprefix("-")) as file:
                 self.env.update(word.split("=", 1) for word in shlex.split(file.read(), comments=True))
         credentials = root / f"run/credentials/{name}.service"
         self.env["CREDENTIALS_DIRECTORY"] = str(credentials)
@@ -103,11 +104,33 @@ class Units(Case):
     def test_old_unfinished_vectors_are_deleted_before_the_metadata_need_room(self):
         self.configure({})
         backup = Service("ruvector-cluster-backup", self.dir)
-        today = time.strftime("%Y%m%d.partial", time.gmtime())
-        for name in ["19700101.partial", "19700101T000000Z.vectors", today]:
+        for name in ["19700101.partial", "19700101T000000Z.vectors", "data"]:
             self.write(backup.state / name / "0.points", "")
         run(*backup.commands[0], env=backup.env)
-        self.assertEqual(sorted(path.name for path in backup.state.iterdir()), ["19700101T000000Z.vectors", today])
+        self.assertEqual(sorted(path.name for path in backup.state.iterdir()), ["19700101T000000Z.vectors", "data"])
+        self.assertEqual(backup.values("TimeoutStartSec"), ["infinity"])
+
+    def test_the_backup_gets_its_bucket_and_keys_and_retries_skip_what_is_saved(self):
+        self.configure({"backup.env": {"#TARGET": "TARGET"}})
+        self.write("etc/credstore/ruvector-cluster-backup.s3.env", "AWS_SECRET_ACCESS_KEY=made/up+key\n")
+        self.write("bin/ruvector-cluster", "#!/bin/sh\n").chmod(0o755)
+        self.write("bin/vector-node", '#!/bin/sh\necho "$AWS_SECRET_ACCESS_KEY" "$@"; exit "$CODE"\n').chmod(0o755)
+        backup = Service("ruvector-cluster-backup", self.dir)
+        *shell, script = backup.commands[-1]
+
+        def attempt(code):
+            return run(*shell, replaced(script, {str(BIN): self.dir / "bin"}), env={**backup.env, "CODE": str(code)}, code=code).strip()
+
+        first = f"made/up+key backup s3://BUCKET/PREFIX --url {self.addr} --keep 15"
+        retry = re.escape(first) + r" --skip-recent \d+s$"
+        self.assertEqual(attempt(1), first)
+        self.assertRegex(attempt(2), retry)
+        # On the next day, all collections are due again.
+        os.utime(backup.state / "attempt", (0, 0))
+        self.assertEqual(attempt(1), first)
+        self.assertRegex(attempt(0), retry)
+        self.assertEqual(attempt(0), first)
+        self.assertEqual(list(backup.state.iterdir()), [])
 
     def test_an_open_cluster_starts_and_is_backed_up(self):
         self.configure({})
@@ -124,9 +147,10 @@ class Units(Case):
             self.write(f"etc/credstore/{name}", path.read_text())
         self.check(access)
 
-    def test_a_sidecar_joins_from_credentials_and_stops_with_its_program(self):
+    def test_a_sidecar_joins_from_credentials_is_backed_up_and_stops_with_its_program(self):
         sidecar = {"#CLUSTER_OPTIONS": "CLUSTER_OPTIONS", SHIPPED_PROGRAM: shlex.join([*PROGRAM, str(self.dir / "broken")])}
-        self.configure({"server.toml": {"#security_dir": "security_dir"}, "ruvector-sidecar.env": sidecar})
+        settings = {"#RUVECTOR": "RUVECTOR", "DATA_NODE=vector-node": "DATA_NODE=ruvector-sidecar"}
+        self.configure({"server.toml": {"#security_dir": "security_dir"}, "ruvector-sidecar.env": sidecar, "backup.env": settings})
         access = self.init_security(self.addr)
         for path in (self.dir / "sec/control").iterdir():
             self.write(f"etc/credstore/ruvector-cluster.{path.name}", path.read_text())
@@ -141,6 +165,13 @@ class Units(Case):
         wait_for("a ready sidecar", lambda: node.text("/readyz"))
         node.text("/v1/rows", "POST", {"rows": [{"key": "a", "value": 1}]})
         self.assertEqual(node.json("/v1/query", "POST", {"query": {}, "keys": ["a"]})["results"], [["a"]])
+
+        self.write("etc/credstore/ruvector-cluster-backup.access.json", (self.dir / "sec/admin.json").read_text())
+        backup = Service("ruvector-cluster-backup", self.dir)
+        for command in backup.commands:
+            run(*command, env=backup.env)
+        run(BIN / "ruvector-sidecar", "backups", "verify", backup.state / "data")
+        self.assertRegex(run(CLI, "status", env=backup.env), r"Last backup of the data: \d")
 
         # As with KillMode=mixed, only the sidecar gets the signal.
         program = int((service.state / "program/pid").read_text())
@@ -199,6 +230,8 @@ class Units(Case):
         for name in ["expired.vectors", "19700101.partial"]:
             os.utime(self.write(backup.state / name / "0.points", "").parent, (0, 0))
         *metadata, vectors = backup.commands
+        # The settings of 0.1.12 lack the variable.
+        del backup.env["DATA_NODE"]
         for command in metadata:
             run(*command, env=backup.env)
 
@@ -211,7 +244,13 @@ class Units(Case):
         first_is_down = {"RUVECTOR_CLUSTER_URL": f"{self.free_addr()},{self.addr}", "VECTOR_OPTIONS": "--retry-for 2s"}
         run(*vectors, env={**backup.env, **first_is_down})
 
-        snapshot, saved = sorted(backup.state.iterdir(), key=lambda path: path.suffix)
+        run(*vectors, env=backup.env)
+        self.assertEqual(len(list(backup.state.glob("data/*/run.json"))), 2)
+        run(*vectors, env={**backup.env, "KEEP_DAYS": "0"})
+        self.assertEqual(len(list(backup.state.glob("data/*/run.json"))), 1)
+
+        _, snapshot, saved = sorted(backup.state.iterdir(), key=lambda path: path.suffix)
+        self.assertEqual(saved.name, "latest.vectors")
         run(CLI, "snapshot", "inspect", "--from", snapshot)
         node.text("/v1/delete", "POST", {"ids": ["a"]})
         run(BIN / "vector-node", "restore", saved, "--url", self.data_addr, env=backup.env)
