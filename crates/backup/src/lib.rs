@@ -1,1 +1,3 @@
 //! Backs up and restores the rows of a cluster, for `vector-node` and `ruvector-sidecar`.
+
+mod store;

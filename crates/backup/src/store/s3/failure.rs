@@ -1,0 +1,170 @@
+//! Describes why a request to S3 failed, and decides whether to retry it.
+//!
+//! S3's error responses repeat the access key and the session token, and object_store copies a response's body into its errors.
+//! So it never gets such a response: the transport hands it a [`Failure`] instead.
+
+use std::error::Error;
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, Response};
+use object_store::client::{HttpError, HttpErrorKind};
+use ruvector_cluster_protocol::causes::with_causes;
+
+use super::settings::is_region;
+
+/// In a server's message, a longer word may be a token or a signature in any encoding.
+const MAX_WORD_BYTES: usize = 32;
+const MAX_MESSAGE_WORDS: usize = 60;
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct Failure {
+    pub(super) kind: FailureKind,
+    pub(super) message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    NoSuchKey,
+    /// The requested range starts after the object's last byte.
+    PastTheEnd,
+    Transient,
+    Permanent,
+}
+
+/// What a request to S3 was signed with.
+pub(super) struct Signer {
+    key_id: String,
+    region: String,
+    token: Option<String>,
+}
+
+impl Signer {
+    /// Returns `None` for a request without a signature, which asks for instance credentials.
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        // The header has "Credential=KEY_ID/DATE/REGION/s3/aws4_request".
+        let (_, credential) = header(headers, AUTHORIZATION.as_str())?.split_once(" Credential=")?;
+        let (scope, _) = credential.split_once("/s3/aws4_request")?;
+        let (rest, region) = scope.rsplit_once('/')?;
+        let (key_id, _date) = rest.rsplit_once('/')?;
+        let token = header(headers, "x-amz-security-token").map(str::to_owned);
+        Some(Self { key_id: key_id.to_owned(), region: region.to_owned(), token })
+    }
+
+    /// Shortens a server's text, and removes each word that may be a secret.
+    fn redact(&self, text: &str) -> String {
+        let is_safe = |word: &str| {
+            word.len() <= MAX_WORD_BYTES
+                && !word.contains(char::is_control)
+                && !word.contains(&self.key_id)
+                && self.token.as_ref().is_none_or(|token| !word.contains(token))
+        };
+        let words = text.split_whitespace().take(MAX_MESSAGE_WORDS);
+        words.map(|word| if is_safe(word) { word } else { "[hidden]" }).collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl Failure {
+    pub(super) fn transient(message: String) -> Self {
+        Self { kind: FailureKind::Transient, message }
+    }
+
+    pub(super) fn permanent(message: String) -> Self {
+        Self { kind: FailureKind::Permanent, message }
+    }
+
+    /// Finds the failure that a library has wrapped in its own errors.
+    pub(super) fn find(error: &(dyn Error + 'static)) -> Option<Self> {
+        error.downcast_ref::<Self>().cloned().or_else(|| Self::find(error.source()?))
+    }
+
+    /// Describes a response whose status is not 2xx.
+    pub(super) fn of_response(server: &str, signer: Option<&Signer>, response: &Response<String>) -> Self {
+        let (status, body) = (response.status().as_u16(), response.body());
+        let code = element(body, "Code").unwrap_or_default();
+        let kind = match (status, code) {
+            (404, "NoSuchKey") => FailureKind::NoSuchKey,
+            (416, _) => FailureKind::PastTheEnd,
+            (501 | 507, _) => FailureKind::Permanent,
+            (408 | 429 | 500.., _) | (_, "RequestTimeout" | "OperationAborted") => FailureKind::Transient,
+            _ => FailureKind::Permanent,
+        };
+        let Some(signer) = signer else {
+            return Self { kind, message: format!("{server} responded with {}", response.status()) };
+        };
+        let other_region = header(response.headers(), "x-amz-bucket-region")
+            .or_else(|| element(body, "Region"))
+            .filter(|region| status <= 400 && is_region(region) && *region != signer.region);
+        let cause = match (other_region, known_cause(status, code)) {
+            (Some(region), _) => format!("the bucket is in the region {region}: set AWS_REGION={region}"),
+            (None, Some(cause)) => cause.to_owned(),
+            (None, None) => signer.redact(element(body, "Message").unwrap_or("the request failed")),
+        };
+        let outcome = signer.redact(&format!("{status} {code}"));
+        Self { kind, message: format!("{cause} ({server} responded with {outcome})") }
+    }
+}
+
+fn known_cause(status: u16, code: &str) -> Option<&'static str> {
+    Some(match (status, code) {
+        (_, "InvalidAccessKeyId") => {
+            "the server does not know the access key: check AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
+        }
+        (_, "SignatureDoesNotMatch") => "the secret key is wrong: check AWS_SECRET_ACCESS_KEY",
+        (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired") => {
+            "the session token is invalid or has expired: check AWS_SESSION_TOKEN"
+        }
+        (_, "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError") => {
+            "the region or the access key is invalid: check AWS_REGION and AWS_ACCESS_KEY_ID"
+        }
+        (_, "RequestTimeTooSkewed") => {
+            "this machine's clock differs from the server's: correct the one that is wrong"
+        }
+        (_, "NoSuchBucket") => "the bucket does not exist: create it, or correct its name",
+        (_, "AccessDenied") => {
+            "access is denied: reading needs s3:ListBucket and s3:GetObject, and a backup also s3:PutObject and s3:DeleteObject"
+        }
+        (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
+            "the server has no space left: free some, or raise the bucket's quota"
+        }
+        (407, _) => "the proxy needs a valid user and password in its URL",
+        (300..400, _) => "the bucket is at another address: check AWS_REGION and AWS_ENDPOINT_URL",
+        (400..=405, "") => {
+            "the response is not from an S3 API: check the scheme and port in AWS_ENDPOINT_URL"
+        }
+        (500, "InternalError") => "the server has an internal error: check its log and its free space",
+        _ => return None,
+    })
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Returns the text of an element. Error documents are flat, so this needs no XML parser.
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once('<')?.0.trim())
+}
+
+impl From<Failure> for HttpError {
+    fn from(failure: Failure) -> Self {
+        // object_store always retries the first kind, and never the second. All our requests are idempotent.
+        let is_transient = failure.kind == FailureKind::Transient;
+        Self::new(if is_transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, failure)
+    }
+}
+
+impl From<object_store::Error> for Failure {
+    fn from(error: object_store::Error) -> Self {
+        Self::find(&error).unwrap_or_else(|| Self::permanent(with_causes(&error)))
+    }
+}
+
+/// Returns the message of the innermost cause. The outer ones only name the layers of the HTTP client.
+pub(super) fn root_cause(error: &dyn Error) -> String {
+    match error.source() {
+        Some(cause) => root_cause(cause),
+        None => error.to_string(),
+    }
+}
