@@ -167,7 +167,7 @@ const DATA_NODE_ARROWS: &[(&str, &[&str])] = &[
             "system_memory",
         ],
     ),
-    ("unstable", &["agent", "copies", "disk", "gateway", "key_map", "node", "replica", "storage"]),
+    ("unstable", &["agent", "copies", "disk", "gateway", "key_map", "node", "replica", "storage", "store"]),
 ];
 
 /// The modules of src that hold no I/O of any kind, and the exceptions within.

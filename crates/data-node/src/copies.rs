@@ -278,7 +278,7 @@ impl<N: NodeStore> Copies<N> {
         writes: Vec<ClientWrite>,
     ) -> Vec<Outcome<Position>> {
         let Some(handle) = self.get(shard) else { return vec![Outcome::nowhere(); writes.len()] };
-        let has_conditions = writes.iter().any(|write| write.if_stamp.is_some());
+        let has_conditions = writes.iter().any(ClientWrite::is_conditional);
         let replies: Vec<PendingReply> =
             writes.into_iter().map(|write| handle.request(epoch, Operation::Write(write))).collect();
         let mut outcomes = Vec::with_capacity(replies.len());

@@ -22,6 +22,7 @@ mod forward;
 pub(crate) mod limits;
 mod local;
 mod min_in_sync;
+pub(crate) mod piece;
 pub(crate) mod request_error;
 mod search;
 pub(crate) mod server_state;

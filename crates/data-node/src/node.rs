@@ -38,6 +38,7 @@ mod host;
 mod link_checks;
 mod monitoring;
 mod opening;
+pub(crate) mod raw_rows;
 mod readiness;
 mod serve;
 mod shutdown;
@@ -307,8 +308,12 @@ impl<S: ShardStore> DataNode<S> {
         // No write has the default position, and on the wire it means that there is no condition.
         let (stamped, unstamped): (Vec<_>, Vec<_>) =
             writes.into_iter().partition(|(_, stamp, _)| *stamp != Position::default());
-        let writes =
-            stamped.into_iter().map(|(key, stamp, value)| ClientWrite { key, value, if_stamp: Some(stamp) });
+        let writes = stamped.into_iter().map(|(key, stamp, value)| ClientWrite {
+            key,
+            value,
+            if_stamp: Some(stamp),
+            if_missing: false,
+        });
         let written = self
             .inner
             .gateway

@@ -16,6 +16,7 @@ pub(crate) mod peer_error;
 pub(crate) mod reachability;
 pub(crate) mod read_outcome;
 pub(crate) mod relay;
+mod write_call;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +29,6 @@ use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::Node;
 
 use crate::copies::{Addressee, Outcome};
-use crate::replica::input::ClientWrite;
 use crate::replica::wire::{Request, Write};
 use crate::replica::{Key, encoding};
 use crate::store::NAMED_ONLY_LAYOUT;
@@ -42,6 +42,7 @@ use read_outcome::ReadOutcome;
 use ruvector_cluster_security::{Credentials, Https, NodeKind, PeerClient, ReceiveWindow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+pub(crate) use write_call::WriteCall;
 
 /// The path prefix of other data nodes' requests.
 pub const PEER_PATH: &str = "/peer/v1/";
@@ -74,23 +75,6 @@ pub(crate) struct Message {
     pub(crate) placeholders: bool,
     /// The request to the copy.
     pub(crate) request: Request,
-}
-
-/// `POST /peer/v1/shards/{id}/writes`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct WriteCall {
-    /// The database layout of the forwarding node; `None` from older builds.
-    #[serde(default)]
-    pub(crate) layout: Option<LayoutHash>,
-    /// The kind of the forwarding node, if it has one.
-    pub(crate) kind: Option<String>,
-    /// The epoch that the writes were routed by.
-    pub(crate) epoch: Option<Epoch>,
-    /// The writes, in order. A primary before version 0.1.4 ignores their conditions.
-    pub(crate) writes: Vec<ClientWrite>,
-    /// The name that the client used. Absent for `default`, unless that was an alias.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) fence: Option<NameFence>,
 }
 
 /// Outcomes of writes, in their order.

@@ -240,7 +240,7 @@ impl Replica {
     /// Processes an input and returns its outputs, in order. `now_ms` must be monotonic.
     pub(crate) fn handle(&mut self, now_ms: u64, input: Input) -> Vec<Output> {
         self.out.now_ms = self.out.now_ms.max(now_ms);
-        let is_passive = input.is_passive();
+        let is_passive = input.is_passive() || self.awaits_stamps(&input);
         let before = cfg!(debug_assertions).then(|| self.progress());
         match input {
             Input::Tick => {}

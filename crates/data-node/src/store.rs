@@ -8,6 +8,7 @@
 pub(crate) mod content;
 pub(crate) mod damage;
 pub(crate) mod row;
+pub(crate) mod row_state;
 pub(crate) mod search_fault;
 pub(crate) mod stamps;
 

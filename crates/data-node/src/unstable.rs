@@ -11,15 +11,18 @@ use crate::agent::Agent;
 pub use crate::agent::collections::{CollectionHost, CollectionShards, refuses_name};
 use crate::copies::{Copies, NodeStore, Outcome};
 pub use crate::gateway::limits::turns::release_core;
+pub use crate::gateway::piece::Piece;
 pub use crate::gateway::traffic::RequestKind;
 pub use crate::key_map::KeyMap;
 pub use crate::node::collection_metrics::{RequestMeter, add_memory_shares};
+pub use crate::node::raw_rows::{MissingRow, search_options_of, write_missing};
 use crate::node::{DataNode, ShardStore};
 use crate::replica::Replica;
 pub use crate::replica::input::{ClientWrite, Input, Operation};
 pub use crate::replica::output::{Output, Reply};
 use crate::replica::wire::Request;
 pub use crate::storage::journaled::kept_rows::READ_ERRORS_PASS_MS;
+pub use crate::store::row_state::{RowState, digest_of, row_state};
 
 /// Passes an input to the replica, and returns the outputs in order. `now_ms` must be monotonic.
 pub fn handle(replica: &mut Replica, now_ms: u64, input: Input) -> Vec<Output> {

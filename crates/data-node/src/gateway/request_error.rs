@@ -70,7 +70,7 @@ pub enum RequestError {
     /// The caller is unauthenticated (401), lacks permission (403), or can't be looked up now (503).
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The search needs a shard on this node, which can't decode the query: 501.
+    /// The request needs a shard on this node, which can't decode it: 501.
     #[error(
         "data node {0} does not support this request, probably because it runs an older version: upgrade it"
     )]

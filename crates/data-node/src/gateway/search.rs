@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::damaged_rows::DamageReports;
 use super::local;
+use super::piece::Piece;
 use super::slow_search::{NodeWaits, SearchTimer};
 use super::{AbandonOnce, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target};
 use crate::copies::{CopyStore as _, Outcome};
@@ -42,6 +43,8 @@ pub struct SearchOptions {
     pub partial: bool,
     /// Searches only the shards that these keys belong to.
     pub keys: Option<Vec<Key>>,
+    /// Searches only the shards that have this piece. It takes precedence over `keys`.
+    pub(crate) piece: Option<Piece>,
 }
 
 impl SearchOptions {
@@ -49,11 +52,24 @@ impl SearchOptions {
         if self.stale { Consistency::Stale } else { Consistency::Linearizable }
     }
 
-    fn shards(&self, collection: CollectionView<'_>) -> BTreeSet<ShardId> {
-        match &self.keys {
+    fn shards(
+        &self,
+        map: &CompactMap,
+        collection: CollectionView<'_>,
+    ) -> Result<BTreeSet<ShardId>, GatewayError> {
+        if let Some(piece) = &self.piece {
+            let unknown = || {
+                GatewayError::Unavailable(format!(
+                    "this node's shard map has no piece {piece} of collection @{}",
+                    collection.id
+                ))
+            };
+            return piece.shards(map, collection.id).map(BTreeSet::from_iter).ok_or_else(unknown);
+        }
+        Ok(match &self.keys {
             Some(keys) => keys.iter().map(|key| collection.shard_of_key(key)).collect(),
             None => collection.shards().map(|shard| shard.id).collect(),
-        }
+        })
     }
 }
 
@@ -230,7 +246,7 @@ impl<S: ShardStore> Gateway<S> {
         let mut pending = self
             .map(&attempts)
             .await
-            .and_then(|map| Ok(routes.plan(&map, options.shards(scope.view(&map)?))))?;
+            .and_then(|map| Ok(routes.plan(&map, options.shards(&map, scope.view(&map)?)?)))?;
         let mut sources = Vec::new();
         while !pending.is_empty() && !attempts.is_over() {
             let Ok(permit) = timeout_at(attempts.deadline, running.short.take_waiting()).await else { break };
@@ -332,7 +348,8 @@ impl<S: ShardStore> Gateway<S> {
         call: SearchCall<S::Query>,
     ) -> Result<Vec<ReadOutcome<S::Found>>, RequestError> {
         let SearchCall { query, shards, cuts, if_warm, consistency, partial, fence, .. } = call;
-        let options = SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None };
+        let options =
+            SearchOptions { stale: consistency == Consistency::Stale, partial, keys: None, piece: None };
         let deadline = Instant::now() + Duration::from_millis(HOLD_MS);
         let query = Arc::new(query);
         self.collections()

@@ -26,6 +26,7 @@ use crate::peers::{Consistency, WriteCall, WriteOutcomes};
 use crate::replica::Key;
 use crate::replica::input::ClientWrite;
 use crate::store::ShardStore;
+use crate::store::content::Stage;
 
 /// The maximum number of one request's writes in flight to one shard.
 const WRITES_AT_A_TIME: usize = 256;
@@ -117,7 +118,29 @@ impl<S: ShardStore> Gateway<S> {
         if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
             return Ok(vec![Outcome::Unavailable; writes.len()]);
         }
-        self.collections().fenced(fence.as_ref(), || self.copies.submit_writes(shard, epoch, writes)).await
+        self.collections().fenced(fence.as_ref(), || self.submit(shard, epoch, writes)).await
+    }
+
+    /// Passes writes to this node's copy.
+    ///
+    /// A repair keeps a row's stamp, so the stamp doesn't show whether the row is still lost. If it isn't, the write that should
+    /// replace it expects a stamp that no row has. The copy then decides as usual whether it may report the failed condition.
+    async fn submit(
+        &self,
+        shard: ShardId,
+        epoch: Option<Epoch>,
+        mut writes: Vec<ClientWrite>,
+    ) -> WriteOutcomes {
+        for write in writes.iter_mut().filter(|write| write.if_missing && write.if_stamp.is_some()) {
+            let stage = self
+                .copies
+                .store(shard)
+                .and_then(|store| store.inner().inspect(|content| content.stage(&write.key)));
+            if stage.flatten() != Some(Stage::Lost) {
+                write.if_stamp = Some(Position::default());
+            }
+        }
+        self.copies.submit_writes(shard, epoch, writes).await
     }
 
     /// Whether this node's copy of `shard` makes `writes` wait. Deletes never do.
@@ -181,6 +204,10 @@ impl<S: ShardStore> Gateway<S> {
             let tried = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
             let outcomes = match tried {
                 Ok(outcomes) => outcomes,
+                Err(unsupported @ RequestError::Unsupported(_)) => {
+                    pending.extend(later);
+                    break unsupported;
+                }
                 Err(changed) => {
                     // The primary may have refused the name after it had executed the writes.
                     unknown.extend(std::mem::replace(&mut pending, later).into_iter().map(|write| write.key));
@@ -232,7 +259,7 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Sends writes to the target once. Without a response, each outcome is `Unavailable` or `Unknown`, depending on the failure.
-    /// Fails if the target refuses the request's name.
+    /// Fails if the target refuses the request's name, or doesn't know the writes' condition.
     async fn try_writes(
         &self,
         shard: ShardId,
@@ -248,7 +275,7 @@ impl<S: ShardStore> Gateway<S> {
             if self.throttles(shard, writes) {
                 return Ok(Err(Throttling(self.node.clone())));
             }
-            let write = || self.copies.submit_writes(shard, Some(target.epoch), writes.to_vec());
+            let write = || self.submit(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             let written = timeout_at(until, self.collections().fenced(fence, write)).await;
             return written.map_or_else(|_| Ok(all_unknown()), |written| written.map(Ok));
@@ -263,6 +290,9 @@ impl<S: ShardStore> Gateway<S> {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => Ok(outcomes),
             Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => {
                 Err(Throttling(target.at.node.clone()))
+            }
+            Some(Err(PeerError::Status(StatusCode::BAD_REQUEST))) if call.is_for_missing_rows() => {
+                return Err(RequestError::Unsupported(target.at.node.clone()));
             }
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{Phase, Role};
 use super::conditions::Check;
 use super::event::Refusal;
 use super::fencing::Reads;
-use super::input::{ClientWrite, Operation};
+use super::input::{ClientWrite, Input, Operation};
 use super::limits::MAX_WRITE_BYTES;
 use super::output::Reply;
 use super::{CallId, Key, OpId, Replica, Ticket};
@@ -90,6 +90,13 @@ impl Replica {
             }
         };
         self.out.reply(ticket, Reply::Refused(refusal));
+    }
+
+    /// Whether `input` only joins the queue until the read of stamps in flight completes. A restore sends long runs of such writes,
+    /// and a pass over the queue for each would take quadratic time.
+    pub(super) fn awaits_stamps(&self, input: &Input) -> bool {
+        matches!(input, Input::Client { operation: Operation::Write(write), .. } if write.if_missing)
+            && self.lead.as_ref().is_some_and(|lead| lead.stamps.is_reading())
     }
 
     /// Returns the queue limit for this operation. While the store is failing, writes leave half of the queue to reads.
@@ -237,12 +244,12 @@ impl Replica {
         let Some(lead) = &mut self.lead else { return Check::Undecided };
         // With a full window no condition is checked either, since an earlier write of its key may be waiting.
         let is_next = store_works && lead.has_window_space(&self.limits) && !undecided.contains(&write.key);
-        let check = match write.if_stamp {
+        let check = match write.is_conditional() {
             _ if !is_next => Check::Undecided,
-            Some(expected) => lead.check_condition(&write.key, expected),
-            None => Check::Holds,
+            true => lead.check_condition(&write.key, write.if_stamp),
+            false => Check::Holds,
         };
-        if check == Check::Undecided && write.if_stamp.is_some() {
+        if check == Check::Undecided && write.is_conditional() {
             undecided.insert(write.key.clone());
             if store_works {
                 lead.prefetch_stamp(&write.key);

@@ -1,4 +1,4 @@
-//! Decides *conditional* writes, which apply only if their key still has an expected stamp.
+//! Decides *conditional* writes, which apply only if their key still has an expected stamp, or is still absent.
 //!
 //! The primary compares the condition with the key's last write in its own log. That is a write in flight if
 //! there is one. Otherwise the primary reads the key's stamp from the store. Later writes of the key wait for
@@ -56,6 +56,10 @@ pub(super) struct Stamps {
 }
 
 impl Stamps {
+    pub(super) fn is_reading(&self) -> bool {
+        self.read.is_some()
+    }
+
     /// Forgets the stamp of a key that is being written, including one that is still being read.
     pub(super) fn forget(&mut self, key: &Key) {
         self.lookups.remove(key);
@@ -102,12 +106,12 @@ impl Lead {
         }
     }
 
-    /// Checks whether the last write of `key` in this primary's log has the stamp `expected`.
-    pub(super) fn check_condition(&mut self, key: &Key, expected: Position) -> Check {
+    /// Checks whether `key` has the stamp `expected` at the end of this primary's log. `None` expects it to be absent.
+    pub(super) fn check_condition(&mut self, key: &Key, expected: Option<Position>) -> Check {
         match self.stamps.lookups.get(key) {
             Some(Lookup::Wanted | Lookup::Reading) => return Check::Undecided,
             Some(Lookup::Unreadable) => return Check::Unreadable,
-            Some(Lookup::Found(stamp)) if *stamp == Some(expected) => return Check::Holds,
+            Some(Lookup::Found(stamp)) if *stamp == expected => return Check::Holds,
             // The primary stores a write last, so what its store has is on every required copy already.
             Some(Lookup::Found(_)) => return Check::Fails(Position::default()),
             None => {}
@@ -115,7 +119,7 @@ impl Lead {
         let in_flight = self.pending.iter().rfind(|pending| pending.key == *key);
         match in_flight.filter(|_| !is_on(Mutant::ConditionIgnoresPending)) {
             // A client can know the stamp of a write in flight, from a stale read at another copy.
-            Some(last) if last.position == expected && !last.is_delete => Check::Holds,
+            Some(last) if (!last.is_delete).then_some(last.position) == expected => Check::Holds,
             Some(last) => Check::Fails(last.position),
             None => {
                 self.stamps.lookups.insert(key.clone(), Lookup::Wanted);

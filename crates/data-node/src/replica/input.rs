@@ -184,7 +184,8 @@ pub enum Operation {
 
 /// A client's write, which has no position yet.
 ///
-/// Between nodes it has the form of a [`Write`] whose position is the condition, or (0, 0) for none.
+/// Between nodes it has the form of a [`Write`] whose position is `if_stamp`, or (0, 0) for none. The call that
+/// carries it says whether `if_missing` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "Write", into = "Write")]
 pub struct ClientWrite {
@@ -192,14 +193,21 @@ pub struct ClientWrite {
     pub key: Key,
     /// Its new value; `None` deletes it.
     pub value: Option<Value>,
-    /// If set, the write applies only if the key exists and has this stamp. Never (0, 0).
+    /// If set, the write applies only if the key exists and has this stamp. No key has (0, 0), which can't be sent to another node.
     pub if_stamp: Option<Position>,
+    /// Without `if_stamp`, the write applies only if the key is absent. With it, the row must also be lost. The primary's gateway
+    /// checks that, since a replica doesn't know which rows are damaged.
+    pub if_missing: bool,
 }
 
 impl ClientWrite {
     /// Creates a write without a condition.
     pub fn new(key: Key, value: Option<Value>) -> Self {
-        Self { key, value, if_stamp: None }
+        Self { key, value, if_stamp: None, if_missing: false }
+    }
+
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.if_stamp.is_some() || self.if_missing
     }
 
     /// Returns the size of key and value in bytes, for limits.
@@ -210,12 +218,17 @@ impl ClientWrite {
 
 impl From<Write> for ClientWrite {
     fn from(Write { position, key, value }: Write) -> Self {
-        Self { key, value, if_stamp: (position != Position::default()).then_some(position) }
+        Self {
+            key,
+            value,
+            if_stamp: (position != Position::default()).then_some(position),
+            if_missing: false,
+        }
     }
 }
 
 impl From<ClientWrite> for Write {
-    fn from(ClientWrite { key, value, if_stamp }: ClientWrite) -> Self {
+    fn from(ClientWrite { key, value, if_stamp, .. }: ClientWrite) -> Self {
         Self { position: if_stamp.unwrap_or_default(), key, value }
     }
 }

@@ -22,7 +22,12 @@ impl World {
     /// Sends a client's conditional write to a copy.
     pub(crate) fn write_if(&mut self, at: CopyId, key: Key, value: String, stamp: Position) {
         let value = Some(Value::from(value));
-        let write = ClientWrite { key: key.name().into(), value: value.clone(), if_stamp: Some(stamp) };
+        let write = ClientWrite {
+            key: key.name().into(),
+            value: value.clone(),
+            if_stamp: Some(stamp),
+            if_missing: false,
+        };
         self.call(at, key, value, Operation::Write(write));
     }
 

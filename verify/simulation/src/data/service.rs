@@ -126,7 +126,7 @@ impl Service {
             Act::PutIf(value, stamp) => (Some(Value::from(value)), Some(stamp)),
             Act::Delete => (None, None),
         };
-        let write = ClientWrite { key: key.into(), value, if_stamp };
+        let write = ClientWrite { key: key.into(), value, if_stamp, if_missing: false };
         let outcome = submit_writes(&self.shards, shard, epoch, vec![write]).await.pop();
         Reply::of(outcome.expect("a write has an outcome"), |epoch, position| {
             if position == Position::default() {

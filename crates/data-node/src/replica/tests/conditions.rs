@@ -13,7 +13,12 @@ fn with_key() -> (World, NodeId) {
 }
 
 fn write_if(world: &mut World, key: &str, value: Option<&'static str>, stamp: Position) -> Ticket {
-    let write = ClientWrite { key: key.into(), value: value.map(Value::from), if_stamp: Some(stamp) };
+    let write = ClientWrite {
+        key: key.into(),
+        value: value.map(Value::from),
+        if_stamp: Some(stamp),
+        if_missing: false,
+    };
     world.client(&world.coordinator.primary.clone(), key, Operation::Write(write))
 }
 
@@ -142,4 +147,56 @@ fn stamp_survives_a_failover() {
     let conditional = write_if(&mut world, "k", Some("conditional"), position(1, 1));
     world.run(0);
     assert_eq!(world.reply(conditional).cloned(), written(2, 2));
+}
+
+fn write_if_absent(world: &mut World, key: &str) -> Ticket {
+    let write = ClientWrite { if_missing: true, ..ClientWrite::new(key.into(), Some("restored".into())) };
+    world.client(&world.coordinator.primary.clone(), key, Operation::Write(write))
+}
+
+#[test]
+fn only_the_first_write_of_an_absent_key_applies() {
+    let (mut world, _) = with_key();
+    let [present, first, repeated] = ["k", "new", "new"].map(|key| write_if_absent(&mut world, key));
+    world.run(0);
+    assert_eq!([present, repeated].map(|ticket| world.reply(ticket)), [FAILED; 2]);
+    assert_eq!(world.reply(first).cloned(), written(1, 2));
+    assert_eq!(world.nodes[&node("n2")].store.get("new").unwrap(), Some("restored".into()));
+}
+
+#[test]
+fn writes_in_flight_decide_whether_a_key_is_absent() {
+    let (mut world, n1) = with_key();
+    world.put(&n1, "new", "in flight");
+    world.client(&n1, "k", Operation::Write(ClientWrite::new("k".into(), None)));
+    let [after_put, after_delete] = ["new", "k"].map(|key| write_if_absent(&mut world, key));
+    world.run(0);
+    assert_eq!((world.reply(after_put), world.reply(after_delete).cloned()), (FAILED, written(1, 4)));
+}
+
+#[test]
+fn write_of_an_absent_key_never_overwrites_a_later_put() {
+    let (mut world, n1) = with_key();
+    // The second one arrives while the stamp for the first is being read.
+    let keys = ["a", "b"];
+    for key in keys {
+        write_if_absent(&mut world, key);
+        world.put(&n1, key, "later");
+    }
+    world.run(0);
+    for key in keys {
+        assert_eq!(world.nodes[&n1].store.get(key).unwrap(), Some("later".into()));
+    }
+}
+
+#[test]
+fn write_of_an_absent_key_is_not_repeated_after_a_failover() {
+    let (mut world, n1) = with_key();
+    write_if_absent(&mut world, "new");
+    world.run(0);
+    world.crash(&n1, 0);
+    world.run(2 * LEASE_MS);
+    let repeated = write_if_absent(&mut world, "new");
+    world.run(0);
+    assert_eq!(world.reply(repeated), Some(&Reply::ConditionFailed { epoch: Epoch(2) }));
 }

@@ -1,0 +1,98 @@
+//! Defines the call by which a node forwards its clients' writes to a primary.
+//!
+//! Released builds ignore unknown fields, so they would apply a write whose condition they don't know. A call with writes of
+//! missing rows therefore lacks the field `writes`, which they require. They respond with 400, and their relays pass that on.
+
+use ruvector_cluster_protocol::ids::Epoch;
+use serde::{Deserialize, Serialize};
+
+use super::LayoutHash;
+use super::name_fence::NameFence;
+use crate::replica::input::ClientWrite;
+
+/// `POST /peer/v1/shards/{id}/writes`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(try_from = "WireCall", into = "WireCall")]
+pub(crate) struct WriteCall {
+    /// The database layout of the forwarding node; `None` from older builds.
+    pub(crate) layout: Option<LayoutHash>,
+    /// The kind of the forwarding node, if it has one.
+    pub(crate) kind: Option<String>,
+    /// The epoch that the writes were routed by.
+    pub(crate) epoch: Option<Epoch>,
+    /// The writes, in order. Either all or none have `if_missing`. A primary before version 0.1.4 ignores `if_stamp`.
+    pub(crate) writes: Vec<ClientWrite>,
+    /// The name that the client used. Absent for `default`, unless that was an alias.
+    pub(crate) fence: Option<NameFence>,
+}
+
+/// Has either `writes` or `if_missing`.
+#[derive(Serialize, Deserialize)]
+struct WireCall {
+    layout: Option<LayoutHash>,
+    kind: Option<String>,
+    epoch: Option<Epoch>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    writes: Option<Vec<ClientWrite>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    if_missing: Option<Vec<ClientWrite>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fence: Option<NameFence>,
+}
+
+impl WriteCall {
+    pub(crate) fn is_for_missing_rows(&self) -> bool {
+        self.writes.iter().any(|write| write.if_missing)
+    }
+}
+
+impl From<WriteCall> for WireCall {
+    fn from(call: WriteCall) -> Self {
+        let is_for_missing_rows = call.is_for_missing_rows();
+        let WriteCall { layout, kind, epoch, writes, fence } = call;
+        debug_assert!(writes.iter().all(|write| write.if_missing == is_for_missing_rows));
+        let (writes, if_missing) =
+            if is_for_missing_rows { (None, Some(writes)) } else { (Some(writes), None) };
+        Self { layout, kind, epoch, writes, if_missing, fence }
+    }
+}
+
+impl TryFrom<WireCall> for WriteCall {
+    type Error = &'static str;
+
+    fn try_from(wire: WireCall) -> Result<Self, Self::Error> {
+        let WireCall { layout, kind, epoch, writes, if_missing, fence } = wire;
+        let writes = match (writes, if_missing) {
+            (Some(writes), None) => writes,
+            (None, Some(writes)) => {
+                writes.into_iter().map(|write| ClientWrite { if_missing: true, ..write }).collect()
+            }
+            (None, None) | (Some(_), Some(_)) => {
+                return Err("the call must have either `writes` or `if_missing`");
+            }
+        };
+        Ok(Self { layout, kind, epoch, writes, fence })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::wire::Write;
+
+    #[test]
+    fn released_nodes_decode_all_writes_but_those_of_missing_rows() {
+        #[derive(Deserialize)]
+        struct ReleasedCall {
+            writes: Vec<Write>,
+        }
+        for if_missing in [false, true] {
+            let writes = vec![ClientWrite { if_missing, ..ClientWrite::new("k".into(), Some("v".into())) }];
+            let call = WriteCall { layout: None, kind: None, epoch: None, writes, fence: None };
+            let json = serde_json::to_string(&call).unwrap();
+            let released = serde_json::from_str::<ReleasedCall>(&json).ok().map(|call| call.writes.len());
+            assert_eq!(released, (!if_missing).then_some(1), "{json}");
+            assert_eq!(serde_json::from_str::<WriteCall>(&json).unwrap().writes, call.writes);
+        }
+    }
+}
