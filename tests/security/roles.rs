@@ -125,6 +125,14 @@ const DATA_NODE: &str = "
     POST   /v1/collections/{collection}/delete        writer admin control
     POST   /v1/collections/{collection}/update        writer admin control
     DELETE /v1/collections/{collection}/vectors/{id}  writer admin control
+    GET    /v1/raw/pieces                reader writer operator admin control
+    POST   /v1/raw/read                  reader writer operator admin control
+    POST   /v1/raw/states                reader writer operator admin control
+    POST   /v1/raw/write-missing         writer admin control
+    GET    /v1/collections/{collection}/raw/pieces   reader writer operator admin control
+    POST   /v1/collections/{collection}/raw/read     reader writer operator admin control
+    POST   /v1/collections/{collection}/raw/states   reader writer operator admin control
+    POST   /v1/collections/{collection}/raw/write-missing writer admin control
     POST   /peer/v1/{*path}               own other control";
 
 /// The value that replaces `{*path}`.

@@ -8,6 +8,7 @@ mod list;
 mod metering;
 mod parsing;
 mod problem;
+pub mod raw;
 mod request;
 mod response;
 mod round;

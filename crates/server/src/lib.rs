@@ -5,4 +5,5 @@ pub mod flags;
 pub mod http;
 pub mod json;
 pub mod process;
+pub mod raw;
 pub mod startup;

@@ -4,6 +4,7 @@
 //! prevent.
 
 mod query;
+mod raw;
 mod rows;
 
 use axum::body::{Body, Bytes};
@@ -46,6 +47,10 @@ pub(crate) fn routes(node: DataNode<Rows>) -> Router {
             .route(&path("scroll"), post(rows::scroll))
             .route(&path("query"), post(query::query))
             .route(&path("info"), get(info))
+            .route(&path("raw/pieces"), get(http::raw::list_pieces::<Service>))
+            .route(&path("raw/read"), post(http::raw::read_piece::<Service>))
+            .route(&path("raw/states"), post(http::raw::read_states::<Service>))
+            .route(&path("raw/write-missing"), post(http::raw::write_missing::<Service>))
             .with_state(service.clone())
     };
     let monitoring =

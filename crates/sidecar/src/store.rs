@@ -10,6 +10,7 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use ruvector_cluster_row_file::RowFile;
+use ruvector_cluster_server::http::raw::{KeyStates, states_in};
 use ruvector_cluster_server::http::{Page, Share, Window};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -38,6 +39,8 @@ pub(crate) enum Query {
     /// The JSON text of a query for the program.
     Program(String),
     Scroll(Window),
+    /// Nodes of 0.1.12 reject it.
+    States(Vec<Key>),
 }
 
 /// A shard's response. The program's errors are responses, so that the library neither retries nor blames the copy.
@@ -51,6 +54,7 @@ pub(crate) enum Found {
     /// The program failed during the query, or took too long.
     Failed(String),
     Page(Page),
+    States(KeyStates),
 }
 
 pub(crate) struct Rows(Arc<Index>);
@@ -110,6 +114,7 @@ impl ShardStore for Rows {
     fn search(view: &View<'_, Self>, query: &Query) -> Result<Found, StoreFault> {
         let query = match query {
             Query::Scroll(window) => return page(view, window).map(Found::Page),
+            Query::States(keys) => return states_in(view, keys).map(Found::States),
             Query::Program(text) => match serde_json::from_str(text) {
                 Ok(query) => query,
                 Err(error) => return Ok(Found::Refused(error.to_string())),
@@ -120,6 +125,11 @@ impl ShardStore for Rows {
             Err(CallError::Refused(why)) => Found::Refused(why),
             Err(error) => Found::Failed(error.to_string()),
         })
+    }
+
+    /// A query of states reports damaged rows instead of failing.
+    fn keys_of(query: &Query) -> Option<Vec<Key>> {
+        matches!(query, Query::States(_)).then(Vec::new)
     }
 
     fn search_fault(&self) -> Option<SearchFault> {

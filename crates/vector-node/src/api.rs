@@ -7,6 +7,7 @@ mod body;
 mod delete;
 mod narrowing;
 mod points;
+mod raw;
 mod search;
 mod selection;
 mod service;
@@ -160,6 +161,10 @@ pub(crate) fn routes_for<S: Store>(node: DataNode<S>, options: StoreOptions) -> 
             .route(&path("search"), post(search::search))
             .route(&path("search/batch"), post(search::search_batch))
             .route(&path("info"), get(info))
+            .route(&path("raw/pieces"), get(http::raw::list_pieces::<Service<S>>))
+            .route(&path("raw/read"), post(http::raw::read_piece::<Service<S>>))
+            .route(&path("raw/states"), post(http::raw::read_states::<Service<S>>))
+            .route(&path("raw/write-missing"), post(http::raw::write_missing::<Service<S>>))
             .with_state(service.clone())
     };
     let monitoring = Router::new()

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_server::http::Page;
+use ruvector_cluster_server::http::raw::KeyStates;
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
@@ -36,6 +37,8 @@ pub(crate) enum Request {
     /// Gets a [`Reply::Page`] with the shard's first `limit` matching points whose id is greater than `after`, and not
     /// greater than `upto`. Older nodes ignore `upto`.
     Scroll { after: Option<Key>, upto: Option<Key>, limit: usize, filter: Option<Filter>, payload: Payload },
+    /// Gets [`Reply::States`]. Nodes up to 0.1.12 reject it.
+    States(Vec<Key>),
 }
 
 /// A search for the nearest neighbours.
@@ -76,6 +79,7 @@ pub(crate) enum Reply {
     Hits(Vec<Vec<Found>>),
     Count(u64),
     Page(Page),
+    States(KeyStates),
 }
 
 impl From<Nearest> for Search {

@@ -333,7 +333,12 @@ impl ShardStore for Points {
     }
 
     fn keys_of(Query(request): &Query) -> Option<Vec<Key>> {
-        if let Request::Get { ids, .. } = request { Some(ids.iter().cloned().collect()) } else { None }
+        match request {
+            Request::Get { ids, .. } => Some(ids.iter().cloned().collect()),
+            // It reports damaged rows instead of failing.
+            Request::States(_) => Some(Vec::new()),
+            Request::Search(_) | Request::Count(_) | Request::Scroll { .. } => None,
+        }
     }
 
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {

@@ -16,6 +16,7 @@ use serde_ignored::Path;
 use serde_path_to_error::Track;
 
 use super::{ApiError, collections, metering, parsing};
+use crate::raw::{READ, STATES, WRITE_MISSING};
 
 /// Longer bodies are parsed or encoded on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
@@ -88,7 +89,11 @@ async fn admit_and_run<S: ShardStore>(
     let (parts, body) = request.into_parts();
     let path = parts.uri.path();
     let Receiver { node, classify, queries, forwarded_queries } = receiver;
-    let operation = collections::operation_of(path).map_or(Operation::Other, classify);
+    let name = collections::operation_of(path);
+    let operation = match name {
+        Some(READ | STATES) => Operation::Read,
+        name => name.map_or(Operation::Other, classify),
+    };
     let received = match path {
         // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
@@ -103,10 +108,10 @@ async fn admit_and_run<S: ShardStore>(
     if let Some(meter) = meter {
         meter.received_bytes = received.len() as u64;
     }
-    // Other nodes send plain JSON.
+    // Other nodes send plain JSON, and raw rows are binary.
     let has_json = parts.method == Method::POST || (parts.method == Method::DELETE && !received.is_empty());
-    let is_from_client = has_json && !path.starts_with(PEER_PATH);
-    let received = if is_from_client { node.decode_json(&parts.headers, received).await? } else { received };
+    let needs_decoding = has_json && !path.starts_with(PEER_PATH) && name != Some(WRITE_MISSING);
+    let received = if needs_decoding { node.decode_json(&parts.headers, received).await? } else { received };
     let is_forwarded_query = path.starts_with(PEER_PATH) && path.ends_with("/search");
     let _parsed = if operation != Operation::Other || is_forwarded_query {
         let (budget, json) =
@@ -141,12 +146,23 @@ pub async fn parse_with<T: DeserializeOwned, U: Send + 'static>(
     body: Bytes,
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
 ) -> Result<(U, Vec<String>), ApiError> {
-    let permit = if body.len() > SHORT_BYTES { parsing::permit(body.len()).await } else { None };
-    off_runtime(body.len(), move || {
-        // The thread keeps the permit, since it continues if the client disconnects.
-        let _permit = permit;
+    parse_off_runtime(body.len(), move || {
         let (request, ignored) = parse(&body, checks)?;
         Ok((take(request)?, ignored))
+    })
+    .await
+}
+
+/// Like [`off_runtime`], within the limit on the bodies that are parsed at once.
+pub(super) async fn parse_off_runtime<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let permit = if bytes > SHORT_BYTES { parsing::permit(bytes).await } else { None };
+    off_runtime(bytes, move || {
+        // The thread keeps the permit, since it continues if the client disconnects.
+        let _permit = permit;
+        work()
     })
     .await
 }

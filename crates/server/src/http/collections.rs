@@ -17,6 +17,7 @@ use serde::Deserialize;
 
 use super::problem::Repeat;
 use super::{ApiError, SHARD_EPOCH};
+use crate::raw::PIECES;
 
 /// The response header with the id of the collection that served the request.
 pub(super) const COLLECTION_ID: &str = "x-collection-id";
@@ -57,7 +58,7 @@ pub(super) async fn in_collection<S: ShardStore>(
         head.extensions.insert(node.clone());
         let mut response =
             next.clone().run(Request::from_parts(head.clone(), Body::from(body.clone()))).await;
-        let is_info = operation_of(head.uri.path()) == Some("info");
+        let is_info = matches!(operation_of(head.uri.path()), Some("info" | PIECES));
         let is_final = match response.extensions().get().copied().or(is_info.then_some(Repeat::IfMoved)) {
             Some(Repeat::Always) => false,
             // Clients go on with the id in this response, which no fence would stop. So a primary must confirm the alias.

@@ -10,6 +10,7 @@ use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::DEFAULT_COLLECTION;
 
 use super::collections::COLLECTION_ID;
+use crate::raw::{READ, STATES, WRITE_MISSING};
 
 /// Starts to measure a request, if it is a client's request for rows.
 pub(super) fn start<'a, S: ShardStore>(
@@ -40,6 +41,8 @@ fn classify<'a>(method: &Method, path: &'a str) -> Option<(&'a str, RequestKind)
         "get" | "count" | "scroll" => RequestKind::Read,
         "vectors" | "rows" if method.is_safe() => RequestKind::Read,
         "vectors" | "rows" | "update" | "delete" => RequestKind::Write,
+        "raw" if matches!(operation, READ | STATES) => RequestKind::Read,
+        "raw" if operation == WRITE_MISSING => RequestKind::Write,
         _ => return None,
     };
     Some((name, kind))
@@ -56,6 +59,8 @@ mod tests {
             (Method::POST, "/v1/collections/search/rows", Some(("search", RequestKind::Write))),
             (Method::GET, "/v1/collections/docs/vectors/search", Some(("docs", RequestKind::Read))),
             (Method::DELETE, "/v1/rows/a/b", Some(("default", RequestKind::Write))),
+            (Method::POST, "/v1/collections/docs/raw/read", Some(("docs", RequestKind::Read))),
+            (Method::POST, "/v1/raw/write-missing", Some(("default", RequestKind::Write))),
             (Method::GET, "/v1/collections/docs/info", None),
             (Method::POST, "/peer/v1/search", None),
             (Method::GET, "/metrics", None),

@@ -66,6 +66,11 @@ impl ApiError {
             "the cursor belongs to collection @{owner}, but this path now refers to @{collection}: start the scroll again, \
              or continue it under /v1/collections/@{owner}/"
         );
+        Self::collection_changed(detail)
+    }
+
+    /// The request belongs to another collection than its path refers to.
+    pub(super) fn collection_changed(detail: String) -> Self {
         Self {
             repeat: Some(Repeat::IfMoved),
             ..Self::new(StatusCode::CONFLICT, "collection_changed", detail)

@@ -35,7 +35,7 @@ pub struct Reservation {
 
 /// A body that keeps its reservation.
 struct Reserved {
-    json: Vec<u8>,
+    bytes: Vec<u8>,
     _reservation: Reservation,
 }
 
@@ -80,10 +80,21 @@ impl Reservation {
         self,
         build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<Response, ApiError> {
+        self.respond_with("application/json", move || {
+            serde_json::to_vec(&build()?).map_err(|error| ApiError::damaged(error.to_string()))
+        })
+        .await
+    }
+
+    /// Responds with the body that `encode` returns.
+    pub(super) async fn respond_with(
+        self,
+        content_type: &'static str,
+        encode: impl FnOnce() -> Result<Vec<u8>, ApiError> + Send + 'static,
+    ) -> Result<Response, ApiError> {
         off_runtime(self.bytes, move || {
-            let json = serde_json::to_vec(&build()?).map_err(|error| ApiError::damaged(error.to_string()))?;
-            let body = Bytes::from_owner(Reserved { json, _reservation: self });
-            Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+            let body = Bytes::from_owner(Reserved { bytes: encode()?, _reservation: self });
+            Ok(([(header::CONTENT_TYPE, content_type)], body).into_response())
         })
         .await
     }
@@ -91,7 +102,7 @@ impl Reservation {
 
 impl AsRef<[u8]> for Reserved {
     fn as_ref(&self) -> &[u8] {
-        &self.json
+        &self.bytes
     }
 }
 

@@ -76,6 +76,15 @@ impl Scroll {
         })
     }
 
+    /// Like [`Scroll::window`], for a page of about `max_bytes` that ends with the first round that yields a row.
+    pub(super) fn window_of_first_rows(&self, shards: usize, max_bytes: usize) -> Option<Window> {
+        let window = self.window(shards).filter(|_| self.page.is_empty())?;
+        // A single shard exceeds the size by only one row, so it need not defer any.
+        let share =
+            Share { max_bytes: max_bytes.div_ceil(shards), defers: window.share.defers && shards > 1 };
+        Some(Window { share, ..window })
+    }
+
     /// Adds the shards' responses to the last window.
     ///
     /// # Errors

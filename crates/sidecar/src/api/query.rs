@@ -99,8 +99,8 @@ fn separate(
             Found::Result(json) => results.push(json),
             Found::Refused(why) => errors.push(ShardError { shard, node, why, is_refusal: true }),
             Found::Failed(why) => errors.push(ShardError { shard, node, why, is_refusal: false }),
-            Found::Page(_) => {
-                return Err(ApiError::damaged("a shard returned a page for a query".to_owned()));
+            Found::Page(_) | Found::States(_) => {
+                return Err(ApiError::damaged("a shard returned rows for a query".to_owned()));
             }
         }
     }

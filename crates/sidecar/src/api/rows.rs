@@ -81,17 +81,21 @@ pub(super) async fn write(service: Service, headers: HeaderMap, body: Bytes) -> 
         Ok(batch)
     };
     let batch = parse(&headers, body, "`rows`, each with `key` and `value`", take).await?;
-    let (epoch, options) = (requested_epoch(&headers)?, service.node.store_options().clone());
-    let collection = service.node.collection_id();
+    let epoch = requested_epoch(&headers)?;
+    let (written, epoch) = validated(&service, batch).await?.write(&service.node, epoch).await?;
+    Ok(with_epoch(epoch, Json(json!({"written": written}))))
+}
+
+/// Returns the batch once the program has accepted all its values.
+pub(super) async fn validated(service: &Service, batch: Batch) -> Result<Batch, ApiError> {
+    let (collection, options) = (service.node.collection_id(), service.node.store_options().clone());
     let permit = options.indexes.validation_permits(collection).await;
     let validated = tokio::task::spawn_blocking(move || {
         // The thread keeps the permit, since it continues if the client disconnects.
         let _permit = permit;
         validate(collection, &options, &batch).map(|()| batch)
     });
-    let batch = validated.await.map_err(|error| ApiError::damaged(error.to_string()))??;
-    let (written, epoch) = batch.write(&service.node, epoch).await?;
-    Ok(with_epoch(epoch, Json(json!({"written": written}))))
+    validated.await.map_err(|error| ApiError::damaged(error.to_string()))?
 }
 
 /// Has the program validate all values. If it refuses a part, that is halved until the error names one row.

@@ -72,7 +72,7 @@ pub(super) fn compact_metadata(metadata: &RawValue, field: &str) -> Result<Strin
     json::compact(metadata, field)
 }
 
-fn value_of(
+pub(super) fn value_of(
     id: &str,
     vector: Components,
     metadata: Option<&RawValue>,

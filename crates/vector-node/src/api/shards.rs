@@ -145,7 +145,7 @@ impl<S: Store> Shards<'_, S> {
     }
 }
 
-fn payload_of(with: With, Share { max_bytes, defers }: Share) -> Payload {
+pub(super) fn payload_of(with: With, Share { max_bytes, defers }: Share) -> Payload {
     Payload { with, max_bytes, defers }
 }
 

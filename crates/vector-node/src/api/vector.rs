@@ -11,7 +11,7 @@ use crate::store::{Metric, StoreOptions};
 use crate::value;
 
 /// The components of a vector, before they are validated.
-pub(super) struct Components(Vec<f32>);
+pub(super) struct Components(pub(super) Vec<f32>);
 
 impl Components {
     /// # Errors

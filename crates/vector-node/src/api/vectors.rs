@@ -7,7 +7,7 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::node::DataNode;
-use ruvector_cluster_server::http::{ApiError, read_row, requested_epoch, with_epoch};
+use ruvector_cluster_server::http::{ApiError, Batch, read_row, requested_epoch, with_epoch};
 use serde::Deserialize;
 
 use super::batch::{self, ID, RawWriteRequest};
@@ -31,17 +31,24 @@ pub(super) async fn write_points<S: Store>(
     let options = service.options.clone();
     let take = move |body: RawWriteRequest| Ok((effect.and(body.dry_run), batch::of_points(body, &options)?));
     let ((effect, batch), ignored) = parse_change(&headers, body, take).await?;
-    if let Some(indexer) = service.options.indexer().filter(|_| effect == Effect::Real) {
-        let copies = replication_factor(&service.node);
-        if !indexer.admit(batch.rows().count() as u64 * u64::from(copies)).await {
-            let backlog = indexer.backlog();
-            return Err(ApiError::overloaded(format!(
-                "{backlog} vectors are waiting to be indexed on this node; nothing was written"
-            )));
-        }
+    if effect == Effect::Real {
+        wait_for_indexer(&service, &batch).await?;
     }
     let (written, epoch) = batch::write(batch, &service.node, requested_epoch(&headers)?, effect).await?;
     Ok(with_epoch(epoch, Json(Changed::new(WriteResponse { written }, ignored, effect))))
+}
+
+/// Delays a write while this node's indexer is behind, and refuses it if that lasts.
+pub(super) async fn wait_for_indexer<S: Store>(service: &Service<S>, batch: &Batch) -> Result<(), ApiError> {
+    let Some(indexer) = service.options.indexer() else { return Ok(()) };
+    let vectors = batch.rows().count() as u64 * u64::from(replication_factor(&service.node));
+    if indexer.admit(vectors).await {
+        return Ok(());
+    }
+    let backlog = indexer.backlog();
+    Err(ApiError::overloaded(format!(
+        "{backlog} vectors are waiting to be indexed on this node; nothing was written"
+    )))
 }
 
 pub(super) async fn read_point<S: Store>(

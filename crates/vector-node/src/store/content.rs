@@ -17,6 +17,7 @@ use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_server::http::Page;
+use ruvector_cluster_server::http::raw::states_in;
 
 use super::table::{Candidates, Table};
 use super::top::Top;
@@ -61,6 +62,7 @@ impl<S: ShardStore> Content<'_, S> {
                 drop(table);
                 self.page(ids, usize::MAX, None, *payload).map(Reply::Page)
             }
+            Request::States(ids) => states_in(self.view, ids).map(Reply::States),
             Request::Scroll { after, upto, limit, filter, payload } => {
                 let ids = self.all_candidates(after.clone(), *limit, filter.as_ref());
                 let ids = ids.take_while(|id| upto.as_ref().is_none_or(|upto| id <= upto));
@@ -199,10 +201,13 @@ impl<S: ShardStore> Content<'_, S> {
                     if filter.is_some_and(|filter| !filter.matches(&key, text)) {
                         continue;
                     }
-                    Some(value::join(
-                        if vector { components } else { &[] },
-                        if metadata { text } else { &[] },
-                    )?)
+                    Some(match (vector, metadata) {
+                        (true, true) => value,
+                        _ => value::join(
+                            if vector { components } else { &[] },
+                            if metadata { text } else { &[] },
+                        )?,
+                    })
                 }
             };
             let point = Write { position, key, value };
