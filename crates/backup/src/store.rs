@@ -99,6 +99,10 @@ impl Store {
         Self { backend, prefix: String::new(), location }
     }
 
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.backend, Backend::Directory(_))
+    }
+
     /// Returns the subdirectory `name`, which need not exist.
     pub(crate) fn child(&self, name: &str) -> Self {
         let prefix = format!("{}{name}/", self.prefix);
@@ -134,6 +138,17 @@ impl Store {
         let result = match &self.backend {
             Backend::Directory(directory) => directory.run(move |it| it.put(&path, &content, mode)).await,
             Backend::Bucket(bucket) => bucket.put(&path, content).await,
+        };
+        result.map_err(|cause| self.child(name).error("write", cause))
+    }
+
+    /// Like [`Self::put`], but if the file exists, keeps it and returns false. Of concurrent calls with different content, one
+    /// succeeds, provided that the file system or server has conditional writes.
+    pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<bool, StoreError> {
+        let path = self.path_of(name)?;
+        let result = match &self.backend {
+            Backend::Directory(directory) => directory.run(move |it| it.create(&path, &content)).await,
+            Backend::Bucket(bucket) => bucket.create(&path, content).await,
         };
         result.map_err(|cause| self.child(name).error("write", cause))
     }

@@ -14,8 +14,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tempfile::TempPath;
 
-use super::{BoxError, Listing};
+use super::{BoxError, Listing, SHARED_MODE};
 
 pub(super) const TEMPORARY_PREFIX: &str = ".ruvector-backup-";
 
@@ -58,8 +59,30 @@ impl Directory {
         Ok(handle)
     }
 
-    /// Fails if the target has vanished, since the backup's earlier files are then gone.
     pub(super) fn put(&self, path: &str, content: &[u8], mode: u32) -> io::Result<()> {
+        self.write(path, content, mode, |temporary, path| Ok(temporary.persist(path)?))
+    }
+
+    pub(super) fn create(&self, path: &str, content: &[u8]) -> io::Result<bool> {
+        self.write(path, content, SHARED_MODE, |temporary, path| {
+            let Err(refused) = temporary.persist_noclobber(path) else { return Ok(true) };
+            if refused.error.kind() == ErrorKind::AlreadyExists || path.try_exists()? {
+                return Ok(false);
+            }
+            // Some network file systems have neither an exclusive rename nor hard links.
+            refused.path.persist(path)?;
+            Ok(true)
+        })
+    }
+
+    /// Fails if the target has vanished, since the backup's earlier files are then gone.
+    fn write<T>(
+        &self,
+        path: &str,
+        content: &[u8],
+        mode: u32,
+        rename: impl FnOnce(TempPath, &Path) -> io::Result<T>,
+    ) -> io::Result<T> {
         let mut temporary = tempfile::Builder::new()
             .prefix(TEMPORARY_PREFIX)
             .permissions(Permissions::from_mode(mode))
@@ -68,12 +91,13 @@ impl Directory {
         temporary.as_file().sync_all()?;
         let path = self.root.join(path);
         let parent = path.parent().unwrap_or(&self.root);
-        {
+        let outcome = {
             let _guard = self.subdirectories.lock();
             create_durably(parent)?;
-            temporary.persist(&path)?;
-        }
-        sync(parent)
+            rename(temporary.into_temp_path(), &path)?
+        };
+        sync(parent)?;
+        Ok(outcome)
     }
 
     pub(super) fn get(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Option<Bytes>> {

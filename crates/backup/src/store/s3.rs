@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
-use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 
 use super::{BoxError, Listing};
 use failure::{Failure, FailureKind};
@@ -55,6 +55,22 @@ impl Bucket {
         let key = self.key(path)?;
         self.client.put(&key, content.into()).await.map_err(Failure::from)?;
         Ok(())
+    }
+
+    pub(super) async fn create(&self, path: &str, content: Bytes) -> Result<bool, BoxError> {
+        // Some servers ignore the condition of a write, and others refuse it.
+        if self.size(path).await?.is_some() {
+            return Ok(false);
+        }
+        let key = self.key(path)?;
+        let result = self.client.put_opts(&key, content.clone().into(), PutMode::Create.into()).await;
+        let Err(failure) = result.map_err(Failure::from) else { return Ok(true) };
+        match failure.kind {
+            // If a response was lost, the retry has found the object of the first attempt.
+            FailureKind::Exists => Ok(self.get(path, None).await? == Some(content)),
+            FailureKind::NotImplemented => self.put(path, content).await.map(|()| true),
+            _ => Err(failure.into()),
+        }
     }
 
     pub(super) async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BoxError> {

@@ -73,6 +73,16 @@ async fn files_are_replaced_read_and_deleted_with_their_empty_directories() {
 }
 
 #[tokio::test]
+async fn create_keeps_an_existing_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::directory(dir.path());
+    assert!(store.create("a", "first".into()).await.unwrap());
+    assert!(!store.create("a", "second".into()).await.unwrap());
+    assert_eq!(store.get("a").await.unwrap().unwrap(), "first");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}
+
+#[tokio::test]
 async fn lock_excludes_other_writers_and_removes_temporary_files() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("new/backup");

@@ -28,6 +28,9 @@ pub(super) enum FailureKind {
     NoSuchKey,
     /// The requested range starts after the object's last byte.
     PastTheEnd,
+    /// A conditional write has found an object.
+    Exists,
+    NotImplemented,
     Transient,
     Permanent,
 }
@@ -85,8 +88,13 @@ impl Failure {
         let kind = match (status, code) {
             (404, "NoSuchKey") => FailureKind::NoSuchKey,
             (416, _) => FailureKind::PastTheEnd,
-            (501 | 507, _) => FailureKind::Permanent,
-            (408 | 429 | 500.., _) | (_, "RequestTimeout" | "OperationAborted") => FailureKind::Transient,
+            (412, _) => FailureKind::Exists,
+            (501, _) | (_, "NotImplemented") => FailureKind::NotImplemented,
+            (507, _) => FailureKind::Permanent,
+            (408 | 429 | 500.., _)
+            | (_, "RequestTimeout" | "OperationAborted" | "ConditionalRequestConflict") => {
+                FailureKind::Transient
+            }
             _ => FailureKind::Permanent,
         };
         let Some(signer) = signer else {

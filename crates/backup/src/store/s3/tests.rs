@@ -178,6 +178,16 @@ async fn missing_key_and_range_past_the_end_are_no_errors() {
 }
 
 #[tokio::test]
+async fn create_recognizes_its_own_object_and_works_without_conditional_writes() {
+    for (status, stored, is_created) in [(412, "other", false), (412, "", true), (501, "", true)] {
+        let responses = vec![refusal(404, "NoSuchKey"), response(status, ""), response(200, stored)];
+        let (url, requests) = serve(responses).await;
+        assert_eq!(bucket_at(&url, &[]).create("a", Bytes::new()).await.unwrap(), is_created);
+        assert!(requests.await.unwrap()[1].contains("if-none-match: *"));
+    }
+}
+
+#[tokio::test]
 async fn listing_omits_the_marker_of_the_directory() {
     let [marker, file] = ["", "a"].map(|name| {
         format!("<Contents><Key>my files/{name}</Key><Size>0</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
