@@ -56,7 +56,7 @@ share() {
 share 2 chaos "chaos with "{data,TLS,collections,sidecars,"a broken link","a stalled disk","a broken collection"} \
     "chaos without control nodes" "damaged files"
 share 1 simulation migrations model
-share 1 demo openapi dashboard deploy "default rustls" ruvector
+share 1 demo openapi dashboard deploy "default rustls" ruvector S3
 # A rolling upgrade covers the same steps.
 if [ "${RELEASES-}" != none ]; then share 0 "rolling restart"; fi
 runs() { [ -z "${left_out[$1]-}" ]; }
@@ -113,8 +113,9 @@ control_node_tests() {
 
 cluster_steps() {
     check "more clusters" cargo_test --test integration -- --test-threads 2 "${quick_tests[@]/#/--skip=}"
-    # The demo runs in this lane, since it uses the same ports as the test of the manual.
+    # The demo and the S3 drill run in this lane, since they use the same ports as the test of the manual.
     check demo scripts/demo.sh --built "$built"
+    check S3 scripts/test-s3.sh "$built"
     check sidecar scripts/test-sidecar.sh "$built"
     check ruvector scripts/test-sidecar.sh "$built" ruvector
 }
