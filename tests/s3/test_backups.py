@@ -19,6 +19,7 @@ from ruvector_cluster import Client
 from seaweed import ADMIN, BUCKET, READER, SECRET_MARK, Seaweed, forget_real_settings
 from sidecars import Api, SidecarCluster
 from support.cluster import REPOSITORY, Cluster, VectorCluster, program
+from support.ports import _is_free
 from support.waiting import DEADLINE_S, wait_for
 
 SERVER: Seaweed  # Started by setUpModule, for all tests.
@@ -203,6 +204,9 @@ del Backups
 
 class Manual(unittest.TestCase):
     def test_drill_restores_from_nothing_but_the_bucket(self) -> None:
+        # Otherwise the page's commands would change someone else's cluster.
+        ports = [base + n for base in (7_000, 7_100, 8_000) for n in range(10)]
+        wait_for("the manual's ports to be free", lambda: all(map(_is_free, ports)))
         page = (REPOSITORY / "docs/operating/backups.md").read_text()
         script = "".join(re.findall(r"^ *```sh\n(.*?)^ *```", page, re.MULTILINE | re.DOTALL))
         folder = self.enterContext(tempfile.TemporaryDirectory(prefix="ruvector-drill."))
