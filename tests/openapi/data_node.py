@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 from contextlib import closing
@@ -15,6 +16,7 @@ from support.waiting import DEADLINE_S, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 CRATE = ROOT / "crates/vector-node"
+BINARY = "application/octet-stream"
 POINT = {"id": "a", "vector": [1, 0, 0]}
 SEARCH = {"vector": [1, 0, 0], "k": 1}
 
@@ -117,15 +119,19 @@ class Node:
 
 def send(addr: str, method: str, target: str, body: Any, headers: dict[str, str]) -> Response:
     with closing(HTTPConnection(addr, timeout=DEADLINE_S)) as connection:
-        connection.request(method, target, None if body is None else json.dumps(body), {"Content-Type": "application/json", **headers})
+        payload = body if body is None or isinstance(body, bytes) else json.dumps(body)
+        connection.request(method, target, payload, {"Content-Type": BINARY if isinstance(body, bytes) else "application/json", **headers})
         response = connection.getresponse()
-        text = response.read().decode()
+        data = response.read()
+    text = data if response.headers.get_content_type() == BINARY else data.decode()
     is_json = response.headers.get_content_type().endswith("json")
     return Response(response.status, response.headers, json.loads(text) if is_json else text)
 
 
 def examples(part: Any) -> dict[str, Any]:
-    """Returns the named examples of a request body or a response."""
+    """Returns the named examples of a request body or a response. The document has binary ones in base64."""
+    if binary := part.get("content", {}).get(BINARY):
+        return {name: base64.b64decode(example["value"]) for name, example in binary.get("examples", {}).items()}
     named = part.get("content", {}).get("application/json", {}).get("examples", {})
     return {name: example["value"] for name, example in named.items()}
 
@@ -168,7 +174,7 @@ def check_examples(node: Node, write_path: str) -> None:
         requests = examples(operation["requestBody"]) if "requestBody" in operation else dict.fromkeys(expected or [""])
         assert requests and set(expected) <= set(requests), f"{method} {path} lacks an example of a request"
         for name, request in requests.items():
-            if request is not None:
+            if request is not None and not isinstance(request, bytes):
                 node.document.request_validator(method, path).validate(request)
             body = node.call(method, path, request, status=status)
             assert body == expected.get(name, body), f"{method} {path} differs from its example {name}: {body}"

@@ -64,3 +64,29 @@ async fn backup_is_reported_only_by_tokens_for_the_collection_or_its_alias() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_for_an_alias_reads_raw_rows_only_through_it() {
+    let world = World::start(1, 1).await;
+    world.run("collections create v1 --dimensions 4").await.ok();
+    world.run("aliases create docs v1").await.ok();
+    let token = world.create("team", "reader --collections docs").await;
+    let node = api(&world.nodes[0].addr(), NodeKind::Data, Some(&token));
+    let listed: Value =
+        wait_for("the pieces", DEADLINE, async || node.get_as("/v1/collections/docs/raw/pieces").await).await;
+    let id = &listed["collection_id"];
+    for (path, id, expected) in [
+        ("docs/raw/states", id, 200),
+        ("docs/raw/states", &json!(0), 409),
+        ("v1/raw/states", id, 403),
+        ("docs/raw/write-missing", id, 403),
+    ] {
+        let (path, body) = (format!("/v1/collections/{path}"), json!({"collection_id": id, "keys": ["a"]}));
+        let response = wait_for("a decision", DEADLINE, async || {
+            let response = node.send("POST", &path, &[], Some(&body)).await?;
+            if response.status >= 503 { Err(format!("{response:?}")) } else { Ok(response) }
+        })
+        .await;
+        assert_eq!(response.status, expected, "{path}: {response:?}");
+    }
+}

@@ -51,7 +51,8 @@ class Api:
         with closing(self._connect()) as connection:
             connection.request(method, target, payload, {"Content-Type": "application/json", **(headers or {})})
             response = connection.getresponse()
-            text = response.read().decode()
+            data = response.read()
+        text = data if response.headers.get_content_type() == "application/octet-stream" else data.decode()
         return Response(response.status, response.headers, json.loads(text) if response.headers.get_content_type().endswith("json") else text)
 
     def call(self, method: str, path: str, body: Any = None) -> Any:

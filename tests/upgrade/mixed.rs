@@ -42,6 +42,28 @@ async fn assert_hits(node: &DataNode, path: &str, mut fields: Value, numbers: &[
     assert_eq!(post(node, path, &fields).await["results"], json!(hits), "{}: {fields}", node.name());
 }
 
+/// A released primary serves its pieces if it can scroll. It never takes the write of a missing row for an ordinary one.
+async fn assert_raw_routes(node: &DataNode, release: &Path) {
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let request = |operation: &str| http.post(format!("http://{}/v1/raw/{operation}", node.addr()));
+    for shard in 0..SHARDS {
+        let numbers = numbers_in(shard..shard + 1);
+        let id = format!("p{}", numbers[0]);
+        // One row of `default`, with a zero vector and no stamp.
+        let mut body = b"RVW1\0\0\0\0\x01\0\0\0".to_vec();
+        body.extend((id.len() as u32).to_le_bytes().into_iter().chain(id.bytes()));
+        body.extend([21_u8, 0, 0, 0, 1, 4, 0, 0, 0].into_iter().chain([0; 17]));
+        let response: Value = request("write-missing").body(body).send().await.unwrap().json().await.unwrap();
+        assert!(response["code"] == "unsupported" || response["skipped"] == json!([id]), "{response}");
+        assert_eq!(node.api().get_as::<Value>(&format!("/v1/vectors/{id}")).await, Ok(point(numbers[0])));
+        if super::can_filter(release) {
+            let read = json!({"collection_id": 0, "piece": {"shard": shard, "cuts": 0}});
+            let page = request("read").json(&read).send().await.unwrap().bytes().await.unwrap();
+            assert!(page.starts_with(&[*b"RVP1", (numbers.len() as u32).to_le_bytes()].concat()), "{page:?}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
     for release in super::sampled_releases() {
@@ -63,6 +85,8 @@ async fn a_mixed_cluster_serves_plain_searches_and_never_ignores_a_filter() {
         assert_hits(&old, "/v1/search", json!({}), &all).await;
         assert_hits(&new, "/v1/search", json!({}), &all).await;
         assert_hits(&new, "/v1/search", json!({"exact": true, "ef": 8, "partial": true}), &all).await;
+
+        assert_raw_routes(&new, &release).await;
 
         let (vector, filter) = ([0; 4], json!({"even": true}));
         let even = Vec::from_iter((0..40).step_by(2));

@@ -4,6 +4,8 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use ruvector_cluster_data_node::node::HOLD_MS;
+use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_server::raw::MissingRow;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -61,6 +63,42 @@ async fn get_one(cluster: &Cluster, node: &str, query: &str) -> (u16, Value) {
     (response.status().as_u16(), response.json().await.unwrap())
 }
 
+/// Writes the victim if it is missing. Returns whether it was written.
+async fn restore(cluster: &Cluster, node: &str, lost_at: Option<Position>) -> bool {
+    let row = MissingRow { key: "victim".into(), lost_at, ..raw::row(3) };
+    let (status, response) = cluster.write_missing(node, vec![row]).await;
+    assert_eq!(status, 200, "{response}");
+    response["written"] == 1
+}
+
+/// Returns the stamp of the first write to the victim's shard. Call this before the shard's epoch changes.
+fn first_stamp(cluster: &Cluster) -> Position {
+    Position { epoch: cluster.shard(shard_of_key("victim", SHARDS as u32).0 as usize).epoch, n: 1 }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_point_is_listed_and_replaced_only_at_its_stamp() {
+    let cluster = with_damaged_point().await;
+    let page = cluster.read_page("d1", shard_of_key("victim", SHARDS as u32).0, None).await;
+    assert_eq!(json!(page.lost), json!(["victim"]));
+    let states = cluster.states("d1", &["victim"]).await;
+    assert_eq!(states[0]["state"], "lost");
+    let stamp: Position = serde_json::from_value(states[0]["stamp"].clone()).unwrap();
+    let next = Position { n: stamp.n + 1, ..stamp };
+    for node in NODES {
+        assert_eq!(cluster.states(node, &["victim"]).await, states);
+        for wrong in [None, Some(Position::default()), Some(next)] {
+            assert!(!restore(&cluster, node, wrong).await, "{node}: {wrong:?}");
+        }
+    }
+    assert!(restore(&cluster, "d1", Some(stamp)).await);
+    assert_eq!(cluster.read("d2", "victim").await.unwrap().vector, point(3).vector);
+    for node in NODES {
+        assert!(!restore(&cluster, node, Some(stamp)).await, "a retry");
+        assert!(!restore(&cluster, node, Some(next)).await, "the stamp of an intact row, as after a repair");
+    }
+}
+
 /// The three nodes are the shard's primary, its replica, and a node without a copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_for_a_lost_point_name_it_without_waiting() {
@@ -100,6 +138,7 @@ async fn requests_for_an_unrepaired_point_wait_and_then_name_it() {
         marked_databases(&cluster).iter().any(|(path, _)| path.starts_with(cluster.dir.path().join(node)))
     };
     let away = NODES.into_iter().find(has_copy).unwrap();
+    let stamp = first_stamp(&cluster);
     cluster.fail_over(away).await;
     damage(&cluster);
     let cluster = &cluster;
@@ -115,6 +154,8 @@ async fn requests_for_an_unrepaired_point_wait_and_then_name_it() {
             let is_named = problem["detail"].as_str().is_some_and(|detail| detail.starts_with(UNREPAIRED));
             assert!(status == 503 && is_named, "{node}: {problem}");
         }
+        assert_eq!(cluster.states(node, &["victim"]).await, json!([{"state": "unreadable"}]));
+        assert!(!restore(cluster, node, None).await && !restore(cluster, node, Some(stamp)).await);
     };
     let others: Vec<&str> = NODES.into_iter().filter(|node| *node != away).collect();
     tokio::join!(check(others[0]), check(others[1]));

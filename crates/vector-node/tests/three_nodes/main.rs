@@ -11,6 +11,7 @@ mod limits;
 mod lost;
 mod metrics;
 mod model;
+mod raw;
 mod search;
 mod updates;
 
