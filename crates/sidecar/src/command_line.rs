@@ -28,7 +28,7 @@ const CHECK_HELP: &str = r#"Example:
 Exit codes: 0 passed, 1 the program broke a rule, 2 a bad flag or file, or the program can't be started."#;
 
 /// Shards and replicates an index that is written in any language.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(name = "ruvector-sidecar", version)]
 pub(crate) enum Command {
     /// Run a data node that stores rows, and has a program index them and answer queries
@@ -37,6 +37,8 @@ pub(crate) enum Command {
     /// Test a program against the protocol's rules, without a cluster
     #[command(after_help = CHECK_HELP)]
     Check(CheckFlags),
+    #[command(flatten)]
+    Backup(ruvector_cluster_backup::Command),
 }
 
 ruvector_cluster_server::node_options! {

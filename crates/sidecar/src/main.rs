@@ -8,6 +8,7 @@
 //! validates it, and a primary whose index lags delays it.
 
 mod api;
+mod backup;
 mod check;
 mod command_line;
 mod index;
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
             process::run(|shutdown| node::run(*flags, shutdown), ServerError::is_misconfiguration)
         }
         Command::Check(flags) => check::run(&flags),
+        Command::Backup(command) => command.run(&backup::JsonRows),
     }
 }
 

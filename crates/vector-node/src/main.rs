@@ -1,5 +1,5 @@
 //! The `vector-node` binary. The node itself is in this crate's library.
-//! The module `files` has the commands `import`, `export`, `backup` and `restore`.
+//! The module `files` has the commands `import`, `export`, `backup`, `restore` and `backups`.
 
 mod files;
 mod json;

@@ -4,8 +4,9 @@
 pub(crate) const MAX_DIMENSIONS: u32 = 65_536;
 
 const AFTER_HELP: &str = "\
-`vector-node import FILE` and `vector-node export FILE` copy points to and from a running cluster. `vector-node backup DIR`
-and `vector-node restore DIR` save and restore whole collections. Each has its own --help.
+`vector-node import FILE` and `vector-node export FILE` copy points to and from a running cluster. `vector-node backup TARGET`
+and `vector-node restore TARGET` save and restore whole collections, and `vector-node backups` lists and verifies backups.
+Each has its own --help.
 
 The RUST_LOG environment variable sets the filter for the log on stderr, such as `info` or `vector_node=debug,warn`.
 

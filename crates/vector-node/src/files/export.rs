@@ -11,13 +11,11 @@ use serde_json::value::RawValue;
 
 use super::client::{Client, Connection, RequestError};
 use super::output::Output;
-use super::progress::{Progress, print_line};
+use super::progress::{Progress, describe_lost, print_line};
 use super::{UsageError, until_signal};
 
 /// With 384 dimensions, a page of this many points is about half of the node's limit of 16 MiB.
 const PAGE_POINTS: usize = 2_000;
-/// How many ids of lost points a message lists.
-const NAMED_IDS: usize = 8;
 /// The extensions of data formats, archives and compressors that an export is not. Unknown ones are allowed,
 /// since backups have names such as `points.monday` or `points.tmp`.
 const OTHER_FORMATS: &str = "npy npz fvecs ivecs bvecs fbin ibin u8bin i8bin bin vec faiss safetensors pt pth \
@@ -103,7 +101,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let copied =
         until_signal(copy_points(&client, options.filter.as_deref(), &mut output, &mut progress)).await;
     let lost = copied.with_context(failed)?;
-    if let Some(lost) = describe_lost(&lost) {
+    if let Some(lost) = describe_lost(&lost, "point") {
         // An earlier export may be the last copy of these points.
         if !options.skip_lost {
             bail!("{}: {lost}; write them again, delete them, or pass --skip-lost", failed());
@@ -113,11 +111,6 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     output.commit().with_context(failed)?;
     progress.finish("");
     Ok(())
-}
-
-pub(super) fn describe_lost(ids: &[String]) -> Option<String> {
-    let (count, first) = (ids.len(), &ids[..ids.len().min(NAMED_IDS)]);
-    (count > 0).then(|| format!("no copy has some points intact ({count} in all, first {first:?})"))
 }
 
 /// Returns the ids of the lost points.
@@ -166,7 +159,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::files::client::tests::client_of;
+    use crate::files::tests::client_of;
 
     #[tokio::test]
     async fn all_pages_are_copied_as_exact_text() {

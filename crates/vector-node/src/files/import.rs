@@ -89,14 +89,13 @@ struct Request {
     response: AbortOnDropHandle<Result<Bytes, RequestError>>,
 }
 
-/// Writes the points of `import`, and those of `restore`.
-pub(super) struct Import {
+/// Writes the points of a file.
+struct Import {
     client: Client,
     offset: Option<Offset>,
     /// In the order of the file.
     in_flight: VecDeque<Request>,
-    max_in_flight: usize,
-    pub(super) progress: Progress,
+    progress: Progress,
     /// All points up to and including this one are written.
     written_through: Option<Location>,
     /// Without it, a bad row stops the import.
@@ -104,21 +103,8 @@ pub(super) struct Import {
 }
 
 impl Import {
-    pub(super) fn new(client: Client, offset: Option<Offset>, progress: Progress) -> Self {
-        Self {
-            client,
-            offset,
-            in_flight: VecDeque::new(),
-            max_in_flight: MAX_IN_FLIGHT,
-            progress,
-            written_through: None,
-            bad_rows: None,
-        }
-    }
-
-    /// Limits the requests in flight to one per data node, and one to be parsed meanwhile. More only cost a node CPU time.
-    pub(super) fn for_nodes(self, nodes: usize) -> Self {
-        Self { max_in_flight: MAX_IN_FLIGHT.min(nodes + 1), ..self }
+    fn new(client: Client, offset: Option<Offset>, progress: Progress) -> Self {
+        Self { client, offset, in_flight: VecDeque::new(), progress, written_through: None, bad_rows: None }
     }
 
     async fn write_all(&mut self, points: Points) -> anyhow::Result<Repeats> {
@@ -137,22 +123,17 @@ impl Import {
             // Batches need not retain the texts.
             (None, _) => Box::new(points.map(|point| point.map(|point| Point { text: Vec::new(), ..point }))),
         };
-        self.write(points, encoding, Repeats::default(), Repeats::observe).await
+        self.write(points, encoding).await
     }
 
-    /// Writes `points` to the client's collection. Passes each point to `observe`, and returns the final `tally`.
-    pub(super) async fn write<T: Send + 'static>(
-        &mut self,
-        points: Points,
-        encoding: Encoding,
-        mut tally: T,
-        observe: fn(&mut T, &Point),
-    ) -> anyhow::Result<T> {
+    /// Writes `points` to the client's collection.
+    async fn write(&mut self, points: Points, encoding: Encoding) -> anyhow::Result<Repeats> {
+        let mut repeats = Repeats::default();
         let (sender, mut batches) = mpsc::channel(1);
         // Not a blocking task, because the runtime would wait at exit for its read from stdin.
         let reader = std::thread::Builder::new().spawn(move || {
-            let points = points.inspect(|point| point.iter().for_each(|point| observe(&mut tally, point)));
-            read_batches(points, encoding, &sender).map(|()| tally)
+            let points = points.inspect(|point| point.iter().for_each(|point| repeats.observe(point)));
+            read_batches(points, encoding, &sender).map(|()| repeats)
         })?;
         loop {
             // Responses are handled as they arrive, because a pipe may stall for a long time.
@@ -178,7 +159,7 @@ impl Import {
     }
 
     fn must_complete_oldest_before(&self, next: &Batch) -> bool {
-        self.in_flight.len() >= self.max_in_flight
+        self.in_flight.len() >= MAX_IN_FLIGHT
             || self.in_flight.iter().any(|request| request.batch.shares_id_with(next))
     }
 
@@ -266,8 +247,8 @@ mod tests {
 
     use super::*;
     use crate::files::batch::MAX_POINTS;
-    use crate::files::client::tests::client_of;
     use crate::files::json_lines;
+    use crate::files::tests::client_of;
 
     type Written = Arc<Mutex<Vec<Value>>>;
 

@@ -13,7 +13,7 @@ use tempfile::TempPath;
 /// The mode of a new file before the umask applies, as with shell redirection.
 const NEW_FILE_MODE: u32 = 0o666;
 /// Starts the name of each temporary file. A process that is killed leaves its file behind.
-pub(super) const TEMPORARY_PREFIX: &str = ".vector-node-export-";
+const TEMPORARY_PREFIX: &str = ".vector-node-export-";
 
 /// The destination of an export. Dropping it without [`Output::commit`] removes the temporary file.
 pub(super) struct Output {

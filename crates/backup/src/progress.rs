@@ -10,35 +10,53 @@ use tokio::time::Instant;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How many lost keys a message names.
+const NAMED_KEYS: usize = 8;
 /// Moves a terminal's cursor to the start of the line, and erases the line.
 const ERASE_LINE: &str = "\r\x1b[K";
 
 /// The number of points that a command has transferred.
-pub(super) struct Progress {
+pub struct Progress {
     /// Precedes the number, such as "imported".
     verb: String,
+    noun: &'static str,
     points: usize,
     /// How many points there are to transfer, if that is known approximately.
     expected: Option<u64>,
+    is_terminal: bool,
     started: Instant,
     reported: Instant,
 }
 
 impl Progress {
-    pub(super) fn start(verb: &str) -> Self {
+    /// Starts the clock.
+    pub fn start(verb: &str) -> Self {
         let now = Instant::now();
-        Self { verb: verb.to_owned(), points: 0, expected: None, started: now, reported: now }
+        Self {
+            verb: verb.to_owned(),
+            noun: "point",
+            points: 0,
+            expected: None,
+            is_terminal: stderr().is_terminal(),
+            started: now,
+            reported: now,
+        }
+    }
+
+    /// Makes the reports use another noun than "point".
+    pub(crate) fn counting(self, noun: &'static str) -> Self {
+        Self { noun, ..self }
     }
 
     /// Makes the reports show which part of `expected` points is done.
-    pub(super) fn of(self, expected: Option<u64>) -> Self {
+    pub(crate) fn of(self, expected: Option<u64>) -> Self {
         Self { expected, ..self }
     }
 
     /// Counts more points, and reports the total if a report is due. `percent` is the part of the input that was read.
-    pub(super) fn advance(&mut self, points: usize, percent: Option<u64>) {
+    pub fn advance(&mut self, points: usize, percent: Option<u64>) {
         self.points += points;
-        let is_terminal = stderr().is_terminal();
+        let is_terminal = self.is_terminal;
         if self.reported.elapsed() < if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
             return;
         }
@@ -53,17 +71,18 @@ impl Progress {
     }
 
     /// Reports the final total, followed by `remark`.
-    pub(super) fn finish(&self, remark: &str) {
+    pub fn finish(&self, remark: &str) {
         print_line(&(self.with_rate() + remark));
     }
 
-    pub(super) fn points(&self) -> u64 {
+    /// Returns the count so far.
+    pub fn points(&self) -> u64 {
         self.points as u64
     }
 
     /// Returns a text such as "imported 2 points".
-    pub(super) fn total(&self) -> String {
-        format!("{} {}", self.verb, counted(self.points as u64, "point"))
+    pub fn total(&self) -> String {
+        format!("{} {}", self.verb, counted(self.points as u64, self.noun))
     }
 
     fn with_rate(&self) -> String {
@@ -73,12 +92,18 @@ impl Progress {
 }
 
 /// Returns a text such as "1 point" or "2 points".
-pub(super) fn counted(count: u64, noun: &str) -> String {
+pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Describes the keys whose rows no copy has intact, if there are any.
+pub fn describe_lost(keys: &[String], noun: &str) -> Option<String> {
+    let (count, first) = (keys.len(), &keys[..keys.len().min(NAMED_KEYS)]);
+    (count > 0).then(|| format!("no copy has some {noun}s intact ({count} in all, first {first:?})"))
+}
+
 /// Prints a line on stderr. On a terminal, it replaces the progress line.
-pub(super) fn print_line(line: &str) {
+pub fn print_line(line: &str) {
     write(&format!("{}{line}\n", if stderr().is_terminal() { ERASE_LINE } else { "" }));
 }
 

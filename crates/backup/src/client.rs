@@ -2,22 +2,30 @@
 //!
 //! Only the TLS client, [`Https`], holds the access token, so the token is never sent without TLS.
 
-use std::path::PathBuf;
+mod endpoint;
+mod gateways;
+#[cfg(test)]
+pub(crate) mod tests;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, StatusCode, header};
-use ruvector_cluster_process::arguments::{duration_ms, host_port, is_https};
+use futures::{StreamExt, stream};
+use http::{HeaderMap, Method, StatusCode, header};
+use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::control::{CLUSTER_ID, ControlClient, ControlOptions};
-use ruvector_cluster_protocol::ids::{CollectionId, NodeId, check_host_port};
+use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::{Node, NodeStatus, Problem};
 use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SendError, TOKEN_VARIABLE, send};
+use ruvector_cluster_server::raw::BINARY;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{UsageError, progress};
+use crate::{UsageError, progress};
+pub(crate) use endpoint::collection_name;
+pub use endpoint::{Connection, Endpoint};
+use gateways::Gateways;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Allows for the node's deadline of 12.5 s, and for a body of 16 MiB on a slow link.
@@ -25,50 +33,20 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before a retry doubles from the first value to the second.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(2);
-
-/// The options that say how to reach one collection.
-#[derive(clap::Args)]
-pub(super) struct Connection {
-    #[command(flatten)]
-    endpoint: Endpoint,
-    /// The collection: its name, an alias or @ID. Defaults to the collection `default`.
-    #[arg(long, value_name = "NAME", value_parser = collection_name, help_heading = "Connection options")]
-    collection: Option<String>,
-}
-
-/// The options that say how to reach the cluster.
-#[derive(clap::Args)]
-#[command(next_help_heading = "Connection options")]
-pub(super) struct Endpoint {
-    /// The address of any node, as HOST:PORT or a URL.
-    #[arg(long, default_value = "127.0.0.1:7100", value_parser = node_url)]
-    pub(super) url: String,
-    /// An access file with the CA and a token, for a secure cluster. RUVECTOR_CLUSTER_TOKEN overrides the token.
-    #[arg(long, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
-    pub(super) access: Option<PathBuf>,
-    /// How long to retry a request while the node is unreachable, unavailable or overloaded.
-    #[arg(long = "retry-for", value_name = "DURATION", default_value = "60s", value_parser = duration_ms)]
-    pub(super) retry_for_ms: u64,
-}
-
-fn node_url(text: &str) -> Result<String, String> {
-    check_host_port(host_port(text)).map(|()| text.to_owned())
-}
-
-pub(super) fn collection_name(text: &str) -> Result<String, String> {
-    let is_name = NodeId::new(text).is_ok() && text.bytes().any(|byte| byte != b'.');
-    let is_valid = is_name || CollectionId::from_reference(text).is_some();
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or_else(|| "expected 1 to 64 characters from A-Z a-z 0-9 . _ -, or @ID".to_owned())
-}
+/// How many nodes are asked at once whether they have a route.
+const PARALLEL_PROBES: usize = 64;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RequestError {
+pub enum RequestError {
     /// The node responded with an error that a retry would not fix.
     #[error("{detail}")]
-    Rejected { status: StatusCode, detail: String },
+    Rejected {
+        /// The status of the response.
+        status: StatusCode,
+        /// The cause, for the user.
+        detail: String,
+    },
     /// The server is not a node of the cluster in the access file.
     #[error("{0}")]
     Untrusted(String),
@@ -77,25 +55,20 @@ pub(super) enum RequestError {
     Transient(String),
 }
 
-/// The body of a response, and the id of the collection that its header names.
-type Served = (Bytes, Option<u32>);
-
-/// The data nodes of a cluster that a client may use. It stays with one node until that fails.
-struct Gateways {
-    cluster_id: String,
-    addresses: Vec<String>,
-    /// The index of the node in use.
-    current: AtomicUsize,
-}
+/// The body and the headers of a response.
+type Served = (Bytes, HeaderMap);
 
 /// A client of one data node, or of any of its `gateways`. Clones share the connections.
 #[derive(Clone)]
-pub(super) struct Client {
+pub struct Client {
     http: reqwest::Client,
     tls: Option<Https>,
     credentials: Option<Credentials>,
     address: String,
     gateways: Option<Arc<Gateways>>,
+    /// The node that gets a request before any gateway does.
+    preferred: Option<String>,
+    content_type: &'static str,
     collection: Option<String>,
     /// The id of the collection that must serve every request.
     pinned: Option<u32>,
@@ -104,12 +77,18 @@ pub(super) struct Client {
 
 impl Client {
     /// Reads the access file. Does not connect yet.
-    pub(super) fn new(connection: &Connection) -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// If the options lack a usable access file.
+    pub fn new(connection: &Connection) -> anyhow::Result<Self> {
         Ok(Self { collection: connection.collection.clone(), ..Self::at(&connection.endpoint)? })
     }
 
     /// Like [`Client::new`], for the collection `default`.
-    pub(super) fn at(endpoint: &Endpoint) -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// If the options lack a usable access file.
+    pub fn at(endpoint: &Endpoint) -> anyhow::Result<Self> {
         let has_token = std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
         let credentials = match &endpoint.access {
             Some(path) => {
@@ -130,6 +109,8 @@ impl Client {
             credentials,
             address: host_port(&endpoint.url).to_owned(),
             gateways: None,
+            preferred: None,
+            content_type: "application/json",
             collection: None,
             pinned: None,
             retry_for: Duration::from_millis(endpoint.retry_for_ms),
@@ -137,7 +118,7 @@ impl Client {
     }
 
     /// Returns a client of the cluster's control nodes. If the address is that of a data node, also returns that address.
-    pub(super) async fn find_control_nodes(&self) -> anyhow::Result<(ControlClient, Option<String>)> {
+    pub(crate) async fn find_control_nodes(&self) -> anyhow::Result<(ControlClient, Option<String>)> {
         #[derive(serde::Deserialize)]
         struct Listed {
             coordinators: Vec<String>,
@@ -164,23 +145,33 @@ impl Client {
     }
 
     /// Makes the client use the data nodes at `addresses`, in that order. A node of another cluster rejects its requests.
-    pub(super) fn through(self, cluster_id: String, addresses: Vec<String>) -> Self {
-        let gateways = Gateways { cluster_id, addresses, current: AtomicUsize::new(0) };
+    pub(crate) fn through(self, cluster_id: String, addresses: Vec<String>) -> Self {
+        let gateways = Gateways::new(cluster_id, addresses);
         Self { gateways: (!gateways.addresses.is_empty()).then(|| Arc::new(gateways)), ..self }
     }
 
     /// Returns the number of data nodes that the client may use.
-    pub(super) fn count_of_nodes(&self) -> usize {
+    pub(crate) fn count_of_nodes(&self) -> usize {
         self.gateways.as_ref().map_or(1, |gateways| gateways.addresses.len())
     }
 
     /// Returns a client of the collection with this id. Unlike a name, an id never moves to another collection.
-    pub(super) fn of_collection(&self, id: CollectionId) -> Self {
+    pub(crate) fn of_collection(&self, id: CollectionId) -> Self {
         Self { collection: (!id.is_default()).then(|| format!("@{id}")), ..self.clone() }
     }
 
+    /// Returns a client that uses an alias. Its requests fail once that refers to another collection than `id`.
+    pub(crate) fn of_alias(&self, alias: &str, id: CollectionId) -> Self {
+        Self { collection: Some(alias.to_owned()), pinned: Some(id.0), ..self.clone() }
+    }
+
+    /// Returns a client that first tries the node at `address`. If that fails, a gateway gets the request at once.
+    pub(crate) fn preferring(&self, address: Option<&str>) -> Self {
+        Self { preferred: address.map(str::to_owned), ..self.clone() }
+    }
+
     /// Returns the path of an operation on the collection, such as `scroll`.
-    pub(super) fn path(&self, operation: &str) -> String {
+    pub fn path(&self, operation: &str) -> String {
         match &self.collection {
             Some(name) => format!("/v1/collections/{name}/{operation}"),
             None => format!("/v1/{operation}"),
@@ -188,7 +179,10 @@ impl Client {
     }
 
     /// If the address is that of a control node, replaces it with that of a data node that serves the collection.
-    pub(super) async fn find_data_node(&mut self) -> Result<(), RequestError> {
+    ///
+    /// # Errors
+    /// If no data node responds.
+    pub async fn find_data_node(&mut self) -> Result<(), RequestError> {
         #[derive(serde::Deserialize)]
         struct Nodes {
             nodes: Vec<Node>,
@@ -234,11 +228,14 @@ impl Client {
 
     /// Sends all later requests to the collection that has served `info`, even if its name moves. A token that covers only an
     /// alias may not use the id. The requests then fail once the alias has moved.
-    pub(super) async fn pin_collection(&mut self) -> Result<(), RequestError> {
+    ///
+    /// # Errors
+    /// If the node does not serve the collection.
+    pub async fn pin_collection(&mut self) -> Result<(), RequestError> {
         if self.collection.is_none() {
             return Ok(());
         }
-        self.pinned = self.request(Method::GET, &self.path("info"), Bytes::new()).await?.1;
+        self.pinned = collection_id(&self.request(Method::GET, &self.path("info"), Bytes::new()).await?.1);
         let Some(by_id) = self.pinned.map(|id| format!("@{id}")) else { return Ok(()) };
         match self.get(&format!("/v1/collections/{by_id}/info")).await {
             Err(RequestError::Rejected { status: StatusCode::FORBIDDEN, .. }) => Ok(()),
@@ -247,16 +244,68 @@ impl Client {
     }
 
     /// Returns the body of the response.
-    pub(super) async fn get(&self, path: &str) -> Result<Bytes, RequestError> {
+    ///
+    /// # Errors
+    /// If the node rejects the request, or the retries end.
+    pub async fn get(&self, path: &str) -> Result<Bytes, RequestError> {
         self.request(Method::GET, path, Bytes::new()).await.map(|(body, _)| body)
     }
 
     /// Sends a JSON body, and returns the body of the response.
-    pub(super) async fn post(&self, path: &str, json: Vec<u8>) -> Result<Bytes, RequestError> {
+    ///
+    /// # Errors
+    /// If the node rejects the request, or the retries end.
+    pub async fn post(&self, path: &str, json: Vec<u8>) -> Result<Bytes, RequestError> {
         self.request(Method::POST, path, json.into()).await.map(|(body, _)| body)
     }
 
-    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
+    /// Like [`Client::post`], for a binary body.
+    pub(crate) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<Bytes, RequestError> {
+        let binary = Self { content_type: BINARY, ..self.clone() };
+        binary.request(Method::POST, path, body).await.map(|(body, _)| body)
+    }
+
+    /// Whether a node responds to `GET path` with 404, and no node serves it.
+    pub(crate) async fn lacks_route(&self, path: &str) -> bool {
+        let probe = |address: String| async move {
+            let node = Self { address, ..self.clone() };
+            match timeout(CONNECT_TIMEOUT, node.exchange(Method::GET, path, Bytes::new())).await {
+                Ok(Ok((status, _))) => Some(status),
+                Ok(Err(_)) | Err(_) => None,
+            }
+        };
+        let (first, all) = match &self.gateways {
+            Some(gateways) => (gateways.addresses[gateways.current()].clone(), gateways.addresses.clone()),
+            None => (self.address.clone(), Vec::new()),
+        };
+        let others = stream::iter(all).map(probe).buffer_unordered(PARALLEL_PROBES);
+        let (mut statuses, mut is_unknown) =
+            (std::pin::pin!(stream::once(probe(first)).chain(others)), false);
+        while let Some(status) = statuses.next().await {
+            if status == Some(StatusCode::OK) {
+                return false;
+            }
+            is_unknown |= status == Some(StatusCode::NOT_FOUND);
+        }
+        is_unknown
+    }
+
+    pub(crate) async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Served, RequestError> {
+        if let Some((address, gateways)) = self.preferred.as_ref().zip(self.gateways.as_ref())
+            && !gateways.avoids(address)
+        {
+            let node = Self { address: address.clone(), ..self.clone() };
+            match node.attempt(method.clone(), path, body.clone()).await {
+                Err(error) if is_wrong_node(&error, path) => gateways.avoid(address),
+                Err(RequestError::Transient(_)) => {}
+                result => return result,
+            }
+        }
         let (started, mut first_failure, mut delay) = (Instant::now(), None, FIRST_DELAY);
         loop {
             let why = match self.attempt_at_gateway(&method, path, &body).await {
@@ -288,39 +337,56 @@ impl Client {
         path: &str,
         body: &Bytes,
     ) -> Result<Served, RequestError> {
-        let Some(gateways) = &self.gateways else { return self.timed_attempt(method, path, body).await };
+        let Some(gateways) = &self.gateways else {
+            return self.attempt(method.clone(), path, body.clone()).await;
+        };
         let (count, mut skipped) = (gateways.addresses.len(), 0);
-        let first = gateways.current.load(Ordering::Relaxed);
+        let first = gateways.current();
         loop {
             let index = (first + skipped) % count;
             let node = Self { address: gateways.addresses[index].clone(), ..self.clone() };
-            let result = node.timed_attempt(method, path, body).await;
-            let is_wrong_node = match &result {
-                Err(RequestError::Rejected { status, .. }) => matches!(status.as_u16(), 404 | 421),
-                Err(RequestError::Untrusted(_)) => true,
-                Ok(_) | Err(RequestError::Transient(_)) => false,
-            };
+            let result = node.attempt(method.clone(), path, body.clone()).await;
             skipped += 1;
-            if !is_wrong_node || skipped == count {
-                let has_failed = matches!(result, Err(RequestError::Transient(_)));
-                gateways.current.store(index + usize::from(has_failed), Ordering::Relaxed);
-                return result;
+            match &result {
+                Err(error) if is_wrong_node(error, path) && skipped < count => continue,
+                Err(RequestError::Transient(_)) => gateways.move_past(index),
+                Ok(_) | Err(_) => gateways.stay_at(index),
             }
+            return result;
         }
     }
 
-    async fn timed_attempt(&self, method: &Method, path: &str, body: &Bytes) -> Result<Served, RequestError> {
-        timeout(ATTEMPT_TIMEOUT, self.attempt(method.clone(), path, body.clone())).await.unwrap_or_else(
-            |_| {
-                Err(RequestError::Transient(format!(
-                    "{} did not respond within {ATTEMPT_TIMEOUT:?}",
-                    self.address
-                )))
-            },
-        )
+    async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
+        let timed_out = |_| {
+            Err(RequestError::Transient(format!(
+                "{} did not respond within {ATTEMPT_TIMEOUT:?}",
+                self.address
+            )))
+        };
+        let response =
+            timeout(ATTEMPT_TIMEOUT, self.exchange(method, path, body)).await.unwrap_or_else(timed_out);
+        if let (Err(_), Some(gateways)) = (&response, &self.gateways) {
+            gateways.avoid(&self.address);
+        }
+        let (status, (body, headers)) = response?;
+        if let Some((pinned, now)) =
+            self.pinned.zip(collection_id(&headers)).filter(|(pinned, now)| pinned != now)
+        {
+            let detail = format!(
+                "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
+            );
+            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail });
+        }
+        if status == StatusCode::OK { Ok((body, headers)) } else { Err(self.error_of(status, path, &body)) }
     }
 
-    async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
+    /// Fails only if there is no response.
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Served), RequestError> {
         let no_response = |error: &dyn std::error::Error| {
             let causes = with_causes(error);
             let root_cause = causes.rsplit(": ").next().unwrap_or_default();
@@ -328,29 +394,17 @@ impl Client {
         };
         // `Https` uses TLS regardless of the scheme.
         let request = self.http.request(method, format!("http://{}{path}", self.address));
-        let mut request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        let mut request = request.header(header::CONTENT_TYPE, self.content_type).body(body);
         if let Some(gateways) = &self.gateways {
             request = request.header(CLUSTER_ID, &gateways.cluster_id);
         }
-        let response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
+        let mut response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
             SendError::Untrusted(error) => RequestError::Untrusted(error.to_string()),
             error => no_response(&error),
         })?;
-        let status = response.status();
-        let collection =
-            response.headers().get("x-collection-id").and_then(|id| id.to_str().ok()?.parse().ok());
+        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
         let body = response.bytes().await.map_err(|error| no_response(&error))?;
-        if let Some((pinned, now)) = self.pinned.zip(collection).filter(|(pinned, now)| pinned != now) {
-            let detail = format!(
-                "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
-            );
-            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail });
-        }
-        if status == StatusCode::OK {
-            Ok((body, collection))
-        } else {
-            Err(self.error_of(status, path, &body))
-        }
+        Ok((status, (body, headers)))
     }
 
     fn error_of(&self, status: StatusCode, path: &str, body: &[u8]) -> RequestError {
@@ -378,61 +432,19 @@ impl Client {
     }
 }
 
-#[cfg(test)]
-pub(super) mod tests {
-    use axum::Router;
-    use axum::routing::get;
+fn collection_id(headers: &HeaderMap) -> Option<u32> {
+    headers.get("x-collection-id")?.to_str().ok()?.parse().ok()
+}
 
-    use super::*;
-
-    /// Serves `router` in place of a data node, and returns a client of it.
-    pub(in crate::files) async fn client_of(router: Router, retry_for_ms: u64) -> Client {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = listener.local_addr().unwrap().to_string();
-        tokio::spawn(axum::serve(listener, router).into_future());
-        Client::at(&Endpoint { url, access: None, retry_for_ms }).unwrap()
-    }
-
-    /// Returns a router that responds to `GET /` with each status in turn.
-    fn responding(statuses: &'static [u16]) -> Router {
-        let count = Arc::new(AtomicUsize::new(0));
-        let next = move || statuses[count.fetch_add(1, Ordering::SeqCst) % statuses.len()];
-        Router::new().route("/", get(async move || StatusCode::from_u16(next()).unwrap()))
-    }
-
-    #[tokio::test]
-    async fn only_transient_errors_are_retried() {
-        let client = client_of(responding(&[408, 200, 429, 200, 503, 200, 504, 200, 500, 200]), 60_000).await;
-        for _ in 0..4 {
-            client.get("/").await.unwrap();
+/// Whether another node may serve the request that one has failed with `error`.
+fn is_wrong_node(error: &RequestError, path: &str) -> bool {
+    match error {
+        // A node that predates the raw routes demands the role `writer` before it finds that it lacks them.
+        RequestError::Rejected { status: StatusCode::FORBIDDEN, .. } => {
+            path.rsplit('/').nth(1) == Some("raw")
         }
-        assert!(matches!(client.get("/").await, Err(RequestError::Rejected { status, .. }) if status == 500));
-    }
-
-    #[tokio::test]
-    async fn retries_end_after_the_time_limit() {
-        let error = client_of(responding(&[503]), 200).await.get("/").await.unwrap_err().to_string();
-        let (_, rest) = error.split_once("503 Service Unavailable; gave up after ").expect(&error);
-        assert!(rest.split_once(" s").unwrap().0.parse::<f64>().unwrap() >= 0.2, "{error}");
-    }
-
-    #[tokio::test]
-    async fn client_moves_on_to_a_gateway_that_serves_and_stays_there() {
-        let mut addresses = Vec::new();
-        for statuses in [&[404, 500][..], &[503, 500], &[421, 500], &[200]] {
-            addresses.push(client_of(responding(statuses), 0).await.address);
-        }
-        let client = client_of(Router::new(), 60_000).await.through("c".to_owned(), addresses);
-        for _ in 0..2 {
-            client.get("/").await.unwrap();
-        }
-        let unknown = client.get("/unknown").await;
-        assert!(matches!(unknown, Err(RequestError::Rejected { status, .. }) if status == 404));
-    }
-
-    #[test]
-    fn https_requires_an_access_file() {
-        let endpoint = Endpoint { url: "https://127.0.0.1:1".to_owned(), access: None, retry_for_ms: 0 };
-        assert!(Client::at(&endpoint).is_err_and(|error| error.is::<UsageError>()));
+        RequestError::Rejected { status, .. } => matches!(status.as_u16(), 404 | 421),
+        RequestError::Untrusted(_) => true,
+        RequestError::Transient(_) => false,
     }
 }

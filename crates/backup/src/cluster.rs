@@ -1,34 +1,39 @@
 //! Connects to a cluster through any of its nodes, and reads what both commands need to know about it.
 
 use anyhow::{Context, bail};
-use ruvector_cluster_protocol::control::{Call, ControlClient};
+use http::StatusCode;
+use ruvector_cluster_protocol::control::{Call, ControlClient, StaleReads};
 use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::map::CompactMap;
 use ruvector_cluster_protocol::wire::{Collection, CollectionConfig, CollectionState, Node, NodeStatus};
 use serde::Deserialize;
-use serde_json::Value;
 use tokio::time::{Duration, Instant};
 
-use super::manifest::Layout;
-use crate::files::client::{Client, Endpoint};
+use crate::client::{Client, Endpoint, RequestError};
+use crate::kind::{Kind, Layout};
 
 /// The duration of one long poll.
 const POLL_MS: u64 = 2_000;
-/// The fields of `GET /v1/info` that are also fields of a config.
-const CONFIG_FIELDS: [&str; 4] = ["dimensions", "metric", "index", "quantization"];
 
-pub(super) struct Cluster {
-    pub(super) id: String,
-    pub(super) control: ControlClient,
+/// The data nodes run another program than the command.
+#[derive(Debug, thiserror::Error)]
+#[error("the response is not that of a {0}: use the command of the program that the data nodes run")]
+pub(crate) struct OtherKind(&'static str);
+
+pub(crate) struct Cluster {
+    pub(crate) id: String,
+    pub(crate) control: ControlClient,
     /// The data nodes that were not down when the command connected.
-    pub(super) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     /// The collections at that time, without the dropped ones, and without `default` if no data node holds it.
-    pub(super) collections: Vec<Collection>,
+    pub(crate) collections: Vec<Collection>,
+    pub(crate) kind: &'static dyn Kind,
     data: Client,
     wait_limit: Duration,
 }
 
 impl Cluster {
-    pub(super) async fn connect(endpoint: &Endpoint) -> anyhow::Result<Self> {
+    pub(crate) async fn connect(kind: &'static dyn Kind, endpoint: &Endpoint) -> anyhow::Result<Self> {
         #[derive(Deserialize)]
         struct Nodes {
             nodes: Vec<Node>,
@@ -50,30 +55,47 @@ impl Cluster {
         let id = control.cluster_id().context("the control nodes did not name their cluster")?.to_string();
         let (data, wait_limit) =
             (client.through(id.clone(), addresses), Duration::from_millis(endpoint.retry_for_ms));
-        Ok(Self { id, control, nodes, collections, data, wait_limit })
+        Ok(Self { id, control, nodes, collections, kind, data, wait_limit })
     }
 
     /// Looks up a collection by its name, an alias or `@ID`.
-    pub(super) fn find(&self, name: &str) -> Option<&Collection> {
+    pub(crate) fn find(&self, name: &str) -> Option<&Collection> {
         self.collections.iter().find(|one| one.record.has_name(name))
     }
 
-    pub(super) fn client_of(&self, id: CollectionId) -> Client {
-        self.data.of_collection(id)
+    /// Reads the current shard map.
+    pub(crate) async fn map(&self) -> anyhow::Result<CompactMap> {
+        let map = self.control.full_map(StaleReads::Refused).await.context("cannot read the shard map")?;
+        Ok(CompactMap::from_full(map))
+    }
+
+    /// Returns a client of a collection. It uses the id, unless the token covers only one of the aliases.
+    pub(crate) async fn client_of(&self, id: CollectionId) -> anyhow::Result<Client> {
+        let by_id = self.data.of_collection(id);
+        let aliases = self.collections.iter().find(|one| one.record.id == id).map(|one| &one.record.aliases);
+        if let Some(aliases) = aliases.filter(|aliases| !aliases.is_empty())
+            && is_forbidden(&by_id).await?
+        {
+            for alias in aliases {
+                let by_alias = self.data.of_alias(alias, id);
+                if !is_forbidden(&by_alias).await? {
+                    return Ok(by_alias);
+                }
+            }
+        }
+        Ok(by_id)
     }
 
     /// Returns a collection's layout, and the config that would create one like it. Only data nodes know that of `default`.
-    pub(super) async fn describe(&self, id: CollectionId) -> anyhow::Result<(Layout, CollectionConfig)> {
-        let client = self.client_of(id);
+    pub(crate) async fn describe(&self, id: CollectionId) -> anyhow::Result<(Layout, CollectionConfig)> {
+        let client = self.client_of(id).await?;
         let body = client.get(&client.path("info")).await?;
-        let unexpected = "the response is not that of a vector-node";
-        let mut config: CollectionConfig = serde_json::from_slice(&body).context(unexpected)?;
-        config.retain(|field, _| CONFIG_FIELDS.contains(&field.as_str()));
-        Ok((serde_json::from_value(Value::Object(config.clone())).context(unexpected)?, config))
+        let described = serde_json::from_slice(&body).ok().and_then(|info| self.kind.describe(info));
+        Ok(described.ok_or(OtherKind(self.kind.program()))?)
     }
 
     /// Waits until a collection is no longer being created. Returns the error of a data node that can't create it.
-    pub(super) async fn wait_for_creation(&self, id: CollectionId) -> anyhow::Result<Option<String>> {
+    pub(crate) async fn wait_for_creation(&self, id: CollectionId) -> anyhow::Result<Option<String>> {
         let started = Instant::now();
         loop {
             let Collection { record, error, .. } =
@@ -88,5 +110,12 @@ impl Cluster {
                 bail!("{} is still being created: `ruvector-cluster health` shows why", record.name);
             }
         }
+    }
+}
+
+async fn is_forbidden(client: &Client) -> Result<bool, RequestError> {
+    match client.get(&client.path("info")).await {
+        Err(RequestError::Rejected { status: StatusCode::FORBIDDEN, .. }) => Ok(true),
+        other => other.map(|_| false),
     }
 }

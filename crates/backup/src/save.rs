@@ -1,0 +1,164 @@
+//! The command `backup`.
+//!
+//! A collection's backup has every write that was acknowledged before it began, unless a later write replaced it:
+//! - Its pieces come from one shard map, so each key is in exactly one. A piece is a set of key hashes, and its cursor is a key.
+//!   Neither names a node, so both stay valid across failovers, moves, splits and resumes.
+//! - Each page is a linearizable read of the primaries, made after the backup began, and bound to the collection's id.
+//! - A page names the rows that no copy has intact. They fail the collection, unless the user accepts their loss.
+//!
+//! Invariants:
+//! - Files are written in this order, each durable before the next: the header, a collection's plan, its segments, and its
+//!   content. They are deleted in the reverse order. So a kill leaves each collection complete or unfinished, never broken.
+//! - `backup.json` exists only once all collections are complete.
+//! - A bucket has no lock. Two runs may therefore save the same collection, but they never write the same segment, and only the
+//!   first to finish creates the content.
+//!
+//! Caveats: a backup is not a snapshot, so it may have a later write and lack an earlier one, if both came after it began. The
+//! shard map, the control plane's snapshot and the list of one collection's segments are held in memory.
+
+mod draft;
+mod ledger;
+mod removal;
+mod retention;
+mod run;
+mod series;
+mod single;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::num::NonZeroUsize;
+
+use anyhow::{Context, bail, ensure};
+use futures::{StreamExt, stream};
+use ruvector_cluster_process::arguments::duration_ms;
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, Time};
+use tokio::time::{Duration, timeout};
+
+use crate::client::{Endpoint, collection_name};
+use crate::cluster::{Cluster, OtherKind};
+use crate::kind::Kind;
+use crate::manifest::{Header, new_backup_id};
+use crate::pace::Pace;
+use crate::progress::print_line;
+use crate::store::{Store, StoreOptions, Target};
+use crate::{folder, until_signal};
+use run::Run;
+
+/// How many collections that are being created are awaited at once.
+const PARALLEL_WAITS: usize = 32;
+/// Limits a request that must not wait out `--retry-for`. It allows for one connect timeout.
+const BRIEF_WAIT: Duration = Duration::from_secs(8);
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// A directory, or s3://BUCKET/PREFIX with the usual AWS_* variables. Without --keep, it must be new or empty, or hold an
+    /// interrupted backup.
+    #[arg(value_name = "TARGET")]
+    target: Target,
+    /// Save only this collection: its name, an alias or @ID. May be repeated. By default, all collections are saved.
+    #[arg(long = "collection", value_name = "NAME", value_parser = collection_name)]
+    collections: Vec<String>,
+    /// Save the intact rows even if some are lost. By default, that fails.
+    #[arg(long)]
+    skip_lost: bool,
+    /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection.
+    #[arg(long, value_name = "N", value_parser = keep)]
+    keep: Option<NonZeroUsize>,
+    /// Leave out each collection whose newest backup in the series is complete, and began within this time, such as 12h.
+    #[arg(long = "skip-recent", value_name = "DURATION", requires = "keep", value_parser = duration_ms)]
+    skip_recent_ms: Option<u64>,
+    #[command(flatten)]
+    pace: Pace,
+    #[command(flatten)]
+    store: StoreOptions,
+    #[command(flatten)]
+    endpoint: Endpoint,
+}
+
+/// What a backup does about rows that no copy has intact.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnLost {
+    Fail,
+    Skip,
+}
+
+fn keep(text: &str) -> Result<NonZeroUsize, String> {
+    text.parse().map_err(|_| "expected a number of backups, at least 1".to_owned())
+}
+
+pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()> {
+    let failed = format!("cannot back up to {}", options.target);
+    until_signal(back_up(kind, options)).await.context(failed)
+}
+
+async fn back_up(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()> {
+    let mut requested = options.collections;
+    requested.sort();
+    requested.dedup();
+    let began_at = Time::from_timestamp_millis(i64::try_from(SystemClock.wall_ms())?).unwrap_or_default();
+    let store = Store::open(&options.target, &options.store)?;
+    let cluster = Cluster::connect(kind, &options.endpoint).await?;
+    let collections = select(&cluster, &requested).await?;
+    // The wrong program must leave nothing in the target. Any other error concerns only that collection.
+    if let Some(first) = collections.first()
+        && let Ok(Err(error)) = timeout(BRIEF_WAIT, cluster.describe(first.id)).await
+        && error.is::<OtherKind>()
+    {
+        return Err(error);
+    }
+    let _lock = store.lock().await?;
+    let scan = folder::scan(&store).await?;
+    let header = Header {
+        id: new_backup_id(began_at)?,
+        sequence: scan.folders.last().map_or(1, |newest| newest.header.sequence.saturating_add(1)),
+        cluster_id: cluster.id.clone(),
+        program: kind.program().to_owned(),
+        began_at,
+        requested,
+        collections,
+    };
+    let on_lost = if options.skip_lost { OnLost::Skip } else { OnLost::Fail };
+    // The run's map is newer than the scan, so a collection that it lacks is gone, and not merely new.
+    let run = Run::start(cluster, store, options.pace, on_lost).await?;
+    match options.keep {
+        Some(keep) => series::back_up(run, scan, header, keep, options.skip_recent_ms).await,
+        None => single::back_up(run, scan, header).await,
+    }
+}
+
+/// Returns the `requested` collections, or all if none is requested.
+async fn select(cluster: &Cluster, requested: &[String]) -> anyhow::Result<Vec<CollectionRecord>> {
+    if let Some(name) = requested.iter().find(|name| cluster.find(name).is_none()) {
+        bail!(
+            "the cluster has no collection {name}: `ruvector-cluster collections list` shows its collections"
+        );
+    }
+    let records = cluster.collections.iter().map(|one| one.record.clone());
+    let records =
+        records.filter(|record| requested.is_empty() || requested.iter().any(|name| record.has_name(name)));
+    let wait = |record: CollectionRecord| async move {
+        let is_new = record.state == CollectionState::Creating;
+        // If the wait fails, the collection is selected, and fails by itself.
+        let error = if is_new { cluster.wait_for_creation(record.id).await.ok().flatten() } else { None };
+        (record, error)
+    };
+    let (mut waits, mut selected) =
+        (stream::iter(records).map(wait).buffer_unordered(PARALLEL_WAITS), Vec::new());
+    while let Some((record, error)) = waits.next().await {
+        let name = &record.name;
+        // Such a collection stays like that until it is dropped, and must not fail every backup.
+        if let Some(error) = error {
+            ensure!(requested.is_empty(), "the data nodes could not create {name}: {error}");
+            print_line(&format!(
+                "warning: {name} is left out, since the data nodes could not create it: {error}"
+            ));
+        } else {
+            selected.push(record);
+        }
+    }
+    selected.sort_by_key(|record| record.id);
+    Ok(selected)
+}

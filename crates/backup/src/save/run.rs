@@ -1,0 +1,227 @@
+//! Saves collections one after another, and keeps the failure of one from affecting the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
+use ruvector_cluster_protocol::map::CompactMap;
+use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
+use tokio::time::{Duration, Instant, timeout};
+
+use super::draft::{Draft, Pieces};
+use super::transfer::Transfer;
+use super::{BRIEF_WAIT, OnLost};
+use crate::client::{Client, RequestError};
+use crate::cluster::Cluster;
+use crate::folder::{Entry, Folder};
+use crate::manifest::{Plan, Saved, Totals, new_token};
+use crate::pace::Pace;
+use crate::progress::{Progress, counted, print_line};
+use crate::source::{Source, live_primary, pieces_of, serves_pieces};
+use crate::store::{Store, StoreError};
+
+/// An older map is read again before the next collection. A map may be large, and the collections many.
+const MAX_MAP_AGE: Duration = Duration::from_secs(30);
+/// How many failed collections the final error names.
+const NAMED_FAILURES: usize = 10;
+
+pub(super) struct Run {
+    pub(super) cluster: Cluster,
+    pub(super) store: Store,
+    transfer: Transfer,
+    map: Arc<CompactMap>,
+    /// When the map is read again.
+    map_due: Instant,
+    /// The approximate number of rows in each collection.
+    sizes: BTreeMap<CollectionId, u64>,
+    /// Whether a request has waited out `--retry-for`. Later collections then don't wait for a shard without a primary.
+    has_waited: bool,
+    /// Whether no data node could describe the previous collection. The next one then waits only briefly for that.
+    is_cut_off: bool,
+    /// False once the control nodes have proved too old to record backups.
+    can_report: bool,
+    complete: Vec<Totals>,
+    failed: Vec<String>,
+}
+
+impl Run {
+    pub(super) async fn start(
+        cluster: Cluster,
+        store: Store,
+        pace: Pace,
+        on_lost: OnLost,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            transfer: Transfer { pace, limiter: pace.limiter(), on_lost, noun: cluster.kind.noun() },
+            map: Arc::new(cluster.map().await?),
+            map_due: Instant::now() + MAX_MAP_AGE,
+            sizes: cluster.collections.iter().filter_map(|one| Some((one.record.id, one.vectors?))).collect(),
+            has_waited: false,
+            is_cut_off: false,
+            can_report: true,
+            complete: Vec::new(),
+            failed: Vec::new(),
+            cluster,
+            store,
+        })
+    }
+
+    /// Whether the cluster still has this collection. After a restore of the control plane, another may have its id.
+    pub(super) fn exists(&self, record: &CollectionRecord) -> bool {
+        let now = self.map.collection(&format!("@{}", record.id));
+        now.is_some_and(|now| now.record.is_none_or(|now| now.created == record.created))
+    }
+
+    /// Puts small collections first, so that one which takes days doesn't delay the others.
+    pub(super) fn in_order(&self, records: &[CollectionRecord]) -> Vec<CollectionRecord> {
+        let mut records = records.to_vec();
+        records.sort_by_key(|record| self.sizes.get(&record.id).copied().unwrap_or(u64::MAX));
+        records
+    }
+
+    /// Starts or resumes the backup of a collection in `folder`, and returns whether it is complete. Fails only if the store
+    /// does, since no other collection could then be saved either.
+    pub(super) async fn save(
+        &mut self,
+        folder: &mut Folder,
+        record: &CollectionRecord,
+    ) -> anyhow::Result<bool> {
+        self.refresh_map().await;
+        let name = &record.name;
+        match self.try_save(folder, record).await {
+            Ok((saved, totals)) => {
+                folder.entries.retain(|entry| entry.saved.collection.id != record.id);
+                folder.entries.push(Entry { saved, totals: Some(totals) });
+                self.count(record, folder.header.began_at, totals).await;
+                Ok(true)
+            }
+            Err(error) if error.is::<StoreError>() => {
+                Err(error.context(format!("stopped in {name}, where the same command resumes")))
+            }
+            Err(error) => {
+                if has_given_up(&error) {
+                    (self.has_waited, self.map_due) = (true, Instant::now());
+                }
+                print_line(&format!("error: {name}: {error:#}"));
+                self.failed.push(name.clone());
+                Ok(false)
+            }
+        }
+    }
+
+    /// An outdated map still gives valid pieces, so the backup continues if this fails.
+    async fn refresh_map(&mut self) {
+        if Instant::now() >= self.map_due {
+            if let Ok(Ok(map)) = timeout(BRIEF_WAIT, self.cluster.map()).await {
+                self.map = Arc::new(map);
+            }
+            self.map_due = Instant::now() + MAX_MAP_AGE;
+        }
+    }
+
+    async fn try_save(
+        &mut self,
+        folder: &Folder,
+        record: &CollectionRecord,
+    ) -> anyhow::Result<(Saved, Totals)> {
+        ensure!(self.exists(record), "it was dropped before it was saved");
+        let limit = if self.is_cut_off { BRIEF_WAIT } else { Duration::MAX };
+        let planned =
+            timeout(limit, self.plan(record)).await.context("the data nodes still don't respond")?;
+        self.is_cut_off = planned.as_ref().is_err_and(has_given_up);
+        let (client, plan) = planned?;
+        let draft = Draft::open(&self.store, folder, plan).await?;
+        if self.has_waited
+            && let Some(shard) = self.shard_without_primary(record.id)
+        {
+            bail!("shard {shard} has no live primary: `ruvector-cluster health` shows why");
+        }
+        let ledger = draft.recover(self.transfer.on_lost).await?;
+        let (name, noun, rows) = (&record.name, self.transfer.noun, ledger.totals.rows);
+        if draft.is_resumed {
+            let began_at = folder.header.began_at;
+            print_line(&format!(
+                "{name}: resuming the backup that began at {began_at}, with {}",
+                counted(rows, noun)
+            ));
+        }
+        let expected = self.sizes.get(&record.id).map(|total| total.saturating_sub(rows));
+        let progress = Progress::start(&format!("{name}: saved")).counting(noun).of(expected);
+        let source = Source::new(self.cluster.kind, client, record.id, Arc::clone(&self.map));
+        let totals = draft.complete(self.transfer.run(&draft, source, ledger, progress).await?).await?;
+        Ok((draft.plan.saved, totals))
+    }
+
+    fn shard_without_primary(&self, id: CollectionId) -> Option<ShardId> {
+        let mut shards = self.map.collection_by_id(id)?.shards().map(|shard| shard.id);
+        shards.find(|shard| live_primary(&self.map, *shard).is_none())
+    }
+
+    async fn plan(&self, record: &CollectionRecord) -> anyhow::Result<(Client, Plan<Pieces>)> {
+        let (layout, config) = self.cluster.describe(record.id).await.context("cannot read its config")?;
+        let (client, pieces) = (self.cluster.client_of(record.id).await?, pieces_of(&self.map, record.id)?);
+        let mut collection = record.clone();
+        if record.id.is_default() {
+            collection.config = config;
+        }
+        let saved = Saved { collection, shards: pieces.len() as u64, layout, token: new_token()? };
+        let pieces =
+            if serves_pieces(&client).await { pieces.into_iter().map(Some).collect() } else { vec![None] };
+        Ok((client, Plan { saved, generation: self.map.generation, pieces }))
+    }
+
+    /// Counts a complete collection for the summary, and reports it to the cluster.
+    pub(super) async fn count(&mut self, record: &CollectionRecord, began_at: Time, totals: Totals) {
+        self.complete.push(totals);
+        self.report(record, began_at, totals).await;
+    }
+
+    /// Reports a complete backup to the cluster, unless it lacks rows. A repeated report changes nothing.
+    pub(super) async fn report(&mut self, record: &CollectionRecord, began_at: Time, totals: Totals) {
+        if totals.lost > 0 || !self.can_report || !self.exists(record) {
+            return;
+        }
+        let cause = match timeout(BRIEF_WAIT, self.cluster.control.record_backup(record.id, began_at)).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(ControlError::Refused(problem))) if problem.detail == "there is no such path" => {
+                self.can_report = false;
+                return print_line("note: the control nodes are too old to record the time of a backup");
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the control nodes did not respond".to_owned(),
+        };
+        print_line(&format!("warning: the cluster has not recorded the backup of {}: {cause}", record.name));
+    }
+
+    /// Describes what is saved. Fails if a collection is incomplete.
+    pub(super) fn summary(&self) -> anyhow::Result<String> {
+        let (failed, noun) = (self.failed.len(), self.transfer.noun);
+        let collections = counted((self.complete.len() + failed) as u64, "collection");
+        ensure!(
+            failed == 0,
+            "{failed} of {collections} {} incomplete: {}{}; the same command resumes{}",
+            if failed == 1 { "is" } else { "are" },
+            self.failed[..failed.min(NAMED_FAILURES)].join(", "),
+            if failed > NAMED_FAILURES { " and others" } else { "" },
+            if self.complete.is_empty() {
+                ""
+            } else {
+                ", and `restore --collection NAME` restores a complete one"
+            }
+        );
+        let mut sum = Totals::default();
+        self.complete.iter().for_each(|totals| sum += *totals);
+        let text = format!("{} in {collections}, {:.1} MB", counted(sum.rows, noun), sum.bytes as f64 / 1e6);
+        Ok(match sum.lost {
+            0 => text,
+            lost => format!("{text}, without {}", counted(lost, &format!("lost {noun}"))),
+        })
+    }
+}
+
+/// Whether a request has waited out `--retry-for`.
+fn has_given_up(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(RequestError::Transient(_)))
+}

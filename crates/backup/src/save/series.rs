@@ -1,0 +1,181 @@
+//! Runs `backup --keep`: the target has a folder for each backup.
+//!
+//! A run resumes each collection whose newest backup is unfinished, and saves the others into a new folder. It neither counts
+//! nor deletes the backups of other clusters, or those whose manifests it can't read.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+
+use anyhow::{Context, ensure};
+use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
+
+use super::removal::{remove_collection, remove_if_empty};
+use super::retention::{Standing, State, plan_removal};
+use super::run::Run;
+use super::snapshot;
+use crate::folder::{Entry, Folder, Form, Scan};
+use crate::manifest::{Header, RUN, Totals, content_name, encode};
+use crate::progress::print_line;
+use crate::store::Store;
+
+/// The backups of one cluster in a target.
+pub(super) struct Series {
+    store: Store,
+    /// Oldest first.
+    folders: Vec<Folder>,
+}
+
+/// What a run does about a collection.
+#[derive(Debug, PartialEq)]
+pub(super) enum Step {
+    Start,
+    /// Has the position of the folder.
+    Resume(usize),
+    /// Describes the backup that is recent enough.
+    Skip(Time, Totals),
+}
+
+pub(super) async fn back_up(
+    mut run: Run,
+    scan: Scan,
+    header: Header,
+    keep: NonZeroUsize,
+    skip_recent_ms: Option<u64>,
+) -> anyhow::Result<()> {
+    let mut series = Series::open(run.store.clone(), scan, &header.cluster_id)?;
+    // This comes first, since the leftovers may be what has filled the disk. A failure must not prevent the backup.
+    let mut pruned = series.remove_leftovers(|record| run.exists(record)).await;
+    let records = run.in_order(&header.collections);
+    let steps: Vec<Step> =
+        records.iter().map(|record| series.step(record, header.began_at, skip_recent_ms)).collect();
+    if steps.is_empty() || steps.contains(&Step::Start) {
+        let folder = Folder::new(format!("{}/", header.id), header, Form::Series);
+        write_header(&run.store, &folder).await?;
+        series.folders.push(folder);
+    }
+    let newest = series.folders.len() - 1;
+    snapshot::save(&run.cluster.control, &run.store, &mut series.folders[newest]).await?;
+    for (record, step) in records.iter().zip(steps) {
+        let folder = match step {
+            Step::Start => &mut series.folders[newest],
+            Step::Resume(position) => &mut series.folders[position],
+            Step::Skip(began_at, totals) => {
+                print_line(&format!("{}: skipped, since its last backup began at {began_at}", record.name));
+                run.report(record, began_at, totals).await;
+                continue;
+            }
+        };
+        let is_complete = run.save(folder, record).await?;
+        // In a bucket, a concurrent run may have removed the folder while that was still empty.
+        write_header(&run.store, folder).await?;
+        if is_complete && pruned.is_ok() {
+            pruned = series.prune(record, Standing::Saved { keep }).await;
+        }
+    }
+    let pruned = pruned.and(series.remove_empty_folders().await).context("cannot remove old backups");
+    let summary = run.summary();
+    if let (Err(_), Err(error)) = (&summary, &pruned) {
+        print_line(&format!("error: {error:#}"));
+    }
+    print_line(&format!("the backup in {} is complete: {}", run.store, summary?));
+    pruned
+}
+
+/// Writes a folder's header, unless it has one.
+async fn write_header(store: &Store, folder: &Folder) -> anyhow::Result<()> {
+    if store.size(&folder.path(RUN)).await?.is_none() {
+        store.put(&folder.path(RUN), encode(&folder.header)?).await?;
+    }
+    Ok(())
+}
+
+impl Series {
+    pub(super) fn open(store: Store, scan: Scan, cluster_id: &str) -> anyhow::Result<Self> {
+        let Scan { mut folders, errors, is_format_1 } = scan;
+        ensure!(
+            !is_format_1 && folders.iter().all(|folder| !folder.prefix.is_empty()),
+            "it is a single backup: choose a new directory for the series, or omit --keep"
+        );
+        folders.retain(|folder| folder.form == Form::Series && folder.header.cluster_id == cluster_id);
+        for error in folders.iter().flat_map(|folder| &folder.damaged).map(|(_, error)| error).chain(&errors)
+        {
+            print_line(&format!("warning: --keep ignores a backup: {error:#}"));
+        }
+        Ok(Self { store, folders })
+    }
+
+    /// Returns a collection's backups with the positions of their folders, oldest first.
+    fn backups_of(&self, record: &CollectionRecord) -> Vec<(usize, Entry)> {
+        let is_same = |other: &CollectionRecord| (other.id, other.created) == (record.id, record.created);
+        let entry =
+            |folder: &Folder| folder.entries.iter().find(|entry| is_same(&entry.saved.collection)).cloned();
+        self.folders
+            .iter()
+            .enumerate()
+            .filter_map(|(position, folder)| Some((position, entry(folder)?)))
+            .collect()
+    }
+
+    pub(super) fn step(&self, record: &CollectionRecord, now: Time, skip_recent_ms: Option<u64>) -> Step {
+        let Some((position, newest)) = self.backups_of(record).pop() else { return Step::Start };
+        let Some(totals) = newest.totals else { return Step::Resume(position) };
+        let began_at = self.folders[position].header.began_at;
+        // If the clock has gone back, the age is unknown.
+        let age_ms = u64::try_from((now - began_at).num_milliseconds()).unwrap_or(u64::MAX);
+        if age_ms < skip_recent_ms.unwrap_or(0) { Step::Skip(began_at, totals) } else { Step::Start }
+    }
+
+    /// Removes the unfinished backups that no run will resume. `exists` says whether the cluster has a collection.
+    pub(super) async fn remove_leftovers(
+        &mut self,
+        exists: impl Fn(&CollectionRecord) -> bool,
+    ) -> anyhow::Result<()> {
+        let unfinished =
+            self.folders.iter().flat_map(|folder| &folder.entries).filter(|entry| entry.totals.is_none());
+        let records = unfinished.map(|entry| entry.saved.collection.clone());
+        let records: BTreeMap<_, _> = records.map(|record| ((record.id, record.created), record)).collect();
+        for record in records.values() {
+            self.prune(record, if exists(record) { Standing::Present } else { Standing::Gone }).await?;
+        }
+        self.remove_empty_folders().await
+    }
+
+    pub(super) async fn prune(
+        &mut self,
+        record: &CollectionRecord,
+        standing: Standing,
+    ) -> anyhow::Result<()> {
+        let backups = self.backups_of(record);
+        let states: Vec<State> = backups.iter().map(|(_, entry)| State::of(entry.totals)).collect();
+        for (position, Entry { saved, totals }) in
+            plan_removal(&states, standing).into_iter().map(|at| &backups[at])
+        {
+            let folder = &mut self.folders[*position];
+            // In a bucket, a concurrent run may have completed it since the scan.
+            if totals.is_none() && self.store.size(&folder.path(&content_name(record.id))).await?.is_some() {
+                continue;
+            }
+            remove_collection(&self.store, folder, saved).await?;
+            folder.entries.retain(|entry| entry.saved.collection.id != record.id);
+            let what = if totals.is_some() { "backup" } else { "unfinished backup" };
+            print_line(&format!("{}: removed the {what} {}", record.name, folder.header.id));
+        }
+        Ok(())
+    }
+
+    /// Spares the newest folder, the newest snapshot, and the newest list of all collections, which a restore goes by.
+    pub(super) async fn remove_empty_folders(&mut self) -> anyhow::Result<()> {
+        let newest = |test: fn(&Folder) -> bool| self.folders.iter().rposition(test);
+        let spared = [
+            newest(|_| true),
+            newest(|folder| folder.has_snapshot),
+            newest(|folder| folder.header.requested.is_empty()),
+        ];
+        for position in (0..self.folders.len()).rev().filter(|position| !spared.contains(&Some(*position))) {
+            if self.folders[position].entries.is_empty() {
+                remove_if_empty(&self.store, &self.folders.remove(position)).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,178 @@
+//! Runs `backup` without `--keep`: the target is one backup.
+
+use anyhow::{Context, bail, ensure};
+use ruvector_cluster_protocol::wire::CollectionRecord;
+use serde::Deserialize;
+
+use super::draft::is_intact;
+use super::removal::{delete, list_segments, remove_collection, remove_if_empty};
+use super::run::Run;
+use super::snapshot;
+use crate::folder::{Folder, Form, Scan};
+use crate::manifest::{COMPLETE, Header, Saved, UNFINISHED, content_name, encode};
+use crate::progress::{Progress, print_line};
+use crate::store::Store;
+
+const IS_COMPLETE: &str =
+    "it already has a complete backup: choose a new directory, or start a series in one with --keep";
+const CANNOT_RESUME: &str = "cannot resume, so choose a new directory";
+/// Starts the names of the temporary files of format 1.
+const OLD_TEMPORARY_PREFIX: &str = ".vector-node-export-";
+
+pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow::Result<()> {
+    let mut folder = open(&run.store, scan, header, |record| run.exists(record)).await?;
+    snapshot::save(&run.cluster.control, &run.store, &mut folder).await?;
+    for record in run.in_order(&folder.header.collections) {
+        let entry = folder.entries.iter().find(|entry| entry.saved.collection.id == record.id);
+        if let Some(totals) = entry.and_then(|entry| entry.totals) {
+            run.count(&record, folder.header.began_at, totals).await;
+        } else {
+            run.save(&mut folder, &record).await?;
+        }
+    }
+    let summary = run.summary()?;
+    complete(&run.store, &folder).await?;
+    print_line(&format!("{} is complete: {summary}", run.store));
+    Ok(())
+}
+
+/// Returns the unfinished backup in the target, or starts the one of `header`. `exists` says whether the cluster has a collection.
+pub(super) async fn open(
+    store: &Store,
+    mut scan: Scan,
+    header: Header,
+    exists: impl Fn(&CollectionRecord) -> bool,
+) -> anyhow::Result<Folder> {
+    ensure!(store.size(COMPLETE).await?.is_none(), IS_COMPLETE);
+    ensure!(
+        scan.folders.iter().all(|folder| folder.form == Form::Unfinished && folder.prefix.is_empty()),
+        "it has a series of backups: pass --keep, or choose a new directory"
+    );
+    if let Some(error) = scan.errors.pop() {
+        return Err(error.context(CANNOT_RESUME));
+    }
+    if let Some(folder) = scan.folders.pop() {
+        check_same_request(&folder.header.cluster_id, &folder.header.requested, &header)?;
+        if let Some(resumed) = resume(store, folder, exists).await? {
+            return Ok(resumed);
+        }
+    } else if scan.is_format_1 {
+        discard_format_1(store, &header).await?;
+    } else if let Some(name) = first_file(store).await? {
+        bail!("it has other files, such as {name:?}: choose a new or empty directory");
+    }
+    let text = encode(&header)?;
+    // A retry finds the file that its first attempt has created.
+    let is_own = store.create(UNFINISHED, text.clone()).await? || store.get(UNFINISHED).await? == Some(text);
+    ensure!(is_own, "another backup is writing to it: wait for that, or choose another target");
+    // In a bucket, another run may have begun and ended since the scan.
+    ensure!(store.size(COMPLETE).await?.is_none(), IS_COMPLETE);
+    Ok(Folder::new(String::new(), header, Form::Unfinished))
+}
+
+/// Marks the backup as complete. If a kill leaves both headers, readers ignore the unfinished one.
+pub(super) async fn complete(store: &Store, folder: &Folder) -> anyhow::Result<()> {
+    store.put(COMPLETE, encode(&folder.header)?).await?;
+    Ok(store.delete(&[UNFINISHED.to_owned()]).await?)
+}
+
+/// Returns the name of anything in the target. Some S3 servers still list a directory whose files were deleted.
+async fn first_file(store: &Store) -> anyhow::Result<Option<String>> {
+    let listing = store.list().await?;
+    for name in listing.directories {
+        if store.is_directory() || store.child(&name).list().await? != Default::default() {
+            return Ok(Some(name));
+        }
+    }
+    Ok(listing.files.into_iter().find(|name| !name.starts_with(OLD_TEMPORARY_PREFIX)))
+}
+
+fn check_same_request(cluster_id: &str, requested: &[String], new: &Header) -> anyhow::Result<()> {
+    ensure!(
+        cluster_id == new.cluster_id,
+        "it has an unfinished backup of another cluster: choose a new directory"
+    );
+    ensure!(
+        requested == new.requested,
+        "it has an unfinished backup of {}: pass the same --collection options, or choose a new directory",
+        if requested.is_empty() { "all collections".to_owned() } else { requested.join(", ") }
+    );
+    Ok(())
+}
+
+/// Checks an unfinished backup and its files. If it can never be finished, removes it and returns `None`.
+async fn resume(
+    store: &Store,
+    mut folder: Folder,
+    exists: impl Fn(&CollectionRecord) -> bool,
+) -> anyhow::Result<Option<Folder>> {
+    if let Some((_, error)) = folder.damaged.pop() {
+        return Err(error.context(CANNOT_RESUME));
+    }
+    let mut entries = std::mem::take(&mut folder.entries);
+    for entry in entries.iter_mut().filter(|entry| entry.totals.is_some()) {
+        if !has_all_segments(store, &folder, &entry.saved).await? {
+            delete(store, &folder, [content_name(entry.saved.collection.id)]).await?;
+            entry.totals = None;
+        }
+    }
+    let is_saved = |id| entries.iter().any(|entry| entry.saved.collection.id == id && entry.totals.is_some());
+    let gone = folder.header.collections.iter().filter(|record| !exists(record));
+    let (saved, unsaved): (Vec<_>, Vec<_>) = gone.partition(|record| is_saved(record.id));
+    let Some(CollectionRecord { name, .. }) = unsaved.first() else {
+        return Ok(Some(Folder { entries, ..folder }));
+    };
+    if let Some(saved) = saved.first() {
+        bail!(
+            "{name} was dropped before it was saved, and starting again would delete the backup of {}, which was also \
+             dropped: choose a new directory",
+            saved.name
+        );
+    }
+    // Its aliases and its rows may have moved to a collection that this backup lacks.
+    print_line(&format!("warning: {name} was dropped before it was saved, so the backup starts again"));
+    for entry in &entries {
+        remove_collection(store, &folder, &entry.saved).await?;
+    }
+    remove_if_empty(store, &folder).await?;
+    Ok(None)
+}
+
+async fn has_all_segments(store: &Store, folder: &Folder, saved: &Saved) -> anyhow::Result<bool> {
+    let files = std::collections::BTreeSet::from_iter(list_segments(store, folder, saved).await?);
+    let mut progress = Progress::start(&format!("{}: checked", saved.collection.name)).counting("file");
+    for segment in folder.content(store, saved).await?.segments {
+        if !files.contains(&segment.file) || !is_intact(store, folder, &segment).await? {
+            return Ok(false);
+        }
+        progress.advance(1, None);
+    }
+    Ok(true)
+}
+
+/// Removes an unfinished backup of version 0.1.12, which could not restore any part of it.
+async fn discard_format_1(store: &Store, new: &Header) -> anyhow::Result<()> {
+    #[derive(Deserialize)]
+    struct Envelope {
+        backup: Manifest,
+    }
+    #[derive(Deserialize)]
+    struct Manifest {
+        cluster_id: String,
+        requested: Vec<String>,
+        collections: Vec<Listed>,
+    }
+    #[derive(Deserialize)]
+    struct Listed {
+        collection: CollectionRecord,
+    }
+    let text = store.get(UNFINISHED).await?.unwrap_or_default();
+    let Envelope { backup } = serde_json::from_slice(&text).context(CANNOT_RESUME)?;
+    check_same_request(&backup.cluster_id, &backup.requested, new)?;
+    print_line("warning: the unfinished backup has an older format, so it starts again");
+    let mut files = store.list().await?.files;
+    files.retain(|name| name.starts_with(OLD_TEMPORARY_PREFIX));
+    files.extend(backup.collections.iter().map(|listed| format!("{}.points", listed.collection.id)));
+    store.delete(&files).await?;
+    Ok(store.delete(&[UNFINISHED.to_owned()]).await?)
+}
