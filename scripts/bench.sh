@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-# Unless one is named, runs all benchmarks except sidecar and operations, and availability, split and search (about an hour each):
+# Unless one is named, runs all benchmarks except sidecar, operations and backups, and availability, split and search (about an hour each):
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
@@ -12,15 +12,16 @@
 #   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
-#   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory, disk and backups; exits with 1 on a miss
+#   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory and disk; exits with 1 on a miss
 #   scripts/bench.sh operations   the cost of restarts, moves and splits under a searching client, at two sizes; exits with 1 on a miss
+#   scripts/bench.sh backups      the time, CPU time and memory of backups and restores, at 4 and 512 shards; exits with 1 on a miss
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
-#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch and
-#                                 search have only rounds); the order of the systems alternates, so an even number of rounds favours
-#                                 neither of two
+#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch, search
+#                                 and backups have only rounds); the order of the systems alternates, so an even number of rounds
+#                                 favours neither of two
 #   --per-connection N,...        how many clients share a connection, with both systems: by default 1,4,256 (writes, reads) or
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
@@ -28,30 +29,30 @@
 #                                 (writes, reads, watch, failover; assignment and mass-failover of scale, which also take --rounds)
 #   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
 #                                 or compares loading, copying and searching with them, from version 0.1.9 on (search)
-#                                 or restarts, moves and splits, from version 0.1.12 on (operations)
+#                                 or restarts, moves and splits (operations), or backups and restores (backups), from version 0.1.12 on
 #   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
 #   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
 #                                 or of sizes, mass-failover, and assignment, which runs only if named (scale)
 #                                 or of splits, traffic, growth and replication (split)
 #                                 or of one-node, three-nodes and their rows; data only prepares the vectors (search)
-#                                   one-node: indexing, cpu, exact (exact-flat, exact-hnsw), backup, i8-disk, i8-memory, i8-recall
+#                                   one-node: indexing, cpu, exact (exact-flat, exact-hnsw), i8-disk, i8-memory, i8-recall
 #                                   three-nodes: indexed, filters, memory, restart, kill, move, churn, load, copy, empty, and
 #                                   builds, which needs --compare
 #                                 or of move, split, restart, restart-small and rolling; data only loads the directories that are
 #                                   kept between runs (operations)
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
-#   --vectors N,...               the numbers of vectors, by default 100000 (search) or 10000,100000 (sidecar)
+#   --vectors N,...               the numbers of vectors, by default 100000 (search), 200000 (backups) or 10000,100000 (sidecar)
 #                                 or of indexed ones, by default 20000,200000 (operations)
 #   --small-vectors N,...         the numbers of unindexed vectors of restart-small, by default 500000,5000000 (operations)
-#   --cache-dir DIR               where vectors and loaded directories are kept, by default target/bench-search (operations)
+#   --cache-dir DIR               where vectors and loaded directories are kept, by default target/bench-search (operations, backups)
 #   --memory-vectors N            the number of synthetic vectors of i8-memory and i8-recall, by default 1000000 (search)
 #   --disk-dimensions N,...       the dimensions of i8-disk, by default 384,1024; only 384 can be real (search)
 #   --queries N                   the number of queries of cpu and i8-recall, by default and at most 1000; exact takes up to 100 (search)
 #                                 or of each size, by default 2000 (sidecar)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
 #   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale; mass-failover omits the last);
-#                                 one count, by default 6 (search, three-nodes)
+#                                 by default 4,512 (backups); one count, by default 6 (search, three-nodes)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
 #   --splits N, --vectors N       the number of splits, by default 100, and of vectors per shard, by default 10000 (split)
 #   --growth-vectors N            the number of vectors that the growing cluster loads, by default 1000000 (split)
@@ -67,12 +68,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | operations | sidecar | routing | planner) part=$1 && shift ;;
+    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | operations | backups | sidecar | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() search=() operations=() sidecar=()
+control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() search=() operations=() backups=() sidecar=()
 bin="" other_build="" only="" data="" cache="${CARGO_TARGET_DIR:-target}/bench-search"
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
@@ -84,13 +85,14 @@ while [ $# -gt 0 ]; do
             ;;
         "split "*) split+=("$1" "$2") ;;
         "sidecar "*) sidecar+=("$1" "$2") ;;
-        "availability --compare" | "search --compare" | "operations --compare")
+        "availability --compare" | "search --compare" | "operations --compare" | "backups --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
             done
             other_build=$path
             ;;
-        "operations --cache-dir") cache=$path ;;
+        "operations --cache-dir" | "backups --cache-dir") cache=$path ;;
+        "backups "*) backups+=("$1" "$2") ;;
         "operations "*) operations+=("$1" "$2") ;;
         *" --compare")
             if [ ! -f "$path" ] || [ ! -x "$path" ]; then fail "--compare takes a ruvector-cluster binary, and '$2' is not an executable file"; fi
@@ -121,13 +123,13 @@ done
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-if [ "$part" = search ] || [ "$part" = operations ] || [ "$part" = sidecar ]; then
+if [ "$part" = search ] || [ "$part" = operations ] || [ "$part" = backups ] || [ "$part" = sidecar ]; then
     [ "$(uname -s)" = Linux ] || fail "the $part benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
     need_python 11
     [ -x "$cache/venv/bin/python" ] || python3 -m venv "$cache/venv"
     export PYTHONPATH="$PWD/bench:$PWD/clients/python/src:$PWD/examples/sidecar" PYTHONDONTWRITEBYTECODE=1
 fi
-if [ "$part" = operations ]; then
+if [ "$part" = operations ] || [ "$part" = backups ]; then
     grep '^numpy' bench/search/requirements.txt | xargs "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check
 fi
 if [ "$part" = sidecar ]; then
@@ -161,6 +163,7 @@ if [ -n "$other_build" ]; then
     availability+=(--compare "$work")
     search+=(--compare "$work")
     operations+=(--compare "$work")
+    backups+=(--compare "$work")
 fi
 status=0
 # run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.
@@ -190,6 +193,10 @@ if [ "$part" = search ]; then
 fi
 if [ "$part" = operations ]; then
     run_program "$cache/venv/bin/python" -m search.operations ${operations[@]+"${operations[@]}"} \
+        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
+fi
+if [ "$part" = backups ]; then
+    run_program "$cache/venv/bin/python" -m search.backups ${backups[@]+"${backups[@]}"} \
         --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
 fi
 if [ "$part" = sidecar ]; then

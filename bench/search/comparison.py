@@ -1,4 +1,4 @@
-"""Loads one data node, and compares it with the servers of pgvector and Chroma, with faiss, and with its own backup.
+"""Loads one data node, and compares it with the servers of pgvector and Chroma, and with faiss.
 
 The servers load one at a time, while the others are idle. All are driven from this process, one request at a time.
 """
@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from . import backups, scan
+from . import scan
 from .costs import MIN_RECALL, Contender, take_turns
 from .dataset import Dataset
 from .model import K, Model, Truth
@@ -41,7 +41,6 @@ def measure(options: Options, report: Report, data: Dataset) -> Iterator[Finding
         progress(f"loading {size:,} vectors into {node.name}")
         cpu_s, started = node.cpu_s(), time.monotonic()
         node.write(data.vectors)
-        written_s = time.monotonic() - started
         node.wait_until_indexed(size)
         ours = _Load(node, time.monotonic() - started, node.cpu_s() - cpu_s)
         node.settle()
@@ -49,8 +48,6 @@ def measure(options: Options, report: Report, data: Dataset) -> Iterator[Finding
             yield from guarded("the comparison of servers", _against_servers(options, report, data, ours))
         if options.wants("exact-hnsw"):
             yield from guarded("exact search", scan.measure(options, report, node, data))
-        if options.wants("backup"):
-            yield from guarded("backup and restore", backups.measure(options, report, node, data, written_s))
 
 
 def _against_servers(options: Options, report: Report, data: Dataset, ours: _Load) -> Iterator[Finding]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 from . import usage
-from .cluster import NODES, Cluster, environment, running_one_node
+from .cluster import NODES, Cluster, running_one_node
 from .dataset import Floats
 from .model import Hits, K
 from .options import Options
@@ -25,9 +23,8 @@ class OneNode:
 
     name = "vector-node"
 
-    def __init__(self, cluster: Cluster, bin_dir: Path, report: Report) -> None:
+    def __init__(self, cluster: Cluster, report: Report) -> None:
         self._cluster = cluster
-        self._bin_dir = bin_dir
         self._report = report
         self._vectors = cluster.client.vectors_in(_COLLECTION)
         self._ef: int | None = None
@@ -39,7 +36,7 @@ class OneNode:
     @contextmanager
     def running(cls, options: Options, report: Report, name: str) -> Iterator[OneNode]:
         with running_one_node(options.bin_dir, options.work_dir / name) as cluster:
-            yield cls(cluster, options.bin_dir, report)
+            yield cls(cluster, report)
 
     def create(self, dimensions: int, shards: int | None = None, **config: str) -> None:
         self._cluster.client.create_collection(_COLLECTION, {"dimensions": dimensions, "metric": "cosine", **config}, num_shards=shards)
@@ -107,11 +104,3 @@ class OneNode:
 
     def cpu_s(self) -> float:
         return usage.cpu_s(self.pid) + usage.cpu_s(self._cluster.pid("control"))
-
-    def run(self, subcommand: str, directory: Path) -> None:
-        """Runs `vector-node backup` or `vector-node restore` on the collection."""
-        target = ["--url", self._cluster.address_of(_NODE), "--collection", _COLLECTION]
-        command = [str(self._bin_dir / "vector-node"), subcommand, str(directory), *target]
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment(), check=False)
-        if done.returncode != 0:
-            raise Failure(f"`vector-node {subcommand}` exited with {done.returncode}: {done.stderr.strip()[-300:]}")

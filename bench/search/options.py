@@ -11,7 +11,7 @@ from .costs import ROUNDS
 from .dataset import DIMENSIONS, MAX_REAL, QUERIES
 
 #: The rows that share one data node with a default collection.
-COMPARISON_ROWS = ("indexing", "cpu", "exact-hnsw", "backup")
+COMPARISON_ROWS = ("indexing", "cpu", "exact-hnsw")
 ONE_NODE_ROWS = (*COMPARISON_ROWS, "exact-flat", "i8-memory", "i8-recall", "i8-disk")
 #: The rows that are measured on one loaded cluster of three data nodes, in their order.
 SEARCH_ROWS = ("indexed", "filters", "memory", "restart", "kill", "move", "churn")
