@@ -120,6 +120,7 @@ impl<'a> Run<'a> {
             .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
             .env("PYTHONPATH", root.join("clients/python/src"))
             .env("TMPDIR", folder.path())
+            .env_remove("BACKUP_TARGET")
             .stdin(Stdio::piped())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
@@ -196,6 +197,11 @@ async fn readme_runs() {
 async fn guides_run() {
     run("docs/start/tutorial.md").await;
     run("docs/operating/operations.md").await;
+}
+
+#[tokio::test]
+async fn backup_guide_runs() {
+    run("docs/operating/backups.md").await;
 }
 
 #[tokio::test]

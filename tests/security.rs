@@ -1,5 +1,6 @@
 //! Secure clusters of the built binaries on loopback, used with too few rights, bad files, and while their secrets are replaced.
 
+mod backups;
 mod bad_input;
 mod certificates;
 mod clients;

@@ -10,6 +10,7 @@
 pub mod control;
 pub mod data;
 pub mod http;
+pub mod kind;
 pub mod process;
 pub mod raw;
 pub mod scripted;

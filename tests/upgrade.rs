@@ -3,6 +3,7 @@
 //!
 //! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
 
+mod backups;
 mod clients;
 mod collections;
 mod mixed;

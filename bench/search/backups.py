@@ -64,7 +64,7 @@ class _Subject:
         started = time.monotonic()
         # Without an index and without splits, the nodes have no other work during a measurement.
         config = {"dimensions": DIMENSIONS, "metric": "cosine", "index": "flat"}
-        cluster.client.create_collection(_COLLECTION, config, num_shards=shards, split_bytes=0)
+        cluster.client.create_collection(_COLLECTION, config, num_shards=shards, split_bytes=1 << 40, split_hot=False)
         vectors = cluster.client.vectors_in(_COLLECTION)
         vectors.put_array([str(point) for point in range(len(data.vectors))], data.vectors)
         self.load_s = time.monotonic() - started

@@ -1,4 +1,4 @@
-//! Data nodes as `vector-node` processes. That binary is built beside the control node's.
+//! Data nodes as processes, by default of `vector-node`. The binaries are built beside the control node's.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -79,18 +79,24 @@ impl DataNode {
         self.spawn_program(&program("vector-node"), &[]);
     }
 
-    /// Like [`Self::spawn`], with another binary and extra flags.
+    /// Like [`Self::spawn`], with another binary and extra flags. A sidecar runs `counting_index.py`.
     pub fn spawn_program(&mut self, program: &std::path::Path, more: &[&str]) {
+        let is_sidecar = program.ends_with("ruvector-sidecar");
         let mut args: Vec<String> = more.iter().map(|flag| (*flag).to_owned()).collect();
         args.extend(flags::vector_node(
             &self.name,
             &self.addr(),
             &self.folder,
             &self.coordinators,
-            self.dimensions,
+            if is_sidecar { 0 } else { self.dimensions },
         ));
         if let Some(rack) = &self.rack {
             args.extend(["--rack".to_owned(), rack.clone()]);
+        }
+        if is_sidecar {
+            let index = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/counting_index.py");
+            args.insert(0, "store".to_owned());
+            args.extend(["--layout", "counted", "--", "python3", index].map(str::to_owned));
         }
         assert!(self.process.is_none(), "{} is still running", self.name);
         self.process = Some(Process::spawn(&self.name, program, &args, &self.log));

@@ -6,9 +6,9 @@
 //! hits. `sidecar.rs` describes the rest.
 
 use serde_json::{Value, json};
-use tokio::process::Command;
 
-use crate::support::process::{Process, program};
+use crate::support::kind::Kind;
+use crate::support::process::Process;
 use crate::support::{Api, DEADLINE, wait_for};
 use crate::upgrade::splits::split;
 use crate::upgrade::stored::Stored;
@@ -90,10 +90,10 @@ async fn backup_of_collections_of_each_release_is_restored_into_a_new_cluster() 
         let _control = stored.spawn("ruvector-cluster", &flags, "new-control");
         let _data = spawn_data_node(&stored, "new-data");
         stored.get(&stored.data, "/readyz").await;
-        let mut restore = Command::new(program("vector-node"));
-        restore.arg("restore").arg(stored.path("backup")).args(["--url", &stored.data.addr()]);
-        let output = restore.output().await.unwrap();
-        assert!(output.status.success(), "{output:?}");
+        let (kind, backup) = (Kind::VectorNode, stored.path("backup"));
+        kind.run(0, "backups list", &backup, "").await;
+        kind.run(0, "backups verify", &backup, "").await;
+        kind.run(0, "restore", &backup, &format!("--url {}", stored.data.addr())).await;
         // A restored collection begins with as many shards as the saved one had after its splits.
         assert_definitions(&stored, &["id", "num_shards", "created", "revision"]).await;
         assert_points(&stored).await;

@@ -1,0 +1,61 @@
+//! A restore checks the backup and the cluster before its first change.
+
+use serde_json::{Value, json};
+
+use super::{row_files, start, url_of};
+use crate::cluster::collections::{change, count, create, point_alias, settled};
+use crate::support::kind::{Kind, keys};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_restore_changes_nothing() {
+    let kind = Kind::VectorNode;
+    let (cluster, nodes) = start(kind, &[0]).await;
+    let (backup, url) = (cluster.folder().join("backup"), url_of(&cluster));
+    create(&cluster, "first", json!({})).await;
+    let id = create(&cluster, "v1", json!({})).await;
+    point_alias(&cluster, None, "v1").await;
+    kind.write(&nodes[0].api(), "v1", &keys(0..20), "old").await;
+    kind.run(0, "backup", &backup, &format!("{url} --collection docs --collection first")).await;
+    // A restore would create this collection again, if it got that far.
+    change(&cluster, "DELETE", "/v1/collections/first", json!({})).await;
+    for (name, config) in
+        [("cosine", json!({"dimensions": 4, "metric": "cosine"})), ("wide", json!({"dimensions": 5}))]
+    {
+        change(&cluster, "POST", "/v1/collections", json!({"name": name, "config": config})).await;
+        settled(&cluster, name).await;
+    }
+    let refuses = async |code, options: &str, cause: &str| {
+        let output = kind.run(code, "restore", &backup, &format!("{url} {options}")).await;
+        assert!(output.contains(cause), "{output}");
+        let listed: Value = cluster.any().get_as("/v1/collections").await.unwrap();
+        assert_eq!(listed["collections"].as_array().unwrap().len(), 4, "{listed}");
+    };
+    refuses(2, "--as copy", "--as renames one collection").await;
+    refuses(2, "--collection wide", "it has: first, v1").await;
+    refuses(
+        1,
+        "--collection v1 --as cosine",
+        "metric cosine, but the backup has dimensions 4 and metric euclidean",
+    )
+    .await;
+    refuses(1, "--collection v1 --as wide", "dimensions 5").await;
+    refuses(1, "--collection v1 --as docs", "docs is an alias of v1").await;
+    refuses(1, "--collection v1 --as default", "no data node holds `default`").await;
+    kind.write(&nodes[0].api(), "v1", &keys(20..21), "new").await;
+    refuses(1, "", r#"other data than the backup, such as the point "v00020""#).await;
+    point_alias(&cluster, Some("v1"), "wide").await;
+    refuses(1, "", "refers to wide in the cluster").await;
+
+    let file = row_files(&backup.join(id.to_string())).remove(0);
+    let intact = std::fs::read(&file).unwrap();
+    let mut flipped = intact.clone();
+    flipped[12] ^= 1;
+    for bytes in [&flipped[..], &intact[..intact.len() - 1]] {
+        std::fs::write(&file, bytes).unwrap();
+        refuses(1, "--collection v1 --as copy", "is damaged").await;
+        assert!(kind.run(1, "backups verify", &backup, "").await.contains(file.to_str().unwrap()));
+    }
+    std::fs::write(&file, intact).unwrap();
+    kind.run(0, "restore", &backup, &format!("{url} --collection docs --as copy")).await;
+    assert_eq!((count(&nodes[0], "copy").await, count(&nodes[0], "cosine").await), (Ok(20), Ok(0)));
+}

@@ -1,0 +1,88 @@
+//! Each collection's backups are complete, retained and recorded by themselves.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::{kill_primary, last_backup_at, list, start, url_of};
+use crate::cluster::collections::create;
+use crate::support::kind::{Kind, keys};
+
+const KIND: Kind = Kind::VectorNode;
+
+/// Returns the number of rows in each complete backup of a collection, oldest first.
+async fn complete_backups(series: &Path, name: &str) -> Vec<Value> {
+    let backups = list(KIND, series).await;
+    let all = backups.iter().flat_map(|backup| backup["collections"].as_array().unwrap());
+    all.filter(|saved| saved["name"] == name && saved["is_complete"] == true)
+        .map(|saved| saved["rows"].clone())
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_shard_neither_blocks_nor_ages_the_backups_of_other_collections() {
+    let (cluster, mut nodes) = start(KIND, &[0, 0]).await;
+    let (single, series, url) =
+        (cluster.folder().join("single"), cluster.folder().join("series"), url_of(&cluster));
+    // The broken collection comes first, both by its id and by its name.
+    let cache = create(&cluster, "cache", json!({"num_shards": 2, "replication_factor": 1})).await;
+    create(&cluster, "docs", json!({"num_shards": 2, "replication_factor": 2})).await;
+    for name in ["cache", "docs"] {
+        KIND.write(&nodes[0].api(), name, &keys(0..20), "old").await;
+    }
+    KIND.run(0, "backup", &series, &format!("{url} --keep 1")).await;
+    let first = list(KIND, &series).await[0]["began_at"].take();
+    cluster.wait_for_healthy(2).await;
+    let mut dead = kill_primary(&cluster, &mut nodes, cache).await;
+    let (api, impatient) = (nodes[0].api(), format!("{url} --retry-for 2s"));
+    KIND.write(&api, "docs", &keys(20..40), "old").await;
+
+    let output = KIND.run(1, "backup", &single, &impatient).await;
+    assert!(output.contains("incomplete: cache") && !single.join("backup.json").exists(), "{output}");
+    assert!(KIND.run(1, "restore", &single, &url).await.contains("--collection docs"));
+    for count in [41, 42] {
+        KIND.write(&api, "docs", &keys(40..count), "old").await;
+        KIND.run(1, "backup", &series, &format!("{impatient} --keep 1")).await;
+        assert_eq!(complete_backups(&series, "docs").await, [count]);
+    }
+    assert_eq!(complete_backups(&series, "cache").await, [20]);
+    assert_eq!(last_backup_at(&cluster, "cache").await, first);
+    assert_eq!(last_backup_at(&cluster, "docs").await, list(KIND, &series).await.last().unwrap()["began_at"]);
+
+    dead.spawn();
+    cluster.wait_for_healthy(2).await;
+    KIND.run(0, "restore", &single, &format!("{url} --collection docs --as copy")).await;
+    assert_eq!(KIND.count(&api, "copy").await, 40);
+    let (target, others) = start(KIND, &[0]).await;
+    KIND.run(0, "restore", &series, &url_of(&target)).await;
+    for name in ["cache", "docs"] {
+        assert_eq!(KIND.read_all(&others[0].api(), name).await, KIND.read_all(&api, name).await);
+    }
+    KIND.run(0, "backup", &series, &format!("{url} --keep 1")).await;
+    assert_ne!(last_backup_at(&cluster, "cache").await, first);
+    KIND.run(0, "backups verify", &series, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keep_removes_only_the_older_backups_of_its_own_cluster() {
+    let ((cluster, nodes), (other, _nodes)) = tokio::join!(start(KIND, &[0]), start(KIND, &[0]));
+    let (api, series, url) = (nodes[0].api(), cluster.folder().join("series"), url_of(&cluster));
+    tokio::join!(create(&cluster, "docs", json!({})), create(&other, "docs", json!({})));
+    KIND.run(0, "backup", &series, &format!("{} --keep 1", url_of(&other))).await;
+    let back_up = async |count: usize| {
+        KIND.write(&api, "docs", &keys(0..count), "old").await;
+        KIND.run(0, "backup", &series, &format!("{url} --keep 2")).await;
+        list(KIND, &series).await.last().unwrap()["id"].as_str().unwrap().to_owned()
+    };
+    let oldest = series.join(back_up(1).await);
+    std::fs::write(oldest.join("notes.txt"), "an operator's file").unwrap();
+    let older = back_up(2).await;
+    back_up(3).await;
+    assert_eq!(complete_backups(&series, "docs").await, [0, 2, 3]);
+    assert_eq!(super::files_under(&oldest), [oldest.join("notes.txt")]);
+
+    KIND.run(0, "restore", &series, &format!("{url} --as newest")).await;
+    let output = KIND.run(0, "restore", &series, &format!("{url} --as older --backup {older}")).await;
+    assert!(output.contains(&older), "{output}");
+    assert_eq!((KIND.count(&api, "newest").await, KIND.count(&api, "older").await), (3, 2));
+}

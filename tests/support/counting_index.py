@@ -1,0 +1,35 @@
+"""A sidecar's program that accepts any value. A query returns the number of a shard's rows."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import threading
+
+
+def connect() -> socket.socket:
+    connection = socket.socket(socket.AF_UNIX)
+    connection.connect(os.environ["RUVECTOR_SOCKET"])
+    return connection
+
+
+def serve_index() -> None:
+    stamps: dict[str, str] = {}
+    with connect() as connection, connection.makefile("rb") as lines:
+        for request in map(json.loads, lines):
+            stamps.update((row["key"], row["stamp"]) for row in request.get("put", ()))
+            for key in request.get("remove", ()):
+                stamps.pop(key, None)
+            response: dict[str, object] = {}
+            if request["op"] == "stamps":
+                response["rows"] = list(stamps.items())
+            if request["op"] == "query":
+                response["result"] = len(stamps)
+            connection.sendall(json.dumps(response).encode() + b"\n")
+
+
+first = connect()
+first.sendall(b'{"protocol": 1}\n')
+for _ in first.makefile("rb"):
+    threading.Thread(target=serve_index, daemon=True).start()

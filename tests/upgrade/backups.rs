@@ -1,0 +1,71 @@
+//! This build's backup commands work before and during an upgrade, and a release's work after it.
+
+use std::path::Path;
+
+use tokio::process::Command;
+
+use crate::support::kind::{Kind, keys};
+use crate::support::process::program;
+use crate::support::{ControlCluster, DataNode, Options};
+
+async fn back_up_at_each_step_of_an_upgrade(kind: Kind, release: &Path) {
+    // Each shard has one copy, so a released node stays a primary until its own upgrade.
+    let options = Options { count: 1, ..Options::default() }.shards(4);
+    let mut cluster = ControlCluster::prepare(options.flags(&["--replication-factor", "1"]));
+    cluster.spawn_program(&release.join("ruvector-cluster"), 0, &[]);
+    cluster.wait_for_leader().await;
+    let mut nodes = ["d0", "d1"].map(|name| DataNode::prepare(&cluster, name));
+    nodes.iter_mut().for_each(|node| node.spawn_program(&release.join(kind.binary()), &[]));
+    cluster.wait_for_healthy(2).await;
+    let request = serde_json::json!({"name": "docs", "num_shards": 4, "config": {"dimensions": 4}});
+    cluster.any().post_as::<serde_json::Value>("/v1/collections", &request).await.unwrap();
+    let (api, options) = (nodes[1].api(), format!("--url {} --collection docs", nodes[1].addr()));
+    kind.write(&api, "docs", &keys(0..200), "old").await;
+    let (rows, folder) = (kind.read_all(&api, "docs").await, cluster.folder().to_owned());
+
+    for (step, node) in nodes.iter_mut().enumerate() {
+        let backup = folder.join(format!("backup-{step}"));
+        kind.run(0, "backup", &backup, &options).await;
+        kind.run(0, "restore", &backup, &format!("{options} --as copy-{step}")).await;
+        assert_eq!(kind.read_all(&api, &format!("copy-{step}")).await, rows);
+        // A released primary has no conditional write, so it must get no write at all.
+        kind.delete(&api, &format!("copy-{step}"), &keys(0..50)).await;
+        let output = kind.run(1, "restore", &backup, &format!("{options} --as copy-{step} --missing")).await;
+        assert!(output.contains("upgrade"), "{output}");
+        assert_eq!(kind.count(&api, &format!("copy-{step}")).await, 150);
+
+        if step == 0 {
+            cluster.kill(0);
+            cluster.spawn(0);
+        }
+        node.kill();
+        node.spawn_program(&program(kind.binary()), &[]);
+        assert_eq!(kind.read_all(&node.api(), "docs").await, rows);
+        cluster.wait_for_healthy(2).await;
+    }
+    kind.run(0, "restore", &folder.join("backup-0"), &format!("{options} --as copy-0 --missing")).await;
+    assert_eq!(kind.read_all(&api, "copy-0").await, rows);
+
+    if kind == Kind::VectorNode {
+        let mut released = Command::new(release.join("vector-node"));
+        let output = released
+            .arg("backup")
+            .arg(folder.join("released"))
+            .args(options.split(' '))
+            .output()
+            .await
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        kind.run(0, "restore", &folder.join("released"), &format!("{options} --as copy-1 --missing")).await;
+        assert_eq!(kind.read_all(&api, "copy-1").await, rows);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_restore_work_on_released_and_mixed_clusters() {
+    for release in super::sampled_releases().into_iter().filter(|release| super::has_collections(release)) {
+        for kind in Kind::both() {
+            back_up_at_each_step_of_an_upgrade(kind, &release).await;
+        }
+    }
+}
