@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import io
 import json
 import os
+import shlex
 import shutil
 import socket
 import ssl
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, redirect_stdout
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -23,7 +25,7 @@ from ruvector_cluster import (
 )
 from ruvector_cluster.credentials import TOKEN_VARIABLE, read_credentials
 from ruvector_cluster.exchange import Request
-from support.cluster import Cluster
+from support.cluster import REPOSITORY, Cluster
 from support.forking import Child
 from support.secure import SecureCluster
 from support.waiting import DEADLINE_S, wait_for
@@ -291,6 +293,22 @@ class Running(Secure):
         self.assertTrue(Child(work).answer())
         self.assertTrue(work())
         self.assertIs(node.sock, kept)
+
+
+class Guide(Secure):
+    def test_model_changes_with_the_limited_token_of_the_guide(self) -> None:
+        cluster = self.kept(SecureCluster(data=1))
+        cluster.start()
+        page = (REPOSITORY / "docs" / "operating" / "changing-models.md").read_text("utf-8")
+        *words, _redirection = shlex.split(page.split("\nruvector-cluster ")[1].splitlines()[0])
+        cluster.path("app.json").write_text(cluster.command(*words))
+        code = "".join(block.split("```")[0] for block in page.split("```python\n")[1:])
+        code = code.replace('Client("127.0.0.1:7001")', "limited").replace("admin = client", "")
+        # The search after the switch must see it.
+        limited = self.kept(Client(access=cluster.path("app.json"), max_map_age=0, timeout=DEADLINE_S, deadline=2 * DEADLINE_S))
+        with redirect_stdout(io.StringIO()) as printed:
+            exec(code, {"limited": limited, "admin": self.client(cluster.admin)})
+        self.assertIn(f"```text\n{printed.getvalue()}```", page)
 
 
 class Members(Secure):
