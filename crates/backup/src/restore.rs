@@ -1,0 +1,264 @@
+//! Runs `restore`. It checks everything, creates the collections, writes their rows, and creates their aliases last. So an
+//! application that uses an alias never sees a part of a collection.
+//!
+//! Invariants:
+//! - All files and all existing collections are checked before the first change.
+//! - The rows that an existing collection lacks are listed before the first write, and no others are written. So a later delete
+//!   of a row that it had stays in effect.
+//! - A primary writes a listed row only if it is still absent, or still lost with the listed stamp. So no write is overwritten.
+//! - The backup is only read.
+//!
+//! A plain restore promises a collection that equals the backup, so each run compares them again. With `--missing`, the
+//! collection is in use, so a resume continues with the first run's list.
+//!
+//! Caveat: a delete leaves no trace. A listed row comes back even if a client writes and deletes it before the restore reaches
+//! it, or deletes it before an unacknowledged request is sent again.
+
+mod compare;
+mod destination;
+mod list;
+mod select;
+mod source;
+mod tally;
+mod target;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, anyhow, ensure};
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::wire::AliasChange;
+
+use crate::catalog::{Catalog, Filter};
+use crate::client::{Endpoint, collection_name};
+use crate::cluster::Cluster;
+use crate::folder::Form;
+use crate::kind::Kind;
+use crate::pace::Pace;
+use crate::progress::{counted, print_line};
+use crate::store::{self, Store, StoreOptions};
+use crate::{UsageError, until_signal};
+use compare::OtherRows;
+use destination::Nodes;
+use list::List;
+use select::{Choice, Request};
+use source::Source;
+use tally::Tally;
+use target::Target;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// A directory or s3://BUCKET/PREFIX, with one backup or a series. It is only read.
+    #[arg(value_name = "TARGET")]
+    target: store::Target,
+    /// Restore only this collection: its name, an alias or @ID in the backup. May be repeated. By default, all are restored.
+    #[arg(long = "collection", value_name = "NAME", value_parser = collection_name)]
+    collections: Vec<String>,
+    /// Restore one collection under this name, without its aliases.
+    #[arg(long = "as", value_name = "NEW_NAME", value_parser = new_name)]
+    new_name: Option<String>,
+    /// Bring all deleted and lost rows back into collections that are in use. Overwrites nothing, and creates no collection or
+    /// alias. An alias in --collection means the collection that has it now.
+    #[arg(long)]
+    missing: bool,
+    /// Where to keep the list of missing rows, which a resume of --missing needs. By default, in $TMPDIR or /var/tmp.
+    #[arg(long, value_name = "DIR", env = "RUVECTOR_CLUSTER_WORK_DIR")]
+    work_dir: Option<PathBuf>,
+    #[command(flatten)]
+    filter: Filter,
+    #[command(flatten)]
+    pace: Pace,
+    #[command(flatten)]
+    store: StoreOptions,
+    #[command(flatten)]
+    endpoint: Endpoint,
+}
+
+fn new_name(text: &str) -> Result<String, String> {
+    let name = collection_name(text).ok().filter(|name| !name.starts_with('@'));
+    name.ok_or_else(|| "expected 1 to 64 characters from A-Z a-z 0-9 . _ -".to_owned())
+}
+
+/// The restore of one collection.
+struct Job<'a> {
+    source: Source<'a>,
+    target: Target,
+    /// The aliases that the target lacks.
+    aliases: Vec<String>,
+    /// What an existing collection lacks.
+    list: Option<List>,
+}
+
+pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Result<()> {
+    let failed = format!("cannot restore {}", options.target);
+    let refused = |error: anyhow::Error| match error.downcast::<UsageError>() {
+        Ok(usage) => anyhow!(usage).context(failed.clone()),
+        Err(error) => anyhow!("{failed}: {error:#}\nnothing was written"),
+    };
+    let read = async { Catalog::read(Store::open(&options.target, &options.store)?).await };
+    let catalog = until_signal(read).await.map_err(refused)?;
+    let (cluster, mut jobs) = until_signal(prepare(kind, &catalog, &options)).await.map_err(refused)?;
+    let result = until_signal(carry_out(&cluster, &mut jobs)).await;
+    let tally = result.map_err(|error| {
+        anyhow!("{failed}: {error:#}\nthe restore is incomplete; the same command resumes it")
+    })?;
+    ensure!(
+        tally.unreadable == 0,
+        "{failed}: left out {}, which the cluster may still repair with newer values: run the command again once \
+         `ruvector-cluster health` reports them as repaired or lost",
+        counted(tally.unreadable, &format!("unreadable {}", kind.noun()))
+    );
+    let choices = || jobs.iter().map(|job| &job.source.choice);
+    let rows = if options.missing {
+        format!("brought back {}", counted(tally.restored, kind.noun()))
+    } else {
+        counted(choices().map(|choice| choice.totals.rows).sum(), kind.noun())
+    };
+    let oldest = choices().map(|choice| choice.folder.header.began_at).min();
+    let time = oldest.map(|time| format!(", as of {time}")).unwrap_or_default();
+    print_line(&format!(
+        "the restore is complete: {rows} in {}{time}",
+        counted(jobs.len() as u64, "collection")
+    ));
+    Ok(())
+}
+
+/// Checks the backup and the cluster, and changes neither. The checks that read no rows come first.
+async fn prepare<'a>(
+    kind: &'static dyn Kind,
+    catalog: &'a Catalog,
+    options: &Options,
+) -> anyhow::Result<(Cluster, Vec<Job<'a>>)> {
+    let connect = Cluster::connect(kind, &options.endpoint);
+    let (choices, cluster) = if options.missing {
+        let cluster = connect.await?;
+        (choose(kind, catalog, options, Some(&cluster))?, cluster)
+    } else {
+        (choose(kind, catalog, options, None)?, connect.await?)
+    };
+    let mut planned = Vec::new();
+    for choice in choices {
+        let target = Target::choose(&cluster, choice.saved, &choice.name).await?;
+        let aliases = target::missing_aliases(&cluster, &choice.name, &choice.aliases)?;
+        planned.push((choice, target, aliases));
+    }
+    let mut jobs = Vec::new();
+    for (choice, target, aliases) in planned {
+        let source = Source::open(catalog, choice, options.pace, kind.noun()).await?;
+        let list = match target {
+            Target::Existing { id, .. } => Some(list_missing(&cluster, id, &source, options).await?),
+            Target::New(_) => source.verify().await.map(|()| None)?,
+        };
+        jobs.push(Job { source, target, aliases, list });
+    }
+    Ok((cluster, jobs))
+}
+
+/// Chooses a backup of each collection, and prints which. `serving` is the cluster, with `--missing`.
+fn choose<'a>(
+    kind: &dyn Kind,
+    catalog: &'a Catalog,
+    options: &Options,
+    serving: Option<&Cluster>,
+) -> anyhow::Result<Vec<Choice<'a>>> {
+    let mut filter = options.filter.clone();
+    // A plain restore has no such default: a new, empty cluster may already have added a backup of itself to the series.
+    if filter.backup.is_none() && filter.cluster.is_none() {
+        let has_backups = |id: &String| catalog.folders.iter().any(|folder| folder.header.cluster_id == *id);
+        filter.cluster = serving.map(|cluster| cluster.id.clone()).filter(has_backups);
+    }
+    let request = Request {
+        program: kind.program(),
+        collections: &options.collections,
+        new_name: options.new_name.as_deref(),
+        serving: serving.map(|cluster| cluster.collections.iter().map(|one| &one.record).collect()),
+    };
+    let selection = select::select(&catalog.history(&filter)?, &request)?;
+    for warning in &selection.warnings {
+        print_line(&format!("warning: {warning}"));
+    }
+    for Choice { folder, name, totals, without_loss, .. } in &selection.choices {
+        if folder.form == Form::Series {
+            print_line(&format!(
+                "{name}: using the backup {} of {}",
+                folder.header.id, folder.header.began_at
+            ));
+        }
+        if totals.lost > 0 {
+            let lost = counted(totals.lost, &format!("lost {}", kind.noun()));
+            let remedy =
+                without_loss.map(|id| format!("; an older one lacks none: `--missing --backup {id}`"));
+            print_line(&format!("warning: the backup of {name} lacks {lost}{}", remedy.unwrap_or_default()));
+        }
+    }
+    Ok(selection.choices)
+}
+
+/// Lists the rows that the collection `id` lacks, or opens the list of an unfinished `--missing`. Either verifies the files.
+async fn list_missing(
+    cluster: &Cluster,
+    id: CollectionId,
+    source: &Source<'_>,
+    options: &Options,
+) -> anyhow::Result<List> {
+    let Choice { folder, name, .. } = &source.choice;
+    let (work_dir, nodes) = (options.work_dir.as_deref(), Nodes::of(cluster, id).await?);
+    if !options.missing {
+        let mut list = List::temporary(work_dir, source.origin());
+        return compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await.map(|()| list);
+    }
+    let mut list = List::durable(work_dir, &cluster.id, id, source.origin())?;
+    if list.origin() != &source.origin() {
+        // A backup that was made since the first run lacks the very rows that are missing.
+        let earlier = &list.origin().backup;
+        ensure!(
+            options.filter.backup.is_some() || folder.form != Form::Series,
+            "a restore of {name} from the backup {earlier} is unfinished: resume it with `--collection {name} --backup \
+             {earlier}`, or abandon it with `--collection {name} --backup {}`",
+            folder.header.id
+        );
+        list.reset(source.origin())?;
+    }
+    if list.is_sealed() {
+        print_line(&format!(
+            "{name}: resuming with the list of an earlier run; for {}s that went missing since then, run the command once more",
+            source.noun
+        ));
+        source.verify().await?;
+    } else {
+        compare::list_missing(source, &nodes, &mut list, OtherRows::Allowed).await?;
+    }
+    Ok(list)
+}
+
+async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>]) -> anyhow::Result<Tally> {
+    jobs.iter_mut().filter_map(|job| job.list.as_mut()).try_for_each(List::seal)?;
+    let (mut ids, mut total) = (Vec::new(), Tally::default());
+    for Job { source, target, .. } in &*jobs {
+        let Choice { saved, name, .. } = &source.choice;
+        ids.push(target.create(cluster, saved, name).await.with_context(|| format!("cannot create {name}"))?);
+    }
+    for (Job { source, list, aliases, .. }, id) in jobs.iter_mut().zip(&ids) {
+        let nodes = Nodes::of(cluster, *id).await?;
+        let nodes = if list.is_some() { nodes } else { nodes.just_created() };
+        let written = write::write_rows(source, &nodes, list.as_mut()).await;
+        let tally = written.with_context(|| format!("cannot write to {}", source.choice.name))?;
+        if tally.unreadable > 0 {
+            aliases.clear();
+        }
+        total += tally;
+    }
+    for (job, id) in jobs.iter().zip(ids).filter(|(job, _)| !job.aliases.is_empty()) {
+        let (to, name) = (format!("@{id}"), &job.source.choice.name);
+        let changes: Vec<_> =
+            job.aliases.iter().map(|alias| AliasChange::new(alias, None, Some(&to))).collect();
+        let changed = cluster.control.change_aliases(&changes).await;
+        changed.with_context(|| format!("cannot create the aliases of {name}"))?;
+        print_line(&format!("{name}: restored its aliases: {}", job.aliases.join(", ")));
+    }
+    // Until now, a resume needed even the lists of the finished collections, or it would have listed their rows again.
+    jobs.iter_mut().filter_map(|job| job.list.take()).try_for_each(List::remove)?;
+    Ok(total)
+}

@@ -1,0 +1,168 @@
+//! The requests that a restore sends to the data nodes. They name keys and no shards, so the cluster may have any shape.
+
+use std::cell::Cell;
+
+use anyhow::{Context, anyhow, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::wire::NodeStatus;
+use ruvector_cluster_server::raw::{
+    Key, MissingRow, MissingRows, PIECES, Pieces, PlacedPiece, READ, ReadPiece, RowPage, RowState, STATES,
+    States, StatesRequest, WRITE_MISSING, WrittenRows,
+};
+
+use crate::client::{Client, RequestError};
+use crate::cluster::Cluster;
+use crate::kind::Row;
+use crate::progress::print_line;
+
+const UNEXPECTED: &str = "the data node's response is invalid";
+
+/// The collection that is restored into.
+pub(super) trait Destination {
+    /// Returns one state for each key, from a linearizable read.
+    async fn states(&self, keys: Vec<Key>) -> anyhow::Result<Vec<RowState>>;
+
+    /// Writes each row that is still missing. Returns the keys of the others.
+    async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>>;
+
+    /// Passes all rows to `visit`, a page at a time, until that fails.
+    async fn scan(
+        &self,
+        parallel: usize,
+        visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()>;
+}
+
+/// A collection on a cluster's data nodes.
+pub(super) struct Nodes<'a> {
+    cluster: &'a Cluster,
+    client: Client,
+    id: CollectionId,
+    /// The number of requests so far. The live nodes take turns, so that no single one parses and forwards all rows.
+    turn: Cell<usize>,
+    writes: Cell<Writes>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    Conditional,
+    ConditionalIfSupported,
+    Ordinary,
+}
+
+impl<'a> Nodes<'a> {
+    pub(super) async fn of(cluster: &'a Cluster, id: CollectionId) -> anyhow::Result<Self> {
+        let client = cluster.client_of(id).await?;
+        Ok(Self { cluster, client, id, turn: Cell::new(0), writes: Cell::new(Writes::Conditional) })
+    }
+
+    /// Allows ordinary writes on nodes that have no others. Only a collection that this run has created has nothing to protect.
+    pub(super) fn just_created(self) -> Self {
+        Self { writes: Cell::new(Writes::ConditionalIfSupported), ..self }
+    }
+
+    fn next_client(&self) -> Client {
+        let turn = self.turn.replace(self.turn.get() + 1);
+        let node = turn.checked_rem(self.cluster.nodes.len()).map(|index| &self.cluster.nodes[index]);
+        self.client
+            .preferring(node.filter(|node| node.status == NodeStatus::Alive).map(|node| node.addr.as_str()))
+    }
+
+    async fn write_ordinarily(&self, rows: Vec<MissingRow>) -> anyhow::Result<()> {
+        let rows: Vec<Row> =
+            rows.into_iter().map(|row| Row { key: row.key.to_string(), value: row.value }).collect();
+        let (operation, body) = self.cluster.kind.write_request(&rows)?;
+        self.next_client().post(&self.client.path(operation), body).await?;
+        if self.writes.replace(Writes::Ordinary) != Writes::Ordinary {
+            print_line(
+                "warning: data nodes of 0.1.12 or older have no conditional writes: don't write to the collection during its \
+                 restore, and drop it before you repeat an interrupted one",
+            );
+        }
+        Ok(())
+    }
+
+    async fn scan_piece(
+        &self,
+        placed: PlacedPiece,
+        visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let client = self.client.preferring(placed.primary.as_ref().map(|primary| primary.addr.as_str()));
+        let mut request = ReadPiece {
+            collection_id: self.id,
+            piece: placed.piece,
+            after: None,
+            limit: None,
+            max_bytes: None,
+        };
+        loop {
+            let body =
+                client.post(&client.path(READ), serde_json::to_vec(&request)?).await.map_err(explain)?;
+            let page = RowPage::decode(body).context(UNEXPECTED)?;
+            visit(&page).await?;
+            if page.next.is_none() {
+                return Ok(());
+            }
+            ensure!(page.next > request.after, UNEXPECTED);
+            request.after = page.next;
+        }
+    }
+}
+
+impl Destination for Nodes<'_> {
+    async fn states(&self, keys: Vec<Key>) -> anyhow::Result<Vec<RowState>> {
+        let (request, path) = (StatesRequest { collection_id: self.id, keys }, self.client.path(STATES));
+        let body = self.next_client().post(&path, serde_json::to_vec(&request)?).await.map_err(explain)?;
+        let States { states } = serde_json::from_slice(&body).context(UNEXPECTED)?;
+        ensure!(states.len() == request.keys.len(), UNEXPECTED);
+        Ok(states)
+    }
+
+    async fn write_missing(&self, rows: Vec<MissingRow>) -> anyhow::Result<Vec<Key>> {
+        let request = MissingRows { collection_id: self.id, rows };
+        if self.writes.get() != Writes::Ordinary {
+            match self
+                .next_client()
+                .post_bytes(&self.client.path(WRITE_MISSING), request.encode().into())
+                .await
+            {
+                Ok(body) => {
+                    return Ok(serde_json::from_slice::<WrittenRows>(&body).context(UNEXPECTED)?.skipped);
+                }
+                Err(error) if may_be_too_old(&error) && self.writes.get() != Writes::Conditional => {}
+                Err(error) => return Err(explain(error)),
+            }
+        }
+        self.write_ordinarily(request.rows).await.map(|()| Vec::new())
+    }
+
+    async fn scan(
+        &self,
+        parallel: usize,
+        visit: &impl AsyncFn(&RowPage) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let body = self.client.get(&self.client.path(PIECES)).await.map_err(explain)?;
+        let Pieces { pieces, .. } = serde_json::from_slice(&body).context(UNEXPECTED)?;
+        stream::iter(pieces)
+            .map(|placed| self.scan_piece(placed, visit))
+            .buffer_unordered(parallel)
+            .try_collect()
+            .await
+    }
+}
+
+/// A released node lacks the routes, and a current one responds with 501 for a released primary. A dropped collection gets 404 too.
+fn may_be_too_old(error: &RequestError) -> bool {
+    matches!(error, RequestError::Rejected { status, .. } if matches!(status.as_u16(), 404 | 501))
+}
+
+fn explain(error: RequestError) -> anyhow::Error {
+    if !may_be_too_old(&error) {
+        return error.into();
+    }
+    anyhow!(
+        "{error}; data nodes of 0.1.12 or older can't restore into an existing collection: upgrade any such nodes, drop the \
+         collection, or restore it under a new name with --as"
+    )
+}

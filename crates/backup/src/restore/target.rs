@@ -1,0 +1,279 @@
+//! Checks whether the cluster can take a collection of a backup, and creates that collection.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::wire::{
+    CollectionRecord, CollectionState, CreateCollectionRequest, DEFAULT_COLLECTION, Intent, Node,
+};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, OtherKind};
+use crate::kind::Layout;
+use crate::manifest::Saved;
+use crate::progress::print_line;
+
+/// The most shards that a collection can be created with.
+const MAX_SHARDS: u64 = 1_000;
+/// How long to wait for the description of an unrelated collection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The collection that a saved one is restored into.
+pub(super) enum Target {
+    New(Box<CreateCollectionRequest>),
+    /// It keeps its settings and placement rules. `differences` describes those that are not as in the backup.
+    Existing {
+        id: CollectionId,
+        differences: Vec<String>,
+    },
+}
+
+impl Target {
+    /// Fails if the collection `name` can't take the rows of `saved`. Changes nothing.
+    pub(super) async fn choose(cluster: &Cluster, saved: &Saved, name: &str) -> anyhow::Result<Self> {
+        let Some(record) = cluster.find(name).map(|existing| &existing.record) else {
+            ensure!(
+                name != DEFAULT_COLLECTION,
+                "no data node holds `default`: start them with {}, or {}",
+                saved.layout.flags(),
+                other_name(saved)
+            );
+            check_nodes(cluster, saved).await?;
+            return plan_creation(saved, name, &cluster.nodes).map(|request| Self::New(Box::new(request)));
+        };
+        ensure!(
+            record.name == name,
+            "{name} is an alias of {}: remove it, or {}",
+            record.name,
+            other_name(saved)
+        );
+        if record.state == CollectionState::Creating {
+            require_creation(cluster, record).await?;
+        }
+        let (layout, config) = cluster.describe(record.id).await?;
+        ensure!(
+            layout == saved.layout,
+            "{name} has {layout}, but the backup has {}: {}",
+            saved.layout,
+            other_name(saved)
+        );
+        // The record of `default` has no config, and that of another collection lacks the default values.
+        let mut present = record.clone();
+        present.config.extend(config);
+        Ok(Self::Existing { id: record.id, differences: differences(&present, &saved.collection) })
+    }
+
+    /// Creates the collection unless it exists, and returns its id. Warns of settings that are not as in the backup.
+    pub(super) async fn create(
+        &self,
+        cluster: &Cluster,
+        saved: &Saved,
+        name: &str,
+    ) -> anyhow::Result<CollectionId> {
+        let request = match self {
+            Self::Existing { id, differences } => {
+                if !differences.is_empty() {
+                    let all = differences.join(", ");
+                    print_line(&format!(
+                        "warning: {name} keeps its own settings, which differ from the backup's: {all}"
+                    ));
+                }
+                return Ok(*id);
+            }
+            Self::New(request) => request,
+        };
+        let record = create_collection(cluster, request).await?;
+        if saved.collection.split_auto && !record.split_auto {
+            print_line(&format!("warning: {name} has no split_auto, since the control nodes are too old"));
+        }
+        let (factor, original) = (record.replication_factor, saved.collection.replication_factor);
+        if factor < original {
+            print_line(&format!(
+                "warning: {name} has a replication factor of {factor} instead of {original}, since too few data nodes can hold \
+                 it: add nodes, and raise its factor and min_in_sync with `ruvector-cluster collections set`"
+            ));
+        }
+        require_creation(cluster, &record).await?;
+        // In a cluster without collections, `check_nodes` had nothing to ask about.
+        let (layout, _) = cluster.describe(record.id).await?;
+        ensure!(layout == saved.layout, other_layout(&layout, saved));
+        Ok(record.id)
+    }
+}
+
+/// Fails if the data nodes run another program, or give all their collections another layout than that of `saved`.
+async fn check_nodes(cluster: &Cluster, saved: &Saved) -> anyhow::Result<()> {
+    let Some(any) = cluster.collections.iter().find(|one| one.record.state == CollectionState::Active) else {
+        return Ok(());
+    };
+    let (layout, config) = match tokio::time::timeout(PROBE_TIMEOUT, cluster.describe(any.record.id)).await {
+        Ok(Ok(described)) => described,
+        Ok(Err(error)) if error.is::<OtherKind>() => return Err(error),
+        // A problem of an unrelated collection must not prevent the restore.
+        Ok(Err(_)) | Err(_) => return Ok(()),
+    };
+    let can_match = |(field, value): (&String, &Value)| {
+        config.contains_key(field) || saved.layout.0.get(field) == Some(value)
+    };
+    ensure!(layout.0.iter().all(can_match), other_layout(&layout, saved));
+    Ok(())
+}
+
+fn other_layout(layout: &Layout, saved: &Saved) -> String {
+    format!(
+        "the data nodes have {layout}, but the backup has {}: use nodes with {}",
+        saved.layout,
+        saved.layout.flags()
+    )
+}
+
+/// Returns the `aliases` that the collection `name` lacks. Fails if another one has any, since a restore never takes a name away.
+pub(super) fn missing_aliases(
+    cluster: &Cluster,
+    name: &str,
+    aliases: &[String],
+) -> anyhow::Result<Vec<String>> {
+    let mut missing = Vec::new();
+    for alias in aliases {
+        match cluster.find(alias).map(|owner| &owner.record.name) {
+            None => missing.push(alias.clone()),
+            Some(owner) if owner == name => {}
+            Some(owner) => bail!(
+                "{alias} is an alias of {name} in the backup, but refers to {owner} in the cluster: free that name, or \
+                 restore {name} without its aliases with `--collection {name} --as {name}`"
+            ),
+        }
+    }
+    Ok(missing)
+}
+
+/// Describes each setting of `present` that is not as in `saved`. Compares only the config fields that both have.
+fn differences(present: &CollectionRecord, saved: &CollectionRecord) -> Vec<String> {
+    let settings = |record: &CollectionRecord| {
+        let mut settings = vec![
+            ("replication_factor".to_owned(), json!(record.replication_factor)),
+            ("min_in_sync".to_owned(), json!(record.min_in_sync)),
+            ("split_bytes".to_owned(), json!(record.split_bytes)),
+            ("split_auto".to_owned(), json!(record.split_auto)),
+            ("split_hot".to_owned(), json!(record.split_hot)),
+            ("split_interval_ms".to_owned(), json!(record.split_interval_ms)),
+            ("placement".to_owned(), json!(record.placement)),
+        ];
+        settings.extend(record.config.clone());
+        settings
+    };
+    let originals = settings(saved);
+    let describe = |(name, value): (String, Value)| {
+        let (_, original) = originals.iter().find(|(other, _)| *other == name)?;
+        (value != *original).then(|| format!("{name} is {value} instead of {original}"))
+    };
+    settings(present).into_iter().filter_map(describe).collect()
+}
+
+/// Creates a collection. Omits `split_auto` if the control nodes are too old for it, so that they can still take the backup.
+async fn create_collection(
+    cluster: &Cluster,
+    request: &CreateCollectionRequest,
+) -> Result<CollectionRecord, ControlError> {
+    let created = match cluster.control.create_collection(request).await {
+        // An unknown field gets 400, and a command that is too new gets 409. Any other cause fails the second request too.
+        Err(ControlError::Refused(problem))
+            if request.split_auto.is_some() && matches!(problem.status, 400 | 409) =>
+        {
+            let mut older = request.clone();
+            older.split_auto = None;
+            cluster.control.create_collection(&older).await
+        }
+        other => other,
+    };
+    Ok(created?.record)
+}
+
+/// Waits until a new collection takes writes.
+async fn require_creation(cluster: &Cluster, record: &CollectionRecord) -> anyhow::Result<()> {
+    let Some(error) = cluster.wait_for_creation(record.id).await? else { return Ok(()) };
+    bail!(
+        "the data nodes cannot create {} ({error}): drop it, and upgrade them or create it with a config that they accept",
+        record.name
+    )
+}
+
+/// Returns the remedy for a name that can't be used.
+pub(super) fn other_name(saved: &Saved) -> String {
+    format!("restore it under another name with `--collection {} --as NEW_NAME`", saved.collection.name)
+}
+
+/// Returns the request for a collection like `saved`, with no more copies than there are eligible `nodes`.
+fn plan_creation(saved: &Saved, name: &str, nodes: &[Node]) -> anyhow::Result<CreateCollectionRequest> {
+    let record = &saved.collection;
+    let eligible = nodes.iter().filter(|node| is_eligible(node, record)).count();
+    ensure!(
+        eligible > 0,
+        "no data node can hold {name}, whose placement rules are {}: label the nodes, or first create it with other rules",
+        serde_json::to_string(&record.placement)?
+    );
+    let factor = record.replication_factor.min(u32::try_from(eligible)?);
+    let mut request = CreateCollectionRequest::new(name, record.config.clone());
+    // The shards had these sizes in the source, so the restore causes no splits.
+    request.num_shards = Some(u32::try_from(saved.shards.clamp(1, MAX_SHARDS))?);
+    (request.replication_factor, request.min_in_sync) = (Some(factor), Some(record.min_in_sync.min(factor)));
+    (request.split_bytes, request.split_hot) = (Some(record.split_bytes), Some(record.split_hot));
+    request.split_auto = record.split_auto.then_some(true);
+    (request.split_interval_ms, request.placement) =
+        (Some(record.split_interval_ms), record.placement.clone());
+    Ok(request)
+}
+
+/// Predicts the check that the control nodes make when they create a collection.
+fn is_eligible(node: &Node, CollectionRecord { placement, .. }: &CollectionRecord) -> bool {
+    let has = |(label, values): (&String, &BTreeSet<String>)| {
+        node.labels.get(label).is_some_and(|value| values.contains(value))
+    };
+    let keeps_copies =
+        node.capacity.0 > 0 && matches!(node.intent, Intent::Schedulable | Intent::Maintenance);
+    keeps_copies && placement.require.iter().all(has) && !placement.exclude.iter().any(has)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::error_of;
+
+    #[test]
+    fn new_collection_has_no_more_copies_than_eligible_nodes() {
+        let node = |labels: Value| -> Node {
+            let fields = json!({
+                "id": "d", "addr": "d:1", "store_id": "s", "labels": labels, "capacity": 1, "status": "alive",
+                "intent": "schedulable", "incarnation": 1, "shards": [], "primaries": 0, "revision": 1,
+            });
+            serde_json::from_value(fields).unwrap()
+        };
+        let mut saved = Saved::default();
+        (saved.collection.replication_factor, saved.collection.min_in_sync) = (3, 2);
+        saved.collection.placement =
+            serde_json::from_value(json!({"require": {"disk": ["ssd"]}, "exclude": {"team": ["b"]}}))
+                .unwrap();
+        let nodes = [json!({}), json!({"disk": "ssd", "team": "b"}), json!({"disk": "ssd"})].map(node);
+        let request = plan_creation(&saved, "docs", &nodes).unwrap();
+        assert_eq!((request.replication_factor, request.min_in_sync), (Some(1), Some(1)));
+        assert_eq!(request.placement, saved.collection.placement);
+        assert!(error_of(plan_creation(&saved, "docs", &nodes[..2])).contains("label the nodes"));
+    }
+
+    #[test]
+    fn settings_that_an_existing_target_keeps_are_named() {
+        let config = |fields: Value| fields.as_object().unwrap().clone();
+        let mut saved = CollectionRecord::default();
+        saved.config = config(json!({"dimensions": 2, "index": "hnsw"}));
+        let mut present = saved.clone();
+        assert_eq!(differences(&present, &saved), Vec::<String>::new());
+
+        (saved.replication_factor, present.replication_factor) = (3, 1);
+        present.config = config(json!({"dimensions": 2, "index": "flat", "quantization": "none"}));
+        let expected = ["replication_factor is 1 instead of 3", r#"index is "flat" instead of "hnsw""#];
+        assert_eq!(differences(&present, &saved), expected);
+    }
+}
