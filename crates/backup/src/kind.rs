@@ -28,6 +28,12 @@ pub trait Kind: Sync {
     /// # Errors
     /// If it is not a page of this kind's rows.
     fn rows_of_scroll(&self, body: &[u8]) -> anyhow::Result<Page>;
+
+    /// Returns the operation and the JSON body of an ordinary write of `rows`, for the same nodes.
+    ///
+    /// # Errors
+    /// If a value is not of this kind.
+    fn write_request(&self, rows: &[Row]) -> anyhow::Result<(&'static str, Vec<u8>)>;
 }
 
 /// What must be equal in a backup and its target. Each field is named like the data node's flag that sets it.

@@ -7,6 +7,7 @@
 //!
 //! `vector-node import` and `export` share the [`client`] and the [`progress`] reports.
 
+mod catalog;
 pub mod client;
 mod cluster;
 mod command;

@@ -203,11 +203,14 @@ async fn list_missing(
     source: &Source<'_>,
     options: &Options,
 ) -> anyhow::Result<List> {
-    let Choice { folder, name, .. } = &source.choice;
+    let Choice { folder, saved, name, .. } = &source.choice;
     let (work_dir, nodes) = (options.work_dir.as_deref(), Nodes::of(cluster, id).await?);
     if !options.missing {
         let mut list = List::temporary(work_dir, source.origin());
         return compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await.map(|()| list);
+    }
+    if options.new_name.is_none() && folder.header.cluster_id == cluster.id && saved.collection.id != id {
+        print_line(&format!("warning: {name} was dropped and created again since this backup"));
     }
     let mut list = List::durable(work_dir, &cluster.id, id, source.origin())?;
     if list.origin() != &source.origin() {

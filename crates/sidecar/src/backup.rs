@@ -1,8 +1,10 @@
 //! Describes the sidecar to the backup commands.
 
+use std::collections::BTreeMap;
+
 use ruvector_cluster_backup::kind::{Kind, Layout, Page, Row};
 use ruvector_cluster_protocol::wire::CollectionConfig;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -21,7 +23,7 @@ struct PageJson {
     next_cursor: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct RowJson {
     key: String,
     value: Box<RawValue>,
@@ -48,5 +50,13 @@ impl Kind for JsonRows {
         let PageJson { rows, lost, next_cursor } = serde_json::from_slice(body)?;
         let row = |RowJson { key, value }| Row { key, value: value.get().to_owned().into() };
         Ok(Page { rows: rows.into_iter().map(row).collect(), lost, next: next_cursor })
+    }
+
+    fn write_request(&self, rows: &[Row]) -> anyhow::Result<(&'static str, Vec<u8>)> {
+        let json = |row: &Row| {
+            serde_json::from_slice(&row.value).map(|value| RowJson { key: row.key.clone(), value })
+        };
+        let body = BTreeMap::from([("rows", rows.iter().map(json).collect::<Result<Vec<_>, _>>()?)]);
+        Ok(("rows", serde_json::to_vec(&body)?))
     }
 }

@@ -69,6 +69,10 @@ impl Kind for Scripted {
     fn rows_of_scroll(&self, _: &[u8]) -> anyhow::Result<Page> {
         anyhow::bail!("it serves only pieces")
     }
+
+    fn write_request(&self, _: &[crate::kind::Row]) -> anyhow::Result<(&'static str, Vec<u8>)> {
+        anyhow::bail!("it takes no writes")
+    }
 }
 
 impl Scripted {

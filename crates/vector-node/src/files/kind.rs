@@ -1,13 +1,14 @@
 //! Describes `vector-node` to the backup commands.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_backup::kind::{Kind, Layout, Page, Row};
 use ruvector_cluster_protocol::wire::CollectionConfig;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -31,12 +32,12 @@ struct PageJson<'a> {
     next_cursor: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct PointJson<'a> {
     id: String,
     #[serde(borrow)]
     vector: Cow<'a, str>,
-    #[serde(borrow)]
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
     metadata: Option<&'a RawValue>,
 }
 
@@ -62,6 +63,21 @@ impl Kind for Vectors {
         let PageJson { points, lost, next_cursor } = serde_json::from_slice(body)?;
         Ok(Page { rows: points.into_iter().map(row_of).collect::<Result<_, _>>()?, lost, next: next_cursor })
     }
+
+    fn write_request(&self, rows: &[Row]) -> anyhow::Result<(&'static str, Vec<u8>)> {
+        let points =
+            rows.iter().map(|row| point_of(row).with_context(|| format!("{:?} is not a point", row.key)));
+        let body = BTreeMap::from([("points", points.collect::<anyhow::Result<Vec<_>>>()?)]);
+        Ok(("vectors", serde_json::to_vec(&body)?))
+    }
+}
+
+fn point_of(row: &Row) -> Option<PointJson<'_>> {
+    let (dimensions, rest) = row.value.strip_prefix(&[VALUE_FORMAT])?.split_first_chunk()?;
+    let (components, metadata) =
+        rest.split_at_checked((u32::from_le_bytes(*dimensions) as usize).checked_mul(4)?)?;
+    let metadata = if metadata.is_empty() { None } else { Some(serde_json::from_slice(metadata).ok()?) };
+    Some(PointJson { id: row.key.clone(), vector: STANDARD.encode(components).into(), metadata })
 }
 
 fn row_of(PointJson { id, vector, metadata }: PointJson<'_>) -> anyhow::Result<Row> {
@@ -84,6 +100,8 @@ mod tests {
         assert_eq!(&rows[0].value[..], b"\x01\x02\0\0\0\0\0\x80\x3f\0\0\0\xc0{\"z\":1.50,\"a\":1}");
         assert_eq!(&rows[1].value[..], b"\x01\x02\0\0\0\0\0\0\x80\x01\0\0\0");
         assert_eq!((lost, next.as_deref()), (vec!["c".to_owned()], Some("n")));
+        let (_, written) = Vectors.write_request(&rows).unwrap();
+        assert!(body.ends_with(written.strip_prefix(br#"{"points":["#).unwrap()));
         assert!(Vectors.rows_of_scroll(br#"{"points":[]}"#).is_err());
     }
 }
