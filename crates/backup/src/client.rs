@@ -2,6 +2,7 @@
 //!
 //! Only the TLS client, [`Https`], holds the access token, so the token is never sent without TLS.
 
+mod attempt;
 mod endpoint;
 mod gateways;
 #[cfg(test)]
@@ -12,24 +13,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode};
 use ruvector_cluster_process::arguments::{host_port, is_https};
-use ruvector_cluster_protocol::causes::with_causes;
-use ruvector_cluster_protocol::control::{CLUSTER_ID, ControlClient, ControlOptions};
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
 use ruvector_cluster_protocol::ids::CollectionId;
-use ruvector_cluster_protocol::wire::{Node, NodeStatus, Problem};
-use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SendError, TOKEN_VARIABLE, send};
+use ruvector_cluster_protocol::wire::{Node, NodeStatus};
+use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, TOKEN_VARIABLE};
 use ruvector_cluster_server::raw::BINARY;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{UsageError, progress};
+use attempt::collection_id;
 pub(crate) use endpoint::collection_name;
 pub use endpoint::{Connection, Endpoint};
 use gateways::Gateways;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Allows for the node's deadline of 12.5 s, and for a body of 16 MiB on a slow link.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before a retry doubles from the first value to the second.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(2);
@@ -296,19 +295,16 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<Served, RequestError> {
-        if let Some((address, gateways)) = self.preferred.as_ref().zip(self.gateways.as_ref())
-            && !gateways.avoids(address)
-        {
-            let node = Self { address: address.clone(), ..self.clone() };
-            match node.attempt(method.clone(), path, body.clone()).await {
-                Err(error) if is_wrong_node(&error, path) => gateways.avoid(address),
-                Err(RequestError::Transient(_)) => {}
-                result => return result,
-            }
-        }
+        let mut is_direct = true;
         let (started, mut first_failure, mut delay) = (Instant::now(), None, FIRST_DELAY);
         loop {
-            let why = match self.attempt_at_gateway(&method, path, &body).await {
+            let direct = if is_direct { self.attempt_directly(&method, path, &body).await } else { None };
+            is_direct = direct.is_some();
+            let result = match direct {
+                Some(result) => result,
+                None => self.attempt_at_gateway(&method, path, &body).await,
+            };
+            let why = match result {
                 Err(RequestError::Transient(why)) => why,
                 result => return result,
             };
@@ -327,124 +323,5 @@ impl Client {
             sleep(delay.min(left)).await;
             delay = MAX_DELAY.min(delay * 2);
         }
-    }
-
-    /// Makes one attempt at the current gateway. Skips the nodes that can't serve the request, such as those that don't hold
-    /// `default`. After a transient error, the next attempt goes to the next node.
-    async fn attempt_at_gateway(
-        &self,
-        method: &Method,
-        path: &str,
-        body: &Bytes,
-    ) -> Result<Served, RequestError> {
-        let Some(gateways) = &self.gateways else {
-            return self.attempt(method.clone(), path, body.clone()).await;
-        };
-        let (count, mut skipped) = (gateways.addresses.len(), 0);
-        let first = gateways.current();
-        loop {
-            let index = (first + skipped) % count;
-            let node = Self { address: gateways.addresses[index].clone(), ..self.clone() };
-            let result = node.attempt(method.clone(), path, body.clone()).await;
-            skipped += 1;
-            match &result {
-                Err(error) if is_wrong_node(error, path) && skipped < count => continue,
-                Err(RequestError::Transient(_)) => gateways.move_past(index),
-                Ok(_) | Err(_) => gateways.stay_at(index),
-            }
-            return result;
-        }
-    }
-
-    async fn attempt(&self, method: Method, path: &str, body: Bytes) -> Result<Served, RequestError> {
-        let timed_out = |_| {
-            Err(RequestError::Transient(format!(
-                "{} did not respond within {ATTEMPT_TIMEOUT:?}",
-                self.address
-            )))
-        };
-        let response =
-            timeout(ATTEMPT_TIMEOUT, self.exchange(method, path, body)).await.unwrap_or_else(timed_out);
-        if let (Err(_), Some(gateways)) = (&response, &self.gateways) {
-            gateways.avoid(&self.address);
-        }
-        let (status, (body, headers)) = response?;
-        if let Some((pinned, now)) =
-            self.pinned.zip(collection_id(&headers)).filter(|(pinned, now)| pinned != now)
-        {
-            let detail = format!(
-                "the alias has moved from the collection @{pinned} to @{now}, which got the last request"
-            );
-            return Err(RequestError::Rejected { status: StatusCode::CONFLICT, detail });
-        }
-        if status == StatusCode::OK { Ok((body, headers)) } else { Err(self.error_of(status, path, &body)) }
-    }
-
-    /// Fails only if there is no response.
-    async fn exchange(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<(StatusCode, Served), RequestError> {
-        let no_response = |error: &dyn std::error::Error| {
-            let causes = with_causes(error);
-            let root_cause = causes.rsplit(": ").next().unwrap_or_default();
-            RequestError::Transient(format!("no response from {}: {root_cause}", self.address))
-        };
-        // `Https` uses TLS regardless of the scheme.
-        let request = self.http.request(method, format!("http://{}{path}", self.address));
-        let mut request = request.header(header::CONTENT_TYPE, self.content_type).body(body);
-        if let Some(gateways) = &self.gateways {
-            request = request.header(CLUSTER_ID, &gateways.cluster_id);
-        }
-        let mut response = send(self.tls.as_ref(), request).await.map_err(|error| match error {
-            SendError::Untrusted(error) => RequestError::Untrusted(error.to_string()),
-            error => no_response(&error),
-        })?;
-        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
-        let body = response.bytes().await.map_err(|error| no_response(&error))?;
-        Ok((status, (body, headers)))
-    }
-
-    fn error_of(&self, status: StatusCode, path: &str, body: &[u8]) -> RequestError {
-        let summary = format!("{} responded to {path} with {status}", self.address);
-        let problem = serde_json::from_slice::<Problem>(body).ok();
-        let lacks_collection = problem.as_ref().is_some_and(|problem| problem.code == "no_collection");
-        let detail = match (status.as_u16(), problem.map(|problem| problem.detail)) {
-            (408 | 429 | 503 | 504, Some(detail)) => {
-                return RequestError::Transient(format!("{summary}: {detail}"));
-            }
-            (408 | 429 | 503 | 504, None) => return RequestError::Transient(summary),
-            (400 | 413 | 422, Some(detail)) => detail,
-            (401 | 403, _) if self.tls.is_none() => format!("{summary}: pass --access for a secure cluster"),
-            (404, Some(detail)) if lacks_collection && self.collection.is_some() => detail,
-            (404, _) if lacks_collection => {
-                format!("{} holds only named collections: pass --collection", self.address)
-            }
-            (404, _) => {
-                format!("{summary}: pass the address of a node in --url, and upgrade it if it is older")
-            }
-            (_, Some(detail)) => format!("{summary}: {detail}"),
-            (_, None) => format!("{summary}: check that --url is the address of a data node"),
-        };
-        RequestError::Rejected { status, detail }
-    }
-}
-
-fn collection_id(headers: &HeaderMap) -> Option<u32> {
-    headers.get("x-collection-id")?.to_str().ok()?.parse().ok()
-}
-
-/// Whether another node may serve the request that one has failed with `error`.
-fn is_wrong_node(error: &RequestError, path: &str) -> bool {
-    match error {
-        // A node that predates the raw routes demands the role `writer` before it finds that it lacks them.
-        RequestError::Rejected { status: StatusCode::FORBIDDEN, .. } => {
-            path.rsplit('/').nth(1) == Some("raw")
-        }
-        RequestError::Rejected { status, .. } => matches!(status.as_u16(), 404 | 421),
-        RequestError::Untrusted(_) => true,
-        RequestError::Transient(_) => false,
     }
 }

@@ -6,8 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-/// Behind a firewall, each attempt at a node's own address costs a connect timeout of 5 s. This keeps that below 1% per node.
-const AVOID_FOR: Duration = Duration::from_secs(600);
+/// An address is avoided for this many times as long as its failure took, within the bounds below. So a node that restarts is soon
+/// used again, and one behind a firewall rarely costs a connect timeout.
+const AVOID_FACTOR: u32 = 100;
+const MIN_AVOID: Duration = Duration::from_secs(30);
+const MAX_AVOID: Duration = Duration::from_secs(600);
 
 /// The data nodes of a cluster that a client may use. It stays with one node until that fails.
 pub(super) struct Gateways {
@@ -19,14 +22,13 @@ pub(super) struct Gateways {
     proven: AtomicUsize,
     /// The index of the last node that was tried in place of that one.
     tried: AtomicUsize,
-    /// When each address last proved unusable.
-    failed_at: Mutex<BTreeMap<String, Instant>>,
+    avoided_until: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Gateways {
     pub(super) fn new(cluster_id: String, addresses: Vec<String>) -> Self {
         let [current, proven, tried] = [0; 3].map(AtomicUsize::new);
-        Self { cluster_id, addresses, current, proven, tried, failed_at: Mutex::default() }
+        Self { cluster_id, addresses, current, proven, tried, avoided_until: Mutex::default() }
     }
 
     pub(super) fn current(&self) -> usize {
@@ -54,13 +56,15 @@ impl Gateways {
         self.current.store(next, Ordering::Relaxed);
     }
 
-    /// Records that requests should not go directly to `address` for a while.
-    pub(super) fn avoid(&self, address: &str) {
-        self.failed_at.lock().insert(address.to_owned(), Instant::now());
+    /// Records that requests should not go directly to `address` for a while. Its failure has taken the time `lost`.
+    pub(super) fn avoid(&self, address: &str, lost: Duration) {
+        self.avoided_until
+            .lock()
+            .insert(address.to_owned(), Instant::now() + (lost * AVOID_FACTOR).clamp(MIN_AVOID, MAX_AVOID));
     }
 
     pub(super) fn avoids(&self, address: &str) -> bool {
-        self.failed_at.lock().get(address).is_some_and(|at| at.elapsed() < AVOID_FOR)
+        self.avoided_until.lock().get(address).is_some_and(|until| Instant::now() < *until)
     }
 }
 
@@ -70,7 +74,7 @@ mod tests {
 
     fn order(unreachable: &[&str]) -> [usize; 6] {
         let gateways = Gateways::new(String::new(), ["0", "1", "2", "3"].map(str::to_owned).into());
-        unreachable.iter().for_each(|address| gateways.avoid(address));
+        unreachable.iter().for_each(|address| gateways.avoid(address, MAX_AVOID));
         std::array::from_fn(|_| {
             gateways.move_past(gateways.current());
             gateways.current()

@@ -60,8 +60,8 @@ fn https_requires_an_access_file() {
 
 #[tokio::test]
 async fn preferred_node_is_avoided_once_it_proves_wrong() {
-    let direct = client_of(responding(&[200, 503, 200, 421, 200]), 0).await.address;
-    let gateway = client_of(Router::new().route("/", get(async || "gateway")), 0).await;
+    let direct = client_of(responding(&[429, 200, 503, 200, 421, 200]), 0).await.address;
+    let gateway = client_of(Router::new().route("/", get(async || "gateway")), 60_000).await;
     let client = gateway.clone().through("c".to_owned(), vec![gateway.address]).preferring(Some(&direct));
     for expected in ["", "gateway", "", "gateway", "gateway"] {
         assert_eq!(client.get("/").await.unwrap(), expected);
