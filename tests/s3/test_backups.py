@@ -115,6 +115,17 @@ class Backups(unittest.TestCase):
         self.assertLess(stored, SERVER.keys(self.prefix, ".rows"))
         self.assert_restores("resumed")
 
+    def test_backup_to_a_directory_resumes_after_its_disk_was_full(self) -> None:
+        self.target = self.enterContext(tempfile.TemporaryDirectory())
+        if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=512k", "tmpfs", self.target], capture_output=True).returncode:
+            self.skipTest("needs the right to mount a tmpfs")
+        self.addCleanup(subprocess.run, ["umount", self.target], check=True)
+        self.assertRegex(self.fails("backup", "--collection", "default"), r"(?s)the disk is full.*same command")
+        subprocess.run(["mount", "-o", "remount,size=16m", self.target], check=True)
+        self.succeeds("backup", "--collection", "default")
+        self.assertEqual(list(Path(self.target).rglob(".*")), [], "temporary files remain")
+        self.assert_restores("roomy")
+
     def test_wrong_settings_are_named(self) -> None:
         for words, variables in [
             ("does not know the access key", {"AWS_ACCESS_KEY_ID": "MADEUPOTHER"}),

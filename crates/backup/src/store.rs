@@ -16,6 +16,7 @@ mod tests;
 
 use std::fmt;
 use std::fs::File;
+use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ pub(crate) use target::Target;
 /// The mode of a new file before the umask applies, as with shell redirection.
 const SHARED_MODE: u32 = 0o666;
 const PRIVATE_MODE: u32 = 0o600;
+/// S3's limit for one upload. A larger file is not ours, and must not be read into memory.
+const MAX_READ_BYTES: u64 = 5 << 30;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -221,6 +224,13 @@ impl Store {
 fn check_parts<'a>(mut parts: impl Iterator<Item = &'a str>) -> Result<(), BoxError> {
     if parts.any(|part| matches!(part, "" | "." | "..") || part.contains(char::is_control)) {
         return Err("a part of the path is empty, is `.` or `..`, or has a control character".into());
+    }
+    Ok(())
+}
+
+fn check_length(bytes: u64) -> io::Result<()> {
+    if bytes > MAX_READ_BYTES {
+        return Err(io::Error::other(format!("it has {bytes} bytes, too many for a file of a backup")));
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tempfile::TempPath;
 
-use super::{BoxError, Listing, SHARED_MODE};
+use super::{BoxError, Listing, SHARED_MODE, check_length};
 
 pub(super) const TEMPORARY_PREFIX: &str = ".ruvector-backup-";
 
@@ -42,7 +42,7 @@ impl Directory {
 
     pub(super) fn lock(&self) -> io::Result<File> {
         create_durably(&self.root)
-            .map_err(|error| io::Error::new(error.kind(), format!("cannot create the directory: {error}")))?;
+            .map_err(|error| io::Error::other(format!("cannot create the directory: {error}")))?;
         let handle = File::open(&self.root)?;
         // Other errors come from file systems that can't lock a directory, such as NFS. They must not prevent a backup.
         if let Err(TryLockError::WouldBlock) = handle.try_lock() {
@@ -102,9 +102,10 @@ impl Directory {
 
     pub(super) fn get(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Option<Bytes>> {
         let path = self.root.join(path);
-        let Some(range) = range else { return if_exists(fs::read(path).map(Bytes::from)) };
+        let range = range.unwrap_or(0..u64::MAX);
         let Some(mut file) = if_exists(File::open(path))? else { return Ok(None) };
         let length = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+        check_length(length)?;
         let mut content = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.seek(SeekFrom::Start(range.start))?;
         file.read_exact(&mut content)?;
@@ -177,6 +178,11 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(super) fn explain(error: io::Error) -> BoxError {
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => format!("the disk is full: {error}").into(),
+        ErrorKind::NotADirectory => {
+            "the target is a file: pass the directory of a backup, or use `ruvector-cluster snapshot restore` for a backup of the \
+             metadata"
+                .into()
+        }
         _ => error.into(),
     }
 }

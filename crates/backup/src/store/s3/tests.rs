@@ -155,6 +155,7 @@ async fn refusal_names_its_cause_without_keys_and_is_not_retried() {
         (refusal(400, "Novel"), "Bad key [hidden] or [hidden] (127.0.0.1:"),
         (response(400, "<Error><Region>eu-west-1</Region></Error>"), "AWS_REGION=eu-west-1"),
         (response(301, "").replace("etag: \"1\"", "x-amz-bucket-region: us-west-2"), "AWS_REGION=us-west-2"),
+        (response(200, "").replace("length: 0", "length: 9000000000"), "too many for a file"),
         (response(404, "<html>MADEUP-id</html>"), "not from an S3 API"),
     ];
     let (url, _server) = serve(cases.iter().flat_map(|case| vec![case.0.clone(); 4]).collect()).await;

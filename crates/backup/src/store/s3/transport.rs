@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use http::header::{PROXY_AUTHORIZATION, USER_AGENT};
 use http::{HeaderValue, Response};
 use http_body_util::{BodyExt, Limited};
+use hyper::body::Body;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use object_store::ClientOptions;
@@ -18,7 +19,7 @@ use object_store::client::{
 use super::connector::{Connector, server_of};
 use super::failure::{Failure, Signer, root_cause};
 use super::settings::Settings;
-use crate::store::BoxError;
+use crate::store::{BoxError, check_length};
 
 /// Below the stall timeout, which also ends an idle connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,6 +53,7 @@ impl Transport {
         let response = self.client.request(request).await.map_err(|error| no_response(&server, &error))?;
         let (head, body) = response.into_parts();
         if head.status.is_success() {
+            check_length(body.size_hint().lower()).map_err(|error| Failure::permanent(error.to_string()))?;
             let body = body.collect().await.map_err(|error| no_response(&server, &error))?;
             return Ok(Response::from_parts(head, body.to_bytes().into()));
         }
