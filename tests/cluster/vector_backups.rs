@@ -83,7 +83,7 @@ async fn paused_backup(kind: Kind, backup: &Path, url: &str) -> Process {
 
 /// Starts a slow restore, and pauses it once `v1` has more than `count` rows.
 async fn paused_restore(kind: Kind, backup: &Path, options: &str, node: &DataNode, count: usize) -> Process {
-    let command = kind.spawn("restore", backup, &format!("{options} --parallel 1 {SLOWLY}"));
+    let command = kind.spawn("restore", backup, &format!("{options} --parallel 1 --max-rate 150kB"));
     wait_for("the first restored rows", DEADLINE * 2, async || {
         if kind.count(&node.api(), "v1").await > count { Ok(()) } else { Err(command.log()) }
     })

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{kill_primary, last_backup_at, list, start, url_of};
 use crate::cluster::collections::create;
 use crate::support::kind::{Kind, keys};
+use crate::support::{DEADLINE, wait_for};
 
 const KIND: Kind = Kind::VectorNode;
 
@@ -19,12 +20,21 @@ async fn complete_backups(series: &Path, name: &str) -> Vec<Value> {
         .collect()
 }
 
+/// Runs a backup that fails only for `cache`. On a busy machine, the short wait may fail another collection too.
+async fn back_up_without_cache(target: &Path, options: &str) {
+    wait_for("the backup of the other collection", DEADLINE, async || {
+        let output = KIND.run(1, "backup", target, &format!("{options} --retry-for 1s")).await;
+        if output.contains("is incomplete: cache;") { Ok(()) } else { Err(output) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_shard_neither_blocks_nor_ages_the_backups_of_other_collections() {
     let (cluster, mut nodes) = start(KIND, &[0, 0]).await;
     let (single, series, url) =
         (cluster.folder().join("single"), cluster.folder().join("series"), url_of(&cluster));
-    // The broken collection comes first, both by its id and by its name.
+    // The broken collection comes first, by its id, its name and its size.
     let cache = create(&cluster, "cache", json!({"num_shards": 2, "replication_factor": 1})).await;
     create(&cluster, "docs", json!({"num_shards": 2, "replication_factor": 2})).await;
     for name in ["cache", "docs"] {
@@ -34,15 +44,15 @@ async fn dead_shard_neither_blocks_nor_ages_the_backups_of_other_collections() {
     let first = list(KIND, &series).await[0]["began_at"].take();
     cluster.wait_for_healthy(2).await;
     let mut dead = kill_primary(&cluster, &mut nodes, cache).await;
-    let (api, impatient) = (nodes[0].api(), format!("{url} --retry-for 2s"));
+    let api = nodes[0].api();
     KIND.write(&api, "docs", &keys(20..40), "old").await;
 
-    let output = KIND.run(1, "backup", &single, &impatient).await;
-    assert!(output.contains("incomplete: cache") && !single.join("backup.json").exists(), "{output}");
+    back_up_without_cache(&single, &url).await;
+    assert!(!single.join("backup.json").exists());
     assert!(KIND.run(1, "restore", &single, &url).await.contains("--collection docs"));
     for count in [41, 42] {
         KIND.write(&api, "docs", &keys(40..count), "old").await;
-        KIND.run(1, "backup", &series, &format!("{impatient} --keep 1")).await;
+        back_up_without_cache(&series, &format!("{url} --keep 1")).await;
         assert_eq!(complete_backups(&series, "docs").await, [count]);
     }
     assert_eq!(complete_backups(&series, "cache").await, [20]);
@@ -81,7 +91,9 @@ async fn keep_removes_only_the_older_backups_of_its_own_cluster() {
     assert_eq!(complete_backups(&series, "docs").await, [0, 2, 3]);
     assert_eq!(super::files_under(&oldest), [oldest.join("notes.txt")]);
 
-    KIND.run(0, "restore", &series, &format!("{url} --as newest")).await;
+    let own = list(KIND, &series).await[1]["cluster_id"].as_str().unwrap().to_owned();
+    assert!(KIND.run(2, "restore", &series, &format!("{url} --as newest")).await.contains(&own));
+    KIND.run(0, "restore", &series, &format!("{url} --as newest --cluster {own}")).await;
     let output = KIND.run(0, "restore", &series, &format!("{url} --as older --backup {older}")).await;
     assert!(output.contains(&older), "{output}");
     assert_eq!((KIND.count(&api, "newest").await, KIND.count(&api, "older").await), (3, 2));
