@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 
 const NAME: &str = "indexed";
+const COPIES: u64 = 3;
 /// A node scans an index of up to 1,280 vectors.
 const POINTS: usize = 2_000;
 /// With fewer, a scan is so fast that no move waits for the index.
@@ -34,10 +35,10 @@ pub(crate) struct Indexed {
 }
 
 impl Indexed {
-    /// Creates and fills the collection.
+    /// Creates and fills the collection, and waits for its indexes.
     pub(crate) async fn create(cluster: &Cluster, rng: SharedRng) -> Result<Self> {
         let config = json!({"dimensions": DIMENSIONS, "index": "hnsw", "index_threshold": 100});
-        let body = json!({"name": NAME, "num_shards": 1, "replication_factor": 3, "config": config});
+        let body = json!({"name": NAME, "num_shards": 1, "replication_factor": COPIES, "config": config});
         let request = ApiRequest {
             key: Some(NAME.to_owned()),
             ..ApiRequest::write(Method::POST, "/v1/collections", Some(body))
@@ -57,7 +58,26 @@ impl Indexed {
                     .await;
             written.map_err(|failure| Error::msg(failure.reason))?;
         }
-        Ok(Self { shard, vectors, client, rng })
+        let indexed = Self { shard, vectors, client, rng };
+        indexed.wait_for_indexes(&addrs).await?;
+        Ok(indexed)
+    }
+
+    /// Waits while indexing advances. It has a low priority, so it would take minutes once the clients run on a busy machine.
+    async fn wait_for_indexes(&self, addrs: &[String]) -> Result<()> {
+        let mut indexed = 0;
+        while indexed < COPIES * POINTS as u64 {
+            let advanced = async || {
+                let mut now = 0;
+                for addr in addrs {
+                    let info = self.client.get(addr, &format!("/v1/collections/{NAME}/info")).await;
+                    now += info.map_err(|failure| failure.reason)?.body["indexed"].as_u64().unwrap_or(0);
+                }
+                if now > indexed { Ok(now) } else { Err(format!("indexing has stalled at {now} vectors")) }
+            };
+            indexed = until_ok(RECOVERY_TIMEOUT, POLL_INTERVAL, advanced).await.map_err(Error::msg)?;
+        }
+        Ok(())
     }
 
     /// Returns the index file of the copy on `node`, if it has saved one.

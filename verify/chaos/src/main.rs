@@ -267,6 +267,8 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         work: work.path().to_path_buf(),
         flags: options.flags.iter().cloned().chain(secure::flag("--security-dir", "control")).collect(),
     };
+    // An error keeps the logs too.
+    work.disable_cleanup(true);
     let first = options.first_case as usize;
     let summary = match (options.reopen, options.sweep) {
         (Some(cycles), _) => reopen::run(&config, cycles).await?,
@@ -276,8 +278,8 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     };
     println!("{:<36}{}\n{summary}", "seed", config.seed);
     let passed = summary.violations.is_empty();
+    work.disable_cleanup(options.keep || !passed);
     if options.keep || !passed {
-        work.disable_cleanup(true);
         summary.history.save(work.path())?;
         println!("the nodes' logs and files, trace.log and history.json are in {}", work.path().display());
     }
