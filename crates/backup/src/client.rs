@@ -149,11 +149,6 @@ impl Client {
         Self { gateways: (!gateways.addresses.is_empty()).then(|| Arc::new(gateways)), ..self }
     }
 
-    /// Returns the number of data nodes that the client may use.
-    pub(crate) fn count_of_nodes(&self) -> usize {
-        self.gateways.as_ref().map_or(1, |gateways| gateways.addresses.len())
-    }
-
     /// Returns a client of the collection with this id. Unlike a name, an id never moves to another collection.
     pub(crate) fn of_collection(&self, id: CollectionId) -> Self {
         Self { collection: (!id.is_default()).then(|| format!("@{id}")), ..self.clone() }
