@@ -64,7 +64,8 @@ pub(crate) struct Options {
     /// Save the intact rows even if some are lost. By default, that fails.
     #[arg(long)]
     skip_lost: bool,
-    /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection.
+    /// Add a backup to the series in TARGET, and keep the newest N complete ones of each collection. Older ones are removed
+    /// only once the new one is complete. If TARGET is too full for that, delete its oldest directories.
     #[arg(long, value_name = "N", value_parser = keep)]
     keep: Option<NonZeroUsize>,
     /// Leave out each collection whose newest backup in the series is complete, and began within this time, such as 12h.

@@ -15,8 +15,11 @@ use super::run::Run;
 use super::snapshot;
 use crate::folder::{Entry, Folder, Form, Scan};
 use crate::manifest::{Header, RUN, Totals, content_name, encode};
-use crate::progress::print_line;
+use crate::progress::{counted, print_line};
 use crate::store::Store;
+
+/// A run that only resumes adds a folder if the newest is older than this, so a broken collection never ages the snapshot.
+const MAX_SNAPSHOT_AGE_MS: u64 = 3_600_000;
 
 /// The backups of one cluster in a target.
 pub(super) struct Series {
@@ -48,7 +51,11 @@ pub(super) async fn back_up(
     let records = run.in_order(&header.collections);
     let steps: Vec<Step> =
         records.iter().map(|record| series.step(record, header.began_at, skip_recent_ms)).collect();
-    if steps.is_empty() || steps.contains(&Step::Start) {
+    let is_idle = !steps.is_empty() && steps.iter().all(|step| matches!(step, Step::Skip(..)));
+    let is_due =
+        series.folders.last().is_none_or(|newest| age_ms(newest, header.began_at) > MAX_SNAPSHOT_AGE_MS);
+    let caveat = series.describe_resumed(&steps);
+    if steps.is_empty() || steps.contains(&Step::Start) || (is_due && !is_idle) {
         let folder = Folder::new(format!("{}/", header.id), header, Form::Series);
         write_header(&run.store, &folder).await?;
         series.folders.push(folder);
@@ -73,12 +80,19 @@ pub(super) async fn back_up(
         }
     }
     let pruned = pruned.and(series.remove_empty_folders().await).context("cannot remove old backups");
+    series.note_dropped(|record| run.exists(record));
     let summary = run.summary();
     if let (Err(_), Err(error)) = (&summary, &pruned) {
         print_line(&format!("error: {error:#}"));
     }
-    print_line(&format!("the backup in {} is complete: {}", run.store, summary?));
+    let summary = if is_idle { "each collection has a recent one".to_owned() } else { summary? };
+    print_line(&format!("the backup in {} is complete: {summary}{caveat}", run.store));
     pruned
+}
+
+/// If the clock has gone back, the age is unknown, and the folder counts as old.
+fn age_ms(folder: &Folder, now: Time) -> u64 {
+    u64::try_from((now - folder.header.began_at).num_milliseconds()).unwrap_or(u64::MAX)
 }
 
 /// Writes a folder's header, unless it has one.
@@ -119,10 +133,34 @@ impl Series {
     pub(super) fn step(&self, record: &CollectionRecord, now: Time, skip_recent_ms: Option<u64>) -> Step {
         let Some((position, newest)) = self.backups_of(record).pop() else { return Step::Start };
         let Some(totals) = newest.totals else { return Step::Resume(position) };
-        let began_at = self.folders[position].header.began_at;
-        // If the clock has gone back, the age is unknown.
-        let age_ms = u64::try_from((now - began_at).num_milliseconds()).unwrap_or(u64::MAX);
-        if age_ms < skip_recent_ms.unwrap_or(0) { Step::Skip(began_at, totals) } else { Step::Start }
+        let folder = &self.folders[position];
+        let is_recent = age_ms(folder, now) < skip_recent_ms.unwrap_or(0);
+        if is_recent { Step::Skip(folder.header.began_at, totals) } else { Step::Start }
+    }
+
+    /// Returns the end of the summary, which warns that a resumed backup may lack recent writes.
+    fn describe_resumed(&self, steps: &[Step]) -> String {
+        let began_at = |step: &Step| match step {
+            Step::Resume(position) => Some(self.folders[*position].header.began_at),
+            Step::Start | Step::Skip(..) => None,
+        };
+        let describe =
+            |time| format!("; what was resumed is as of {time}: run the command again for later writes");
+        steps.iter().filter_map(began_at).min().map(describe).unwrap_or_default()
+    }
+
+    /// No new backup ever displaces those of a dropped collection, so the user has to know of them.
+    fn note_dropped(&self, exists: impl Fn(&CollectionRecord) -> bool) {
+        let entries = self.folders.iter().flat_map(|folder| &folder.entries);
+        let dropped = entries.filter(|entry| !exists(&entry.saved.collection));
+        let sizes: Vec<u64> = dropped.filter_map(|entry| Some(entry.totals?.bytes)).collect();
+        if !sizes.is_empty() {
+            print_line(&format!(
+                "note: --keep leaves {} of dropped collections ({:.1} MB) for you to delete: see `backups list`",
+                counted(sizes.len() as u64, "backup"),
+                sizes.iter().sum::<u64>() as f64 / 1e6
+            ));
+        }
     }
 
     /// Removes the unfinished backups that no run will resume. `exists` says whether the cluster has a collection.

@@ -20,6 +20,7 @@ const CANNOT_RESUME: &str = "cannot resume, so choose a new directory";
 const OLD_TEMPORARY_PREFIX: &str = ".vector-node-export-";
 
 pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow::Result<()> {
+    let new_id = header.id.clone();
     let mut folder = open(&run.store, scan, header, |record| run.exists(record)).await?;
     snapshot::save(&run.cluster.control, &run.store, &mut folder).await?;
     for record in run.in_order(&folder.header.collections) {
@@ -32,7 +33,9 @@ pub(super) async fn back_up(mut run: Run, scan: Scan, header: Header) -> anyhow:
     }
     let summary = run.summary()?;
     complete(&run.store, &folder).await?;
-    print_line(&format!("{} is complete: {summary}", run.store));
+    let Header { id, began_at, .. } = &folder.header;
+    let time = if *id == new_id { String::new() } else { format!(", as of {began_at}") };
+    print_line(&format!("{} is complete: {summary}{time}", run.store));
     Ok(())
 }
 
