@@ -8,13 +8,15 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
-use ruvector_cluster_protocol::ids::CollectionId;
+use ruvector_cluster_protocol::ids::{CollectionId, Revision};
+use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::UsageError;
 use crate::folder::{Folder, Scan, scan};
 use crate::kind::Row;
-use crate::manifest::{COMPLETE, Saved, Segment, content_name, damaged};
+use crate::manifest::{COMPLETE, Saved, Segment, Totals, content_name, damaged, is_backup_id};
 use crate::pace::Limiter;
+use crate::progress::{counted, print_line};
 use crate::store::Store;
 use format_1::{PointFile, Span};
 
@@ -27,6 +29,8 @@ pub(crate) struct Catalog {
     pub(crate) folders: Vec<Folder>,
     /// One for each backup whose header can't be read.
     pub(crate) errors: Vec<anyhow::Error>,
+    /// Whether all of those are older than every readable backup, so that they hide nothing newer.
+    are_errors_old: bool,
     /// The files of the backup at the target's root, if that has format 1.
     point_files: BTreeMap<CollectionId, PointFile>,
 }
@@ -41,7 +45,7 @@ pub(crate) enum Part {
 // The options that choose among the backups of a target.
 #[derive(Clone, Default, clap::Args)]
 pub(crate) struct Filter {
-    /// Use only this backup of a series. `backups list` shows the ids.
+    /// Use this backup of a series, and earlier ones for the collections that it did not complete. `backups list` shows the ids.
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
     /// Use only the backups of this cluster, if the target has those of several.
@@ -63,7 +67,17 @@ impl Catalog {
                 Err(error) => errors.push(error),
             }
         }
-        Ok(Self { store, folders, errors, point_files })
+        let mut are_errors_old = false;
+        if let Some(oldest) = folders.first().filter(|oldest| !errors.is_empty() && !oldest.prefix.is_empty())
+        {
+            // An id begins with its time.
+            let is_harmless = |name: &String| {
+                *name < oldest.header.id || folders.iter().any(|folder| folder.header.id == *name)
+            };
+            are_errors_old =
+                store.list().await?.directories.iter().filter(|name| is_backup_id(name)).all(is_harmless);
+        }
+        Ok(Self { store, folders, errors, are_errors_old, point_files })
     }
 
     /// Returns the backups that `filter` allows, oldest first. Fails if the target has none, not even a damaged one.
@@ -84,22 +98,31 @@ impl Catalog {
         Ok(folders)
     }
 
-    /// Like [`Catalog::matching`], but fails unless the newest backup is certain: all are of one cluster, and none is unreadable.
+    /// Returns one cluster's backups up to the chosen or newest one. Fails if it is uncertain which that is.
     pub(crate) fn history(&self, filter: &Filter) -> anyhow::Result<Vec<&Folder>> {
-        if let Some(error) = self.errors.first() {
+        for error in &self.errors {
             ensure!(!self.folders.is_empty(), "{error:#}");
-            ensure!(filter.backup.is_some(), "{error:#}; remove that backup, or choose one with --backup ID");
+            ensure!(
+                filter.backup.is_some() || self.are_errors_old,
+                "{error:#}; remove that backup, or choose one with --backup ID"
+            );
+            print_line(&format!("warning: {error:#}"));
         }
-        let folders = self.matching(filter)?;
-        let clusters: BTreeSet<&str> =
-            folders.iter().map(|folder| folder.header.cluster_id.as_str()).collect();
-        if clusters.len() > 1 {
-            let ids = Vec::from_iter(clusters).join(", ");
+        let newest: BTreeMap<&String, &Folder> =
+            self.matching(filter)?.into_iter().map(|folder| (&folder.header.cluster_id, folder)).collect();
+        if newest.len() > 1 {
+            let all: String = newest.into_values().map(describe_cluster).collect();
             bail!(UsageError(format!(
-                "it has backups of several clusters: choose one with --cluster from: {ids}"
+                "it has backups of several clusters: choose one with --cluster from:{all}"
             )));
         }
-        Ok(folders)
+        Ok(newest.into_values().flat_map(|folder| self.up_to(folder)).collect())
+    }
+
+    /// Returns the earlier backups of the same cluster, and then `last`.
+    pub(crate) fn up_to<'a>(&'a self, last: &'a Folder) -> Vec<&'a Folder> {
+        let earlier = self.folders.iter().take_while(|folder| folder.prefix != last.prefix);
+        earlier.filter(|folder| folder.header.cluster_id == last.header.cluster_id).chain([last]).collect()
     }
 
     /// Returns the parts of a complete collection, always in the same order. For format 1, that takes a pass over its file.
@@ -154,6 +177,22 @@ impl Part {
             Self::Span(span) => span.sum.bytes,
         }
     }
+}
+
+/// Returns a collection's backup in `folder`, if that is complete.
+pub(crate) fn complete_in<'a>(folder: &'a Folder, record: &CollectionRecord) -> Option<(&'a Saved, Totals)> {
+    let entry = folder.entries.iter().find(|entry| identity(&entry.saved.collection) == identity(record))?;
+    Some((&entry.saved, entry.totals?))
+}
+
+/// An undrop may change a collection's name, and a restored control plane may reuse its id.
+pub(crate) fn identity(record: &CollectionRecord) -> (CollectionId, Revision) {
+    (record.id, record.created)
+}
+
+fn describe_cluster(Folder { header, entries, .. }: &Folder) -> String {
+    let rows = entries.iter().filter_map(|entry| Some(entry.totals?.rows)).fold(0, u64::saturating_add);
+    format!("\n  {} (its newest, of {}, has {})", header.cluster_id, header.began_at, counted(rows, "row"))
 }
 
 fn unknown(which: &str) -> UsageError {

@@ -12,7 +12,8 @@
 //! collection is in use, so a resume continues with the first run's list.
 //!
 //! Caveat: a delete leaves no trace. A listed row comes back even if a client writes and deletes it before the restore reaches
-//! it, or deletes it before an unacknowledged request is sent again.
+//! it, or deletes it before an unacknowledged request is sent again. Nodes of 0.1.12 or older have no conditional write, so a
+//! plain restore gives them ordinary ones, and only for a new or empty collection.
 
 mod compare;
 mod destination;
@@ -27,7 +28,7 @@ mod write;
 
 use std::path::PathBuf;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::AliasChange;
 
@@ -41,7 +42,7 @@ use crate::progress::{counted, print_line};
 use crate::store::{self, Store, StoreOptions};
 use crate::{UsageError, until_signal};
 use compare::OtherRows;
-use destination::Nodes;
+use destination::{Nodes, TooOld};
 use list::List;
 use select::{Choice, Request};
 use source::Source;
@@ -87,7 +88,7 @@ struct Job<'a> {
     target: Target,
     /// The aliases that the target lacks.
     aliases: Vec<String>,
-    /// What an existing collection lacks.
+    /// What the collection lacks. `None` stands for all rows.
     list: Option<List>,
 }
 
@@ -116,6 +117,11 @@ pub(crate) async fn run(kind: &'static dyn Kind, options: Options) -> anyhow::Re
     } else {
         counted(choices().map(|choice| choice.totals.rows).sum(), kind.noun())
     };
+    if options.missing && tally.restored == 0 && catalog.folders.len() > 1 {
+        print_line(
+            "note: a backup lacks what was deleted before it; `backups list` shows others for --backup",
+        );
+    }
     let oldest = choices().map(|choice| choice.folder.header.began_at).min();
     let time = oldest.map(|time| format!(", as of {time}")).unwrap_or_default();
     print_line(&format!(
@@ -148,7 +154,10 @@ async fn prepare<'a>(
     for (choice, target, aliases) in planned {
         let source = Source::open(catalog, choice, options.pace, kind.noun()).await?;
         let list = match target {
-            Target::Existing { id, .. } => Some(list_missing(&cluster, id, &source, options).await?),
+            Target::Existing { id, .. } if options.missing => {
+                Some(list_missing(&cluster, id, &source, options).await?)
+            }
+            Target::Existing { id, .. } => list_rest(&cluster, id, &source, options).await?,
             Target::New(_) => source.verify().await.map(|()| None)?,
         };
         jobs.push(Job { source, target, aliases, list });
@@ -173,17 +182,25 @@ fn choose<'a>(
         program: kind.program(),
         collections: &options.collections,
         new_name: options.new_name.as_deref(),
+        is_pinned: filter.backup.is_some(),
         serving: serving.map(|cluster| cluster.collections.iter().map(|one| &one.record).collect()),
     };
     let selection = select::select(&catalog.history(&filter)?, &request)?;
     for warning in &selection.warnings {
         print_line(&format!("warning: {warning}"));
     }
-    for Choice { folder, name, totals, without_loss, .. } in &selection.choices {
+    for Choice { folder, name, totals, without_loss, fuller, .. } in &selection.choices {
         if folder.form == Form::Series {
             print_line(&format!(
                 "{name}: using the backup {} of {}",
                 folder.header.id, folder.header.began_at
+            ));
+        }
+        if let Some((id, rows)) = fuller {
+            let rows = counted(*rows, kind.noun());
+            print_line(&format!(
+                "{name}: an earlier backup has {rows} instead of {}: `--backup {id}`",
+                totals.rows
             ));
         }
         if totals.lost > 0 {
@@ -196,6 +213,33 @@ fn choose<'a>(
     Ok(selection.choices)
 }
 
+/// Verifies the files, and lists what a plain restore has to add to the collection `id`.
+async fn list_rest(
+    cluster: &Cluster,
+    id: CollectionId,
+    source: &Source<'_>,
+    options: &Options,
+) -> anyhow::Result<Option<List>> {
+    let Choice { folder, saved, name, fuller, .. } = &source.choice;
+    // A scheduled backup may have saved the half-filled collection. A resume must not take that for the whole.
+    if let Some((earlier, _)) = fuller
+        && options.filter.backup.is_none()
+        && (&folder.header.cluster_id, saved.collection.id) == (&cluster.id, id)
+    {
+        bail!(
+            "the newest backup of {name} is smaller than an earlier one, and may have been made during an unfinished restore: \
+             choose with `--backup {earlier}` or `--backup {}`",
+            folder.header.id
+        );
+    }
+    let nodes = Nodes::of(cluster, id).await?;
+    let mut list = List::temporary(options.work_dir.as_deref(), source.origin());
+    match compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await {
+        Err(error) if error.is::<TooOld>() && nodes.is_empty().await? => source.verify().await.map(|()| None),
+        listed => listed.map(|()| Some(list)),
+    }
+}
+
 /// Lists the rows that the collection `id` lacks, or opens the list of an unfinished `--missing`. Either verifies the files.
 async fn list_missing(
     cluster: &Cluster,
@@ -205,10 +249,6 @@ async fn list_missing(
 ) -> anyhow::Result<List> {
     let Choice { folder, saved, name, .. } = &source.choice;
     let (work_dir, nodes) = (options.work_dir.as_deref(), Nodes::of(cluster, id).await?);
-    if !options.missing {
-        let mut list = List::temporary(work_dir, source.origin());
-        return compare::list_missing(source, &nodes, &mut list, OtherRows::Refused).await.map(|()| list);
-    }
     if options.new_name.is_none() && folder.header.cluster_id == cluster.id && saved.collection.id != id {
         print_line(&format!("warning: {name} was dropped and created again since this backup"));
     }
@@ -245,7 +285,7 @@ async fn carry_out(cluster: &Cluster, jobs: &mut [Job<'_>]) -> anyhow::Result<Ta
     }
     for (Job { source, list, aliases, .. }, id) in jobs.iter_mut().zip(&ids) {
         let nodes = Nodes::of(cluster, *id).await?;
-        let nodes = if list.is_some() { nodes } else { nodes.just_created() };
+        let nodes = if list.is_some() { nodes } else { nodes.found_empty() };
         let written = write::write_rows(source, &nodes, list.as_mut()).await;
         let tally = written.with_context(|| format!("cannot write to {}", source.choice.name))?;
         if tally.unreadable > 0 {

@@ -4,13 +4,12 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster_protocol::wire::CollectionRecord;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::folder::{Entry, Form};
 use crate::kind::Page;
-use crate::manifest::{Content, Header, RUN, Totals, decode, encode};
+use crate::manifest::{Content, Header, RUN, decode, encode};
 use crate::pace::Pace;
 use crate::segment::Builder;
 
@@ -204,4 +203,14 @@ async fn user_chooses_among_clusters_and_around_a_damaged_header() {
     catalog.errors.push(damaged("c", "it is missing"));
     assert!(error_of(catalog.history(&by_cluster)).contains("--backup"));
     assert_eq!(catalog.history(&Filter { backup: Some("b".to_owned()), cluster: None }).unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn damaged_header_blocks_only_if_it_may_hide_a_newer_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let [oldest, _, newest] = [1, 2, 3].map(|n| write_backup(dir.path(), n, &[rows(0..1)]));
+    fs::remove_file(oldest.join(RUN)).unwrap();
+    assert_eq!(read_all(dir.path()).await.unwrap(), rows(0..1));
+    fs::remove_file(newest.join(RUN)).unwrap();
+    assert!(error_of(read_all(dir.path()).await).contains("--backup"));
 }

@@ -5,7 +5,7 @@ use futures::{StreamExt, stream};
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::UsageError;
-use crate::catalog::{Catalog, Filter};
+use crate::catalog::{Catalog, Filter, complete_in};
 use crate::folder::{Folder, Form};
 use crate::manifest::{Saved, Totals};
 use crate::pace::Pace;
@@ -56,12 +56,19 @@ pub(super) async fn verify(
         |record: &&CollectionRecord| names.is_empty() || names.iter().any(|name| record.has_name(name));
     for folder in &folders {
         verifier.report.backups += 1;
+        let history = catalog.up_to(folder);
+        let newest = folders.iter().rfind(|other| other.header.cluster_id == folder.header.cluster_id);
+        let is_newest = newest.is_some_and(|newest| newest.prefix == folder.prefix);
         for record in folder.header.collections.iter().filter(is_selected) {
+            // A restore takes a collection from an earlier backup if this one did not complete it.
+            let used = history.iter().rev().find_map(|&other| Some((other, complete_in(other, record)?)));
             if let Some((_, error)) = folder.damaged.iter().find(|(id, _)| *id == record.id) {
                 verifier.problem(error);
-            } else if let Some((saved, totals)) = complete_in(folder, record) {
-                verifier.verify_collection(folder, saved, totals).await?;
-            } else if is_unrestorable(&folders, folder, record) {
+            } else if let Some((other, (saved, totals))) = used
+                && (other.prefix == folder.prefix || filter.backup.is_some())
+            {
+                verifier.verify_collection(other, saved, totals).await?;
+            } else if is_newest && used.is_none() {
                 verifier.problem(&anyhow!("the backup of {} is incomplete", label(folder, record)));
             } else if folder.entries.iter().any(|entry| entry.saved.collection.id == record.id) {
                 print_line(&format!(
@@ -116,18 +123,6 @@ impl Verifier<'_> {
         self.report.problems += 1;
         print_line(&format!("{error:#}"));
     }
-}
-
-fn complete_in<'a>(folder: &'a Folder, record: &CollectionRecord) -> Option<(&'a Saved, Totals)> {
-    let entry = folder.entries.iter().find(|entry| entry.saved.collection.id == record.id)?;
-    Some((&entry.saved, entry.totals?))
-}
-
-/// Whether `folder` is its cluster's newest backup, and none of that cluster's backups has all of the collection.
-fn is_unrestorable(folders: &[&Folder], folder: &Folder, record: &CollectionRecord) -> bool {
-    let history = || folders.iter().filter(|other| other.header.cluster_id == folder.header.cluster_id);
-    history().next_back().is_some_and(|newest| newest.prefix == folder.prefix)
-        && history().all(|other| complete_in(other, record).is_none())
 }
 
 fn label(folder: &Folder, record: &CollectionRecord) -> String {

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use ruvector_cluster_protocol::ids::CollectionId;
 use ruvector_cluster_protocol::wire::NodeStatus;
@@ -17,6 +17,13 @@ use crate::kind::Row;
 use crate::progress::print_line;
 
 const UNEXPECTED: &str = "the data node's response is invalid";
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0}; data nodes of 0.1.12 or older take only a plain restore into a new or empty collection: upgrade any such nodes, or \
+     restore it under a new name with --as"
+)]
+pub(super) struct TooOld(RequestError);
 
 /// The collection that is restored into.
 pub(super) trait Destination {
@@ -57,9 +64,17 @@ impl<'a> Nodes<'a> {
         Ok(Self { cluster, client, id, turn: Cell::new(0), writes: Cell::new(Writes::Conditional) })
     }
 
-    /// Allows ordinary writes on nodes that have no others. Only a collection that this run has created has nothing to protect.
-    pub(super) fn just_created(self) -> Self {
+    /// Allows ordinary writes on nodes that have no others. Only a new or empty collection has nothing to protect.
+    pub(super) fn found_empty(self) -> Self {
         Self { writes: Cell::new(Writes::ConditionalIfSupported), ..self }
+    }
+
+    /// Uses a request that released nodes have too.
+    pub(super) async fn is_empty(&self) -> anyhow::Result<bool> {
+        let request = self.cluster.kind.scroll_request(None).to_string().into_bytes();
+        let body = self.client.post(&self.client.path("scroll"), request).await?;
+        let page = self.cluster.kind.rows_of_scroll(&body).context(UNEXPECTED)?;
+        Ok(page.rows.is_empty() && page.lost.is_empty() && page.next.is_none())
     }
 
     fn next_client(&self) -> Client {
@@ -77,7 +92,7 @@ impl<'a> Nodes<'a> {
         if self.writes.replace(Writes::Ordinary) != Writes::Ordinary {
             print_line(
                 "warning: data nodes of 0.1.12 or older have no conditional writes: don't write to the collection during its \
-                 restore, and drop it before you repeat an interrupted one",
+                 restore, and drop or empty it before you repeat an interrupted one",
             );
         }
         Ok(())
@@ -158,11 +173,5 @@ fn may_be_too_old(error: &RequestError) -> bool {
 }
 
 fn explain(error: RequestError) -> anyhow::Error {
-    if !may_be_too_old(&error) {
-        return error.into();
-    }
-    anyhow!(
-        "{error}; data nodes of 0.1.12 or older can't restore into an existing collection: upgrade any such nodes, drop the \
-         collection, or restore it under a new name with --as"
-    )
+    if may_be_too_old(&error) { TooOld(error).into() } else { error.into() }
 }

@@ -10,6 +10,7 @@ use anyhow::{bail, ensure};
 use ruvector_cluster_protocol::wire::CollectionRecord;
 
 use crate::UsageError;
+use crate::catalog::{complete_in, identity};
 use crate::folder::Folder;
 use crate::manifest::{Saved, Totals};
 
@@ -19,6 +20,8 @@ pub(super) struct Request<'a> {
     pub(super) program: &'a str,
     pub(super) collections: &'a [String],
     pub(super) new_name: Option<&'a str>,
+    /// Whether `--backup` has named the last backup. Only its own collections count then.
+    pub(super) is_pinned: bool,
     /// The cluster's collections, with `--missing`.
     pub(super) serving: Option<Vec<&'a CollectionRecord>>,
 }
@@ -35,13 +38,16 @@ pub(super) struct Choice<'a> {
     pub(super) totals: Totals,
     /// The id of its newest complete backup without skipped rows.
     pub(super) without_loss: Option<&'a str>,
+    /// The id and the row count of the newest backup that has more rows under this name.
+    pub(super) fuller: Option<(&'a str, u64)>,
     pub(super) name: String,
     pub(super) aliases: Vec<String>,
 }
 
 /// `history` has the backups of one cluster, oldest first.
 pub(super) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyhow::Result<Selection<'a>> {
-    let (current, dropped) = replay(history);
+    let first = if request.is_pinned { history.len().saturating_sub(1) } else { 0 };
+    let (current, dropped) = replay(&history[first..]);
     let (mut choices, mut incomplete, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     let is_all = request.collections.is_empty();
     let wanted = if is_all {
@@ -102,15 +108,14 @@ pub(super) fn select<'a>(history: &[&'a Folder], request: &Request<'_>) -> anyho
 fn replay(history: &[&Folder]) -> (Vec<CollectionRecord>, Vec<CollectionRecord>) {
     let (mut current, mut dropped) = (Vec::<CollectionRecord>::new(), Vec::<CollectionRecord>::new());
     for Folder { header, .. } in history {
-        let listed: BTreeSet<_> =
-            header.collections.iter().map(|record| (record.id, record.name.as_str())).collect();
+        let listed: BTreeSet<_> = header.collections.iter().map(identity).collect();
         let taken: BTreeSet<&String> = header
             .collections
             .iter()
             .flat_map(|record| record.aliases.iter().chain([&record.name]))
             .collect();
         for known in [&mut current, &mut dropped] {
-            known.retain(|record| !listed.contains(&(record.id, record.name.as_str())));
+            known.retain(|record| !listed.contains(&identity(record)));
             known.iter_mut().for_each(|record| record.aliases.retain(|alias| !taken.contains(alias)));
         }
         // A backup of some collections says nothing about the others, unless it has their names.
@@ -180,22 +185,22 @@ fn newest_complete<'a>(
     history: &[&'a Folder],
     record: &CollectionRecord,
 ) -> anyhow::Result<Option<Choice<'a>>> {
-    let is_same = |other: &CollectionRecord| other.id == record.id && other.name == record.name;
-    let complete_in = |folder: &'a Folder| {
-        let entry = folder.entries.iter().find(|entry| is_same(&entry.saved.collection))?;
-        Some((&entry.saved, entry.totals?))
-    };
     let newest_first = || history.iter().copied().rev();
     for folder in newest_first() {
         if let Some((_, error)) = folder.damaged.iter().find(|(id, _)| *id == record.id) {
             bail!("{error:#}");
         }
-        if let Some((saved, totals)) = complete_in(folder) {
-            let whole =
-                newest_first().find(|&other| complete_in(other).is_some_and(|(_, totals)| totals.lost == 0));
+        if let Some((saved, totals)) = complete_in(folder, record) {
+            let whole = newest_first()
+                .find(|&other| complete_in(other, record).is_some_and(|(_, totals)| totals.lost == 0));
             let without_loss = whole.map(|other| other.header.id.as_str());
             let (name, aliases) = (record.name.clone(), record.aliases.clone());
-            return Ok(Some(Choice { folder, saved, totals, without_loss, name, aliases }));
+            let fuller = newest_first().find_map(|other| {
+                let rows =
+                    other.entries.iter().find(|entry| entry.saved.collection.name == name)?.totals?.rows;
+                (rows > totals.rows).then_some((other.header.id.as_str(), rows))
+            });
+            return Ok(Some(Choice { folder, saved, totals, without_loss, fuller, name, aliases }));
         }
     }
     Ok(None)
@@ -305,6 +310,24 @@ mod tests {
         series[1].entries[0].totals = Some(Totals { lost: 1, ..Totals::default() });
         let choice = newest_complete(&Vec::from_iter(&series), &record("1 docs")).unwrap().unwrap();
         assert_eq!((choice.folder.header.id.as_str(), choice.without_loss), ("b", Some("a")));
+    }
+
+    #[test]
+    fn backup_of_a_half_restored_collection_names_the_fuller_one() {
+        let mut series = [folder("a", &["1 docs"]), folder("b", &["2 docs"])];
+        series[0].entries[0].totals = Some(Totals { rows: 7, ..Totals::default() });
+        let choice = newest_complete(&Vec::from_iter(&series), &record("2 docs")).unwrap().unwrap();
+        assert_eq!(choice.fuller, Some(("a", 7)));
+    }
+
+    #[test]
+    fn named_backup_includes_what_its_run_finished_in_an_older_folder() {
+        let mut series = [folder("a", &["1 docs", "2 logs"]), folder("b", &["1 renamed"])];
+        (series[1].entries, series[1].header.requested) = (Vec::new(), vec!["@1".to_owned()]);
+        assert_eq!(
+            outcome(&series, &[], Request { is_pinned: true, ..Request::default() }),
+            "renamed@1[] from a"
+        );
     }
 
     #[test]
