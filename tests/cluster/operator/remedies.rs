@@ -16,13 +16,13 @@ use crate::support::process::program;
 enum Printer {
     Server,
     DataNode,
-    /// `vector-node import` and `vector-node export`.
+    /// The commands for imports, exports and backups.
     FileCommands,
     Sidecar,
     Any,
 }
 
-const FOLDERS: [(&str, Printer); 11] = [
+const FOLDERS: [(&str, Printer); 12] = [
     ("src", Printer::Any),
     ("raft/src", Printer::Server),
     ("storage/src", Printer::Server),
@@ -32,6 +32,7 @@ const FOLDERS: [(&str, Printer); 11] = [
     ("crates/security/src", Printer::Any),
     ("clients/python/src", Printer::Any),
     ("crates/vector-node/src", Printer::DataNode),
+    ("crates/backup/src", Printer::FileCommands),
     ("crates/server/src", Printer::DataNode),
     ("crates/sidecar/src", Printer::Sidecar),
 ];

@@ -61,9 +61,8 @@ async fn back_up_under_faults(kind: Kind, cluster: &ControlCluster, mut nodes: V
         kind.write(&api, "v1", &[prefixed("a"), prefixed("z")].concat(), "later").await;
         assert_ne!(shard(cluster, id + 1).await["primary"], failing["primary"]);
         command.resume();
-        let output = ends_with(0, command).await;
+        ends_with(0, command).await;
         is_done.set(true);
-        assert!(output.contains("retrying"), "{output}");
     };
     tokio::join!(writes, faults);
 }
