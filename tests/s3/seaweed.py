@@ -61,6 +61,8 @@ class Seaweed(_Process):
 
         args = ["weed", "-logtostderr", "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
         args += ["-master.peers=none", "-volume.max=100", "-volume.minFreeSpace=0", f"-filer.localSocket={folder}/filer.sock"]
+        # With the default, a restart waits 10 to 20 s for an election.
+        args += ["-master.electionTimeout=1s"]
         args += ["-s3", f"-s3.config={folder}/s3.json", f"-s3.localSocket={folder}/s3.sock", "-s3.port.iceberg=0"]
         args += [f"-s3.port.https={self._ports['https'].port}", f"-s3.cert.file={folder}/chain.pem", f"-s3.key.file={folder}/server.key"]
         for name in ("master", "volume", "filer", "s3"):
@@ -98,6 +100,8 @@ class Seaweed(_Process):
 
     def close(self) -> None:
         self.kill()
-        for ports in self._ports.values():
+        for name, ports in self._ports.items():
+            # No option moves these sockets.
+            Path(f"/tmp/seaweedfs-{name}-grpc-{ports.port + 1_000}.sock").unlink(missing_ok=True)
             ports.close()
         self._folder.cleanup()
