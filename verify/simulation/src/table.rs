@@ -5,7 +5,7 @@
 //! cluster settle. Meanwhile the module `witness` checks each committed state. [`expected`] defines the valid results.
 //! [`print`](mod@print) runs all cells and prints the table as Markdown.
 //!
-//! Every cell must keep the guarantees of docs/internals/reliability.md, leave no metadata or file behind, and have a
+//! Every cell must keep the guarantees of docs/concepts/guarantees.md, leave no metadata or file behind, and have a
 //! linearizable history.
 //!
 //! Invariant: a cell's run depends only on its name and the seed.
