@@ -162,8 +162,8 @@ mod tests {
         assert_eq!(problems().await, 0);
         fs::write(first.join("run.json"), "{").unwrap();
         fs::write(second.join("1.json"), "").unwrap();
-        fs::remove_file(third.join("1.ab.cd.0.rows")).unwrap();
-        fs::copy(third.join("1.ab.cd.1.rows"), third.join("1.ab.cd.2.rows")).unwrap();
+        fs::remove_file(third.join("1/ab.cd.0.rows")).unwrap();
+        fs::copy(third.join("1/ab.cd.1.rows"), third.join("1/ab.cd.2.rows")).unwrap();
         put(&third, SNAPSHOT_SUM, &FileSum::of(b"gone"));
         assert_eq!(problems().await, 5);
     }

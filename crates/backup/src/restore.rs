@@ -255,11 +255,11 @@ async fn list_missing(
     let mut list = List::durable(work_dir, &cluster.id, id, source.origin())?;
     if list.origin() != &source.origin() {
         // A backup that was made since the first run lacks the very rows that are missing.
-        let earlier = &list.origin().backup;
+        let (earlier, original) = (&list.origin().backup, &saved.collection.name);
         ensure!(
             options.filter.backup.is_some() || folder.form != Form::Series,
-            "a restore of {name} from the backup {earlier} is unfinished: resume it with `--collection {name} --backup \
-             {earlier}`, or abandon it with `--collection {name} --backup {}`",
+            "a restore of {name} from the backup {earlier} is unfinished: resume it with `--collection {original} --backup \
+             {earlier}`, or abandon it with `--collection {original} --backup {}`",
             folder.header.id
         );
         list.reset(source.origin())?;

@@ -69,7 +69,7 @@ pub(crate) fn put(directory: &Path, name: &str, manifest: &impl serde::Serialize
 pub(crate) fn write_backup(target: &Path, number: u32, segments: &[Vec<Row>]) -> PathBuf {
     let Folder { header, entries, .. } = folder(&format!("19700101T000000Z-{number:06}"), &["1 docs"]);
     let (directory, saved) = (target.join(&header.id), &entries[0].saved);
-    fs::create_dir(&directory).unwrap();
+    fs::create_dir_all(directory.join("1")).unwrap();
     let mut content = Content { token: saved.token.clone(), totals: Totals::default(), segments: Vec::new() };
     for (piece, rows) in segments.iter().enumerate() {
         let mut builder = Builder::default();
