@@ -6,6 +6,7 @@ use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::control::CLUSTER_ID;
 use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_security::{SendError, send};
+use ruvector_cluster_server::raw::BINARY;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::{Client, RequestError, Served};
@@ -141,6 +142,10 @@ impl Client {
     fn error_of(&self, status: StatusCode, path: &str, body: &[u8]) -> RequestError {
         let summary = format!("{} responded to {path} with {status}", self.address);
         let problem = serde_json::from_slice::<Problem>(body).ok();
+        // A node that predates the raw routes decodes a body as text before it finds that it lacks them.
+        let wants_text =
+            problem.as_ref().is_some_and(|problem| problem.detail.starts_with("the body is not JSON"));
+        let status = if wants_text && self.content_type == BINARY { StatusCode::NOT_FOUND } else { status };
         let lacks_collection = problem.as_ref().is_some_and(|problem| problem.code == "no_collection");
         let detail = match (status.as_u16(), problem.map(|problem| problem.detail)) {
             (408 | 429 | 503 | 504, Some(detail)) => {
