@@ -61,8 +61,6 @@ class Seaweed(_Process):
 
         args = ["weed", "-logtostderr", "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
         args += ["-master.peers=none", "-volume.max=100", "-volume.minFreeSpace=0", f"-filer.localSocket={folder}/filer.sock"]
-        # With the default, a restart waits 10 to 20 s for an election.
-        args += ["-master.electionTimeout=1s"]
         args += ["-s3", f"-s3.config={folder}/s3.json", f"-s3.localSocket={folder}/s3.sock", "-s3.port.iceberg=0"]
         args += [f"-s3.port.https={self._ports['https'].port}", f"-s3.cert.file={folder}/chain.pem", f"-s3.key.file={folder}/server.key"]
         for name in ("master", "volume", "filer", "s3"):
@@ -71,7 +69,7 @@ class Seaweed(_Process):
         super().__init__("SeaweedFS", args, folder / "log")
 
     def start(self) -> None:
-        """Returns once the bucket accepts writes."""
+        """Returns once the bucket accepts writes, which takes about 15 s after a restart."""
         super().start()
         buckets = wait_for("the S3 server", lambda: self.request("GET", ""))
         if f"<Name>{BUCKET}</Name>" not in buckets:
