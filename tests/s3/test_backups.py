@@ -105,7 +105,7 @@ class Backups(unittest.TestCase):
         child = self.start_slow_backup(AWS_MAX_ATTEMPTS="2")
         SERVER.kill()
         try:
-            self.assertRegex(self.finish(child, 1), r"(?s)cannot connect to 127\.0\.0\.1.*same command")
+            self.assertRegex(self.finish(child, 1), r"same command resumes.*cannot connect to 127\.0\.0\.1")
         finally:
             SERVER.start()
         self.assertFalse(SERVER.keys(self.prefix, "backup.json"))
@@ -120,7 +120,7 @@ class Backups(unittest.TestCase):
         if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=512k", "tmpfs", self.target], capture_output=True).returncode:
             self.skipTest("needs the right to mount a tmpfs")
         self.addCleanup(subprocess.run, ["umount", self.target], check=True)
-        self.assertRegex(self.fails("backup", "--collection", "default"), r"(?s)the disk is full.*same command")
+        self.assertRegex(self.fails("backup", "--collection", "default"), r"same command resumes.*the disk is full")
         subprocess.run(["mount", "-o", "remount,size=16m", self.target], check=True)
         self.succeeds("backup", "--collection", "default")
         self.assertEqual(list(Path(self.target).rglob(".*")), [], "temporary files remain")
