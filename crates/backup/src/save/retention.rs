@@ -57,6 +57,13 @@ pub(super) fn plan_removal(backups: &[State], standing: Standing) -> Vec<usize> 
     removed
 }
 
+/// Returns the largest of the `expired` backups, if it has over a quarter more rows than each one that stays. The newer ones may
+/// then be of a collection that was emptied by mistake, or only partly restored. `rows` has 0 for an unfinished backup.
+pub(super) fn far_larger(rows: &[u64], expired: &[usize]) -> Option<usize> {
+    let kept = (0..rows.len()).filter(|at| expired.binary_search(at).is_err()).map(|at| rows[at]).max()?;
+    expired.iter().copied().max_by_key(|at| rows[*at]).filter(|at| rows[*at].saturating_sub(kept) > kept / 4)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -88,6 +95,15 @@ mod tests {
 
     fn newest(backups: &Backups, states: &[State], count: usize) -> Backups {
         backups.iter().rev().filter(|backup| states.contains(&backup.1)).take(count).copied().collect()
+    }
+
+    #[test]
+    fn backups_of_a_partly_restored_collection_never_displace_the_full_one() {
+        assert_eq!(far_larger(&[100, 0], &[0]), Some(0));
+        assert_eq!(far_larger(&[100, 100, 10, 79], &[0, 1, 2]), Some(1));
+        for rows in [[100, 80, 0], [100, 0, 200], [0, 0, 0]] {
+            assert_eq!(far_larger(&rows, &[0]), None);
+        }
     }
 
     proptest! {

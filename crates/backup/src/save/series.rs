@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use ruvector_cluster_protocol::wire::{CollectionRecord, Time};
 
 use super::removal::{remove_collection, remove_if_empty};
-use super::retention::{Standing, State, plan_removal};
+use super::retention::{Standing, State, far_larger, plan_removal};
 use super::run::Run;
 use super::snapshot;
 use crate::folder::{Entry, Folder, Form, Scan};
@@ -156,7 +156,7 @@ impl Series {
         let sizes: Vec<u64> = dropped.filter_map(|entry| Some(entry.totals?.bytes)).collect();
         if !sizes.is_empty() {
             print_line(&format!(
-                "note: --keep leaves {} of dropped collections ({:.1} MB) for you to delete: see `backups list`",
+                "note: --keep never removes the backups of dropped collections ({}, {:.1} MB): see `backups list`",
                 counted(sizes.len() as u64, "backup"),
                 sizes.iter().sum::<u64>() as f64 / 1e6
             ));
@@ -185,9 +185,17 @@ impl Series {
     ) -> anyhow::Result<()> {
         let backups = self.backups_of(record);
         let states: Vec<State> = backups.iter().map(|(_, entry)| State::of(entry.totals)).collect();
-        for (position, Entry { saved, totals }) in
-            plan_removal(&states, standing).into_iter().map(|at| &backups[at])
-        {
+        let rows: Vec<u64> = backups.iter().map(|(_, entry)| entry.totals.unwrap_or_default().rows).collect();
+        let mut expired = plan_removal(&states, standing);
+        if let Some(spared) = far_larger(&rows, &expired) {
+            expired.retain(|at| *at != spared);
+            let (name, id) = (&record.name, &self.folders[backups[spared].0].header.id);
+            print_line(&format!(
+                "warning: --keep spares the backup {id} of {name}, which is far larger than the newer ones: if data is missing, \
+                 restore it with `--backup {id}`"
+            ));
+        }
+        for (position, Entry { saved, totals }) in expired.into_iter().map(|at| &backups[at]) {
             let folder = &mut self.folders[*position];
             // In a bucket, a concurrent run may have completed it since the scan.
             if totals.is_none() && self.store.size(&folder.path(&content_name(record.id))).await?.is_some() {
