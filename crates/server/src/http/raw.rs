@@ -81,14 +81,16 @@ fn mismatch() -> ApiError {
     ApiError::damaged("a shard replied to a different kind of query".to_owned())
 }
 
-/// Parses a JSON body that may have only the `known` fields.
-async fn parse<T: DeserializeOwned + Send + 'static>(
+/// Parses a JSON body that may have only the `known` fields, and passes it to `take`. The errors of `take` come first, since the
+/// surplus elements of a list also count as unknown.
+async fn parse<T: DeserializeOwned, U: Send + 'static>(
     headers: &HeaderMap,
     body: Bytes,
     known: &str,
-) -> Result<T, ApiError> {
+    take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
+) -> Result<U, ApiError> {
     check_content_type(headers)?;
-    let (request, unknown) = parse_with((), body, Ok::<T, ApiError>).await?;
+    let (request, unknown) = parse_with((), body, take).await?;
     reject_unknown(&unknown, known).map(|()| request)
 }
 

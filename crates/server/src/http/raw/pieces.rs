@@ -69,8 +69,13 @@ pub async fn read_piece<P: RawService>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     reject_parameters(&uri)?;
-    let ReadPiece { collection_id, piece, after, limit, max_bytes } =
-        parse(&headers, body, "`collection_id`, `piece`, `after`, `limit` and `max_bytes`").await?;
+    let ReadPiece { collection_id, piece, after, limit, max_bytes } = parse(
+        &headers,
+        body,
+        "`collection_id`, `piece`, `after`, `limit` and `max_bytes`",
+        Ok::<ReadPiece, ApiError>,
+    )
+    .await?;
     check_collection(&service, collection_id)?;
     after.as_deref().map_or(Ok(()), |key| P::KEY.check(key))?;
     let limit = in_range("limit", limit.unwrap_or(MAX_ROWS), MAX_ROWS)?;

@@ -54,9 +54,11 @@ pub async fn read_states<P: RawService>(
     body: Bytes,
 ) -> Result<Json<States>, ApiError> {
     reject_parameters(&uri)?;
-    let StatesBody { collection_id, keys } = parse(&headers, body, "`collection_id` and `keys`").await?;
+    let take = |StatesBody { collection_id, keys }| {
+        Batch::of_keys("keys", P::KEY, "read", keys).map(|batch| (collection_id, batch))
+    };
+    let (collection_id, batch) = parse(&headers, body, "`collection_id` and `keys`", take).await?;
     check_collection(&service, collection_id)?;
-    let batch = Batch::of_keys("keys", P::KEY, "read", keys)?;
     let mut found: BTreeMap<Key, RowState> = BTreeMap::new();
     for keys in groups_of(service.node(), batch.keys()) {
         let mut options = SearchOptions::default();
