@@ -305,7 +305,7 @@ class Guide(Secure):
         code = "".join(block.split("```")[0] for block in page.split("```python\n")[1:])
         code = code.replace('Client("127.0.0.1:7001")', "limited").replace("admin = client", "")
         # The search after the switch must see it.
-        limited = self.kept(Client(access=cluster.path("app.json"), max_map_age=0, timeout=DEADLINE_S, deadline=2 * DEADLINE_S))
+        limited = self.kept(Client(access=cluster.path("app.json"), max_map_age=1e-6, timeout=DEADLINE_S, deadline=2 * DEADLINE_S))
         with redirect_stdout(io.StringIO()) as printed:
             exec(code, {"limited": limited, "admin": self.client(cluster.admin)})
         self.assertIn(f"```text\n{printed.getvalue()}```", page)
