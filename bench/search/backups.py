@@ -32,6 +32,9 @@ _MAX_CPU_GROWTH = 1.3
 _MAX_SHARDS = 1_000
 _PROBES = 10
 _POLL_S = 0.005
+#: The time for the nodes to flush what was loaded. With hundreds of shards, they never count as idle by `wait_until_idle`.
+_SETTLE_S = 8.0
+_IDLE_SAMPLE_S = 2.0
 
 
 @dataclass(frozen=True)
@@ -69,6 +72,13 @@ class _Subject:
         vectors.put_array([str(point) for point in range(len(data.vectors))], data.vectors)
         self.load_s = time.monotonic() - started
         self._hits = self._search(cluster)
+        #: The share of a core that the nodes use without requests.
+        self.idle_share = 0.0
+
+    def measure_idle(self) -> None:
+        before_s = _nodes_cpu_s(self._cluster)
+        time.sleep(_IDLE_SAMPLE_S)
+        self.idle_share = (_nodes_cpu_s(self._cluster) - before_s) / _IDLE_SAMPLE_S
 
     def back_up(self) -> None:
         shutil.rmtree(self._directory / "backup", ignore_errors=True)
@@ -97,13 +107,10 @@ class _Subject:
         return [(hit.id, hit.score) for query in self._data.queries[:_PROBES] for hit in vectors.search(query, K, exact=True)]
 
     def _run(self, verb: str, cluster: Cluster) -> _Cost:
-        def nodes_cpu_s() -> float:
-            return cluster.cpu_s() + usage.cpu_s(cluster.pid("control"))
-
         command = [str(self._build.bin_dir / "vector-node"), verb, str(self._directory / "backup"), "--url", cluster.address]
         node, log = cluster.pid(NODES[0]), self._directory / f"{verb}.log"
         usage.reset_peak(node)
-        resident_bytes, cpu_before_s, started = usage.resident_bytes(node), nodes_cpu_s(), time.monotonic()
+        resident_bytes, cpu_before_s, started = usage.resident_bytes(node), _nodes_cpu_s(cluster), time.monotonic()
         with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output, env=environment()) as process:
             try:
                 cpu_s, peak_bytes = _watch(process.pid)
@@ -114,7 +121,11 @@ class _Subject:
             raise Failure(f"`vector-node {verb}` exited with {process.returncode}: {log.read_text().strip()[-300:]}")
         progress(f"{verb} of the {self._build.name} build: {duration_s:.2f} s")
         growth_bytes = max(0, usage.peak_resident_bytes(node) - resident_bytes)
-        return _Cost(duration_s, cpu_s, nodes_cpu_s() - cpu_before_s, peak_bytes, growth_bytes)
+        return _Cost(duration_s, cpu_s, _nodes_cpu_s(cluster) - cpu_before_s, peak_bytes, growth_bytes)
+
+
+def _nodes_cpu_s(cluster: Cluster) -> float:
+    return cluster.cpu_s() + usage.cpu_s(cluster.pid("control"))
 
 
 def _watch(pid: int) -> tuple[float, int]:
@@ -146,11 +157,12 @@ def _back_up(options: argparse.Namespace, builds: list[Build], data: Dataset, sh
         directories = [options.work_dir / f"{build.name}-{len(data.vectors)}-{shards}" for build in builds]
         clusters = [stack.enter_context(running_one_node(build.bin_dir, path)) for build, path in zip(builds, directories)]
         subjects = [_Subject(build, cluster, path, data, shards) for build, cluster, path in zip(builds, clusters, directories)]
-        for cluster in clusters:
-            cluster.wait_until_idle()
+        time.sleep(_SETTLE_S)
         for turn in range(options.rounds):
             for subject in subjects[::-1] if turn % 2 else subjects:
                 subject.back_up()
+        for subject in subjects:
+            subject.measure_idle()
     return subjects
 
 
@@ -159,6 +171,7 @@ def _measure(options: argparse.Namespace, builds: list[Build], data: Dataset) ->
     for shards in options.shards:
         subjects = _back_up(options, builds, data, shards)
         costs = backups[shards] = [subject.median_backup() for subject in subjects]
+        yield _row(f"idle nodes with {shards} shards", [f"{subject.idle_share:.1%} of a core" for subject in subjects])
         what = f"backup of {shards} shards"
         holds = costs[0].duration_s <= costs[1].duration_s if options.compare else None
         yield _row(f"{what}: time", [f"{cost.duration_s:,.2f} s" for cost in costs], "at most the compared build's", holds)
