@@ -238,9 +238,9 @@ async fn damage_anywhere_is_detected() {
     for path in manifests.iter().chain(&segments(dir.path())) {
         let (name, mut intact) = (path.to_str().unwrap(), fs::read(path).unwrap());
         intact.pop_if(|_newline| manifests.contains(path));
-        let flipped = (0..intact.len()).map(|at| {
+        let flipped = (0..intact.len() * 8).map(|bit| {
             let mut bytes = intact.clone();
-            bytes[at] ^= 1 << (at % 8);
+            bytes[bit / 8] ^= 1 << (bit % 8);
             bytes
         });
         let truncated = (0..intact.len()).map(|length| intact[..length].to_vec());
