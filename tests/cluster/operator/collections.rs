@@ -152,7 +152,7 @@ async fn broken_collection_is_listed_first_and_fails_only_its_own_check() {
             ("health --collection typo --wait", 1, r#"no collection "typo""#),
             ("collections show orders", 0, "unavailable [shards_not_served]"),
             ("collections list -o name", 0, "orders\nshop"),
-            ("status", 3, "  unavailable  -\nshop "),
+            ("status", 3, "  unavailable  -      -\nshop "),
         ])
         .await;
     let metrics = world.cluster.any().get("/metrics").await.unwrap().body;
