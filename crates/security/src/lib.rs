@@ -51,9 +51,6 @@ pub use error::SecurityError;
 pub use https::{Https, SendError, send};
 pub use own_certificate::OwnCertificate;
 pub use peer_client::{PeerClient, ReceiveWindow};
-// For the backup commands' connections to S3. Not part of the API, since it changes with the version of rustls.
-#[doc(hidden)]
-pub use provider::PROVIDER;
 pub use roles::{Identity, Need, Role};
 pub use roster::{Denied, Proof, Roster};
 pub use scope::ScopedToken;
@@ -62,3 +59,9 @@ pub use trust::{NodeKind, Trust};
 
 /// The interval at which certificate, key and token files are reloaded.
 pub const REREAD_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// For the backup commands' connections to S3. Outside the compatibility promise, since it changes with the version of rustls.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::provider::PROVIDER;
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use object_store::aws::AmazonS3ConfigKey as Key;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
-use ruvector_cluster_security::PROVIDER;
+use ruvector_cluster_security::unstable::PROVIDER;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
