@@ -60,6 +60,9 @@ def _action(item: Any) -> Any:
 def _inject(fault: Any, connection: socket.socket) -> None:
     if fault == "crash":
         os._exit(3)
+    elif fault == "delayed crash":
+        time.sleep(0.3)
+        os._exit(3)
     elif fault == "hang":
         time.sleep(_HANG_S)
     elif fault == "wait":

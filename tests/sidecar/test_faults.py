@@ -53,7 +53,8 @@ class Faults(SidecarTest):
         self.write_more()
         failures = wait_for("health to name the node", lambda: faulty.name in (text := self.cluster.index_failures()) and text)
         self.assertRegex(failures, f"index can't answer queries: {faulty.name} .*({cause})")
-        self.assertFalse(faulty.api.is_ready())
+        # The leader knows of a hanging program before the node has the verdict that the fault is its own.
+        wait_for("the node to be unready", lambda: not faulty.api.is_ready())
         self.assertEqual(faulty.api.send("GET", "/livez").status, 200)
         # The query doesn't wait for the handover here, so the sidecar has to.
         self.assert_nothing_is_lost()

@@ -1,4 +1,4 @@
-"""A sidecar is not ready until its indexes have the rows that it started with."""
+"""A sidecar is not ready until its indexes have the rows that it started with, nor while its program keeps crashing."""
 
 from __future__ import annotations
 
@@ -40,3 +40,18 @@ class Readiness(SidecarTest):
         self.assertTrue(target.api.is_ready())
         target.set_fault("")
         self.assertEqual(self.cluster.finish(migration).phase, "done")
+
+    def test_node_is_never_ready_between_the_crashes_of_its_program(self) -> None:
+        node = self.cluster.replica(0)
+        wait_for("the index", lambda: any(call["op"] == "apply" for call in node.take_calls()))
+
+        def restarts() -> float:
+            return node.api.metric("node_program_restarts_total")
+
+        before = restarts()
+        node.set_fault("delayed crash")
+        self.cluster.primary(0).api.write({"k0": 0})
+        wait_for("the first crash", lambda: restarts() > before)
+        probes: list[bool] = []
+        wait_for("two more crashes", lambda: probes.append(node.api.is_ready()) or restarts() >= before + 3)
+        self.assertNotIn(True, probes)

@@ -126,13 +126,7 @@ async fn info(service: Service) -> Json<Value> {
 }
 
 async fn ready(State(node): State<DataNode<Rows>>) -> Response {
-    // Probes are unauthenticated, so the response doesn't quote the program.
-    let indexes = &node.store_options().indexes;
-    let fault = match indexes.program.link() {
-        Ok(_) => indexes.is_loading().then_some("its indexes are being filled"),
-        Err(_) => Some("its program is not running"),
-    };
-    http::readiness(&node, fault)
+    http::readiness(&node, node.store_options().indexes.unready_reason())
 }
 
 async fn metrics(State(node): State<DataNode<Rows>>, headers: HeaderMap) -> Response {

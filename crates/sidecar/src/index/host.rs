@@ -150,9 +150,17 @@ impl Indexes {
         self.all.lock().iter().filter_map(Weak::upgrade).map(|index| index.lacking_keys()).sum()
     }
 
-    /// Whether any index has yet to get the rows that the node started with.
-    pub(crate) fn is_loading(&self) -> bool {
-        self.all.lock().iter().filter_map(Weak::upgrade).any(|index| index.is_loading())
+    /// Returns why the node is not ready, apart from its failing copies. Probes are unauthenticated, so this never quotes the
+    /// program.
+    pub(crate) fn unready_reason(&self) -> Option<&'static str> {
+        let Ok(link) = self.program.link() else { return Some("its program is not running") };
+        let all: Vec<_> = self.all.lock().iter().filter_map(Weak::upgrade).collect();
+        if all.iter().any(|index| index.is_loading()) {
+            return Some("its indexes are being filled");
+        }
+        // A program that crashes at its first call is connected for a moment in every run.
+        let has_rows = all.iter().any(|index| index.is_in_use() && index.rows.count() > 0);
+        (has_rows && link.is_on_trial()).then_some("its program has just started, and no index works yet")
     }
 
     pub(super) fn register(&self, index: &Arc<Index>) {

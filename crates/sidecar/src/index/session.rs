@@ -140,7 +140,10 @@ impl Caller<'_> {
     pub(super) fn apply(&mut self, changes: Vec<Change>, until_ms: u64) -> Result<(), SearchFault> {
         let applied = self.apply_all(changes, until_ms);
         self.publish_failure();
-        applied.inspect(|()| self.index.backlog.lock().end_batch())
+        applied?;
+        self.session.connection.link().note_indexed();
+        self.index.backlog.lock().end_batch();
+        Ok(())
     }
 
     /// Waits for the response to the connection's late call.

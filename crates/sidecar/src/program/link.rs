@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use crate::protocol::Request;
 
 /// How long a blocking call waits before it checks for other events.
 pub(super) const POLL: Duration = Duration::from_millis(50);
+/// After this long, a run's failing indexes have been reported, and the leader has said whether other nodes share their fault.
+const TRIAL: Duration = Duration::from_secs(5);
 
 /// Why a run of the program is over.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -57,6 +60,8 @@ pub(crate) struct Link {
     /// With the number of calls that may have caused it.
     failure: OnceLock<(Failure, usize)>,
     activity: Mutex<Activity>,
+    connected: Instant,
+    has_indexed: AtomicBool,
     pub(super) timeouts: Timeouts,
     /// Empty if the program declares none.
     pub(crate) index_version: String,
@@ -77,8 +82,19 @@ impl Link {
     ) -> Arc<Self> {
         let timeouts =
             Timeouts { call: flags.call_timeout, long: flags.open_timeout.max(flags.call_timeout) };
-        let (connecting_since, failure, activity) = Default::default();
-        Arc::new(Self { control, socket, connecting_since, failure, activity, timeouts, index_version })
+        let (connecting_since, failure, activity, has_indexed) = Default::default();
+        let connected = Instant::now();
+        Arc::new(Self {
+            control,
+            socket,
+            connecting_since,
+            failure,
+            activity,
+            connected,
+            has_indexed,
+            timeouts,
+            index_version,
+        })
     }
 
     /// Has the program open another connection. If that is late, the next caller gets it.
@@ -115,6 +131,16 @@ impl Link {
                 }
             }
         }
+    }
+
+    /// Records that an index has opened and taken a batch.
+    pub(crate) fn note_indexed(&self) {
+        self.has_indexed.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether this run is new, and no index has worked with it yet.
+    pub(crate) fn is_on_trial(&self) -> bool {
+        !self.has_indexed.load(Ordering::SeqCst) && self.connected.elapsed() < TRIAL
     }
 
     pub(super) fn begin(self: &Arc<Self>, task: Task) -> InFlight {
