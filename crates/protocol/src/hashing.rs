@@ -1,5 +1,5 @@
 //! Maps a key to its shard. The key's UTF-8 bytes are hashed with XXH64 (seed 0), and jump consistent hash turns the result into
-//! a shard id.
+//! a shard id. A partitioned collection hashes the key's [`Partition`] instead ([`follow_partitioned_cuts`]).
 //!
 //! Clients, data nodes and control nodes, in every language and version, must compute the same shard for a key.
 //! `tests/data/hash_vectors.json` has test vectors computed by other implementations.
@@ -45,10 +45,15 @@
 //! `0x33`. The hash is `0xcd304dedcf105e7f`.
 
 mod cuts;
+mod partition;
 mod ring;
+mod spread;
 
 pub use cuts::{Cut, Cuts, MAX_CUTS, follow_cuts, follow_cuts_in};
+pub use partition::{Partition, PartitionError, PartitionHash, Separator};
 pub use ring::Ring;
+pub(crate) use spread::parts_of_partition;
+pub use spread::{CutSide, Lineage, follow_partitioned_cuts, shards_of_partition};
 
 use twox_hash::XxHash64;
 

@@ -16,6 +16,8 @@ mod compact;
 mod compat;
 mod freshness;
 mod node_table;
+#[cfg(test)]
+mod partition_tests;
 mod routed;
 mod row;
 mod splits;

@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::chance;
 use crate::control::ControlClient;
+use crate::hashing::PartitionError;
 use crate::ids::{Revision, ShardId};
 use crate::map::{self, Freshness, MapCache, Routed};
 use crate::watch::{FollowOptions, follow_map_by};
@@ -64,6 +65,20 @@ impl Router {
     /// Returns the shard of `key`, or `None` until a map has been loaded.
     pub fn shard_of_key(&self, key: &str) -> Option<ShardId> {
         self.cache.load().map(|map| map.shard_of_key(key))
+    }
+
+    /// Returns the shards of a partition, sorted by id, or `None` until the map has `collection`.
+    ///
+    /// # Errors
+    /// If the collection has no partitions, or `partition` is empty or has the separator.
+    pub fn shards_of_partition(
+        &self,
+        collection: &str,
+        partition: &str,
+    ) -> Result<Option<Vec<ShardId>>, PartitionError> {
+        let Some(map) = self.cache.load() else { return Ok(None) };
+        let Some(collection) = map.collection(collection) else { return Ok(None) };
+        Ok(Some(collection.shards_of_partition(collection.partition(partition)?.hash())))
     }
 
     /// Returns the primary of `shard`, or `None` if the shard has none or that node is down.

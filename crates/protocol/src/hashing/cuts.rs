@@ -2,13 +2,15 @@
 //!
 //! A *cut* divides a shard's keys by one bit of their hash. The first cut on a key's path uses the lowest bit, the second cut the
 //! next bit, and so on. Keys with a 0 stay in the shard, and keys with a 1 go to a new, *split-off* shard.
+//! In a partitioned collection, that is the hash of the key's partition, unless the cut spreads that partition.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{hash_of_key, jump_hash};
+use super::spread::{HashedKey, all_take, first_shard};
+use super::{CutSide, PartitionHash, Separator, hash_of_key, jump_hash};
 use crate::ids::{CollectionId, Epoch, ShardId};
 
 /// The maximum number of cuts that lead to one shard.
@@ -25,12 +27,24 @@ pub struct Cut {
     pub into: ShardId,
     /// An epoch without a primary. The undivided shard had lower epochs, and both halves have higher ones.
     pub epoch: Epoch,
+    /// The collection's separator, if it is partitioned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub separator: Option<Separator>,
+    /// The hash of the partition whose keys the cut divides. All other partitions stay whole.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<PartitionHash>,
 }
 
 impl Cut {
     /// Creates a cut.
     pub fn new(from: ShardId, into: ShardId, epoch: Epoch) -> Self {
-        Self { from, into, epoch }
+        Self { from, into, epoch, separator: None, spread: None }
+    }
+
+    /// Sets the collection's separator, and the partition that the cut spreads.
+    #[must_use]
+    pub fn partitioned(self, separator: Option<Separator>, spread: Option<PartitionHash>) -> Self {
+        Self { separator, spread, ..self }
     }
 }
 
@@ -66,23 +80,69 @@ impl Cuts {
 
     /// Whether `shard`, which has these cuts, has `key`. The key must belong to the shard that the first cut divided.
     pub fn leave_key_in(&self, shard: ShardId, key: &str) -> bool {
-        if self.is_empty() {
-            return true;
-        }
-        let (hash, next_shards) = (hash_of_key(key), self.iter().skip(1).map(|cut| cut.from).chain([shard]));
-        self.iter()
-            .zip(next_shards)
-            .enumerate()
-            .all(|(depth, (cut, next))| bit(hash, depth) == (next == cut.into))
+        self.first().is_none_or(|cut| self.lead_to(shard, HashedKey::new(key, cut.separator)))
     }
 
-    /// Whether the cut after these gives `key` to the split-off shard.
+    /// Whether `shard`, which has these cuts, has `key`, which may be any text. The shard belongs to the partitioned
+    /// `collection`, which was created with `num_shards` shards.
+    pub fn routes_key_to(
+        &self,
+        shard: ShardId,
+        (collection, num_shards): (CollectionId, u32),
+        separator: Separator,
+        key: &str,
+    ) -> bool {
+        let hashed = HashedKey::new(key, Some(separator));
+        separator.partition_of(key).is_ok()
+            && first_shard(collection, hashed.partition, num_shards) == self.origin_of(shard)
+            && self.lead_to(shard, hashed)
+    }
+
+    /// Like [`Cuts::routes_key_to`], for any key of `partition`.
+    pub fn routes_partition_to(
+        &self,
+        shard: ShardId,
+        (collection, num_shards): (CollectionId, u32),
+        partition: PartitionHash,
+    ) -> bool {
+        first_shard(collection, partition, num_shards) == self.origin_of(shard)
+            && all_take(self.sides(shard), partition)
+    }
+
+    /// Whether the cut after these gives `key` to the split-off shard, in a collection without partitions.
     pub fn next_moves(&self, key: &str) -> bool {
-        bit(hash_of_key(key), self.len())
+        self.next_moves_by(key, None, None)
+    }
+
+    /// Whether the cut after these gives `key` to the split-off shard, if that cut has `separator` and `spread`.
+    pub fn next_moves_by(
+        &self,
+        key: &str,
+        separator: Option<Separator>,
+        spread: Option<PartitionHash>,
+    ) -> bool {
+        HashedKey::new(key, separator).moves(self.len(), spread)
+    }
+
+    /// Returns the shard that had the keys of `shard` before any cut.
+    fn origin_of(&self, shard: ShardId) -> ShardId {
+        self.first().map_or(shard, |cut| cut.from)
+    }
+
+    fn sides(&self, shard: ShardId) -> impl Iterator<Item = CutSide> {
+        let next_shards = self.iter().skip(1).map(|cut| cut.from).chain([shard]);
+        self.iter()
+            .zip(next_shards)
+            .map(|(cut, next)| CutSide { split_off: next == cut.into, spread: cut.spread })
+    }
+
+    fn lead_to(&self, shard: ShardId, key: HashedKey<'_>) -> bool {
+        self.sides(shard).enumerate().all(|(depth, side)| key.moves(depth, side.spread) == side.split_off)
     }
 }
 
-fn bit(hash: u64, depth: usize) -> bool {
+#[inline]
+pub(super) fn bit(hash: u64, depth: usize) -> bool {
     depth < MAX_CUTS && hash >> depth & 1 == 1
 }
 
@@ -96,7 +156,7 @@ pub fn follow_cuts(
     follow_cuts_in(CollectionId::DEFAULT, key, num_shards, split_off)
 }
 
-/// Like [`follow_cuts`], for a key of `collection`, which was created with `num_shards` shards.
+/// Like [`follow_cuts`], for a key of `collection`, which was created with `num_shards` shards and without partitions.
 #[inline]
 pub fn follow_cuts_in(
     collection: CollectionId,

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use super::{MAX_NODE_ID_BYTES, NodeId, Thousandths};
+use crate::hashing::{PartitionHash, Separator};
 
 macro_rules! inline_schema {
     ($type:ident, $schema:tt) => {
@@ -26,3 +27,5 @@ macro_rules! inline_schema {
 
 inline_schema!(NodeId, { "type": "string", "pattern": format!("^[A-Za-z0-9._-]{{1,{MAX_NODE_ID_BYTES}}}$") });
 inline_schema!(Thousandths, { "type": "number", "minimum": 0, "maximum": 999_999_999_999.999, "multipleOf": 0.001 });
+inline_schema!(Separator, { "type": "string", "pattern": "^[ -~]$", "maxLength": 1 });
+inline_schema!(PartitionHash, { "type": "string", "pattern": "^[0-9a-f]{16}$", "maxLength": 16 });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::node_table::NodeTable;
 use super::table::ShardTable;
 use super::view::ShardView;
+use crate::hashing::{self, Lineage, Partition, PartitionError, PartitionHash, Separator};
 use crate::ids::{CollectionId, ShardId};
 use crate::wire::{CollectionChange, CollectionRecord, CollectionState, MapCollection};
 
@@ -55,7 +56,7 @@ impl Collections {
         let mut has_new_names = false;
         for change in changes {
             match change {
-                CollectionChange::Collection(record) => {
+                CollectionChange::Collection(record) | CollectionChange::PartitionedCollection(record) => {
                     let count = if record.id.is_default() { 0 } else { record.num_shards as usize };
                     let known = self.by_id.remove(&record.id).map(|entry| entry.shards);
                     let shards = known.unwrap_or_else(|| ShardTable::unassigned(record.id, count));
@@ -64,7 +65,12 @@ impl Collections {
                 }
                 CollectionChange::CollectionShard { collection, shard, from } => {
                     let Some(entry) = self.by_id.get_mut(collection) else { continue };
-                    from.iter().for_each(|from| entry.shards.add_cut(*from, shard.id));
+                    from.iter().for_each(|from| entry.shards.add_cut(*from, shard.id, None));
+                    entry.shards.set(nodes, shard);
+                }
+                CollectionChange::PartitionedShard { collection, shard, from, spread } => {
+                    let Some(entry) = self.by_id.get_mut(collection) else { continue };
+                    from.iter().for_each(|from| entry.shards.add_cut(*from, shard.id, *spread));
                     entry.shards.set(nodes, shard);
                 }
                 CollectionChange::CollectionRemoved { id } => {
@@ -102,10 +108,58 @@ pub struct CollectionView<'a> {
 }
 
 impl<'a> CollectionView<'a> {
-    /// Returns the shard of `key`.
+    /// Returns the shard of `key`. Its copies refuse a key that fails [`CollectionView::check_key`].
     #[inline]
     pub fn shard_of_key(&self, key: &str) -> ShardId {
-        self.table.shard_of_key(key, self.num_shards)
+        match self.separator() {
+            None => self.table.shard_of_key(key, self.num_shards),
+            Some(separator) => self.shard_of_partitioned_key(key, separator),
+        }
+    }
+
+    fn shard_of_partitioned_key(&self, key: &str, separator: Separator) -> ShardId {
+        let cut_at = |shard, depth| self.table.splits.cut_at(shard, depth);
+        hashing::follow_partitioned_cuts(self.id, key, self.num_shards, separator, cut_at)
+    }
+
+    /// Returns its separator, if it is partitioned.
+    #[inline]
+    pub fn separator(&self) -> Option<Separator> {
+        self.record?.partition_separator
+    }
+
+    /// Checks that the collection can have `key`.
+    ///
+    /// # Errors
+    /// If the collection is partitioned, and the key has no partition.
+    pub fn check_key(&self, key: &str) -> Result<(), PartitionError> {
+        self.separator().map_or(Ok(()), |separator| separator.partition_of(key).map(|_| ()))
+    }
+
+    /// Checks the name of a partition.
+    ///
+    /// # Errors
+    /// If the collection has no partitions, or the name is empty or has the separator.
+    pub fn partition(&self, name: &str) -> Result<Partition, PartitionError> {
+        Partition::in_collection(name, self.separator())
+    }
+
+    /// Returns the shards that can have keys of `partition`, sorted by id. In a collection without partitions, all shards can.
+    pub fn shards_of_partition(&self, partition: PartitionHash) -> Vec<ShardId> {
+        if self.separator().is_none() {
+            return self.shards().map(|shard| shard.id).collect();
+        }
+        let cut_at = |shard, depth| self.table.splits.cut_at(shard, depth);
+        hashing::shards_of_partition(self.id, partition, self.num_shards, cut_at)
+    }
+
+    /// Describes the partitions that `shard` can have. Returns `None` if the collection has no partitions, or lacks the shard.
+    pub fn lineage(&self, shard: ShardId) -> Option<Lineage> {
+        if self.separator().is_none() || !self.table.has(shard) {
+            return None;
+        }
+        let (origin, sides) = self.table.splits.trace(shard);
+        Some(Lineage { num_shards: self.num_shards, bucket: origin.0.checked_sub(self.id.0)?, sides })
     }
 
     /// Iterates over its shards in order of id.

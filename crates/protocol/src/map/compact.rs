@@ -12,7 +12,7 @@ use super::collections::{CollectionView, Collections};
 use super::node_table::NodeTable;
 use super::table::ShardTable;
 use super::view::{NodeView, ShardView};
-use crate::hashing;
+use crate::hashing::{self, PartitionHash};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
 use crate::wire::{CollectionEvent, CollectionState, DEFAULT_COLLECTION, FullShardMap};
 use crate::wire::{MapNode, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
@@ -74,7 +74,8 @@ impl CompactMap {
     }
 
     /// Converts a map from its wire form.
-    pub fn from_full(FullShardMap { map, split_off, collections }: FullShardMap) -> Self {
+    pub fn from_full(FullShardMap { map, split_off, mut collections, partitioned }: FullShardMap) -> Self {
+        collections.extend(partitioned);
         let named = Named { cluster_id: map.cluster_id, key_hash: map.key_hash, shard_hash: map.shard_hash };
         let mut node_table = NodeTable::new(map.nodes);
         Self {
@@ -104,7 +105,9 @@ impl CompactMap {
             nodes: self.nodes().filter_map(|node| Some((node.id.clone(), node.to_map_node()?))).collect(),
             shards,
         };
-        FullShardMap { map, split_off, collections: self.collections.to_wire(&self.node_table) }
+        let all = self.collections.to_wire(&self.node_table).into_iter();
+        let (partitioned, collections) = all.partition(|entry| entry.record.partition_separator.is_some());
+        FullShardMap { map, split_off, collections, partitioned }
     }
 
     /// Returns the map's generation and revision.
@@ -141,6 +144,22 @@ impl CompactMap {
             .into_iter()
             .chain(later.flat_map(|(into, cut_count)| self.parts_of(*into, cut_count)))
             .collect()
+    }
+
+    /// Like [`CompactMap::parts_of`], for only the keys of `partition`. The result lacks `shard` if a cut has moved them all.
+    pub fn parts_of_partition(
+        &self,
+        shard: ShardId,
+        cut_count: usize,
+        partition: PartitionHash,
+    ) -> Vec<ShardId> {
+        match self.collections.of_shard(shard).filter(|entry| entry.record.partition_separator.is_some()) {
+            Some(entry) => {
+                let cut_at = |shard, depth| entry.shards.splits.cut_at(shard, depth);
+                hashing::parts_of_partition(shard, cut_count, partition, cut_at)
+            }
+            None => self.parts_of(shard, cut_count),
+        }
     }
 
     /// Returns the table that has `shard`, or that of `default` if none has it.
@@ -188,7 +207,7 @@ impl CompactMap {
 
     /// Adds a split-off shard with an empty row, unless the map has it.
     pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId) {
-        self.default.add_cut(from, into);
+        self.default.add_cut(from, into, None);
     }
 
     /// Whether this map omits split-off shards of an earlier one. Only a restore can undo a cut.

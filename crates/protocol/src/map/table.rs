@@ -6,7 +6,7 @@ use super::node_table::NodeTable;
 use super::row::{CopyEntry, Head, MAX_COPIES, Rows};
 use super::splits::Splits;
 use super::view::{NodeView, ShardView};
-use crate::hashing;
+use crate::hashing::{self, PartitionHash};
 use crate::ids::{CollectionId, Epoch, NodeId, ShardId};
 use crate::wire::{MapShard, Shard, SplitOffShard};
 
@@ -34,7 +34,7 @@ impl ShardTable {
         let rows = Rows::new(shards.len() + split_off.len());
         let mut table = Self { collection, rows, first_count: shards.len(), splits: Arc::default() };
         for (shard, row) in split_off.iter().zip(shards.len()..) {
-            Arc::make_mut(&mut table.splits).add(shard.from, shard.id, row);
+            Arc::make_mut(&mut table.splits).add(shard.from, shard.id, shard.spread, row);
         }
         for (shard, at) in shards.iter().chain(split_off.iter().map(|off| &off.shard)).zip(0..) {
             table.set_row(nodes, at, shard.epoch, (shard.primary.as_ref(), &shard.replicas), &shard.in_sync);
@@ -45,7 +45,8 @@ impl ShardTable {
     /// Returns the first shards and the split-off ones, with in-sync sets sorted by node id.
     pub(super) fn to_wire(&self, nodes: &NodeTable) -> (Vec<MapShard>, Vec<SplitOffShard>) {
         let split_off = self.splits.split_off.iter().filter_map(|(&id, &(_, from))| {
-            Some(SplitOffShard { id, from, shard: map_shard(self.shard(nodes, id)?) })
+            let spread = self.splits.spreads.get(&id).copied();
+            Some(SplitOffShard { id, from, spread, shard: map_shard(self.shard(nodes, id)?) })
         });
         (self.shards(nodes).take(self.first_count).map(map_shard).collect(), split_off.collect())
     }
@@ -85,11 +86,11 @@ impl ShardTable {
     }
 
     /// Adds a split-off shard with an empty row, unless the table has it.
-    pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId) {
+    pub(super) fn add_cut(&mut self, from: ShardId, into: ShardId, spread: Option<PartitionHash>) {
         if !self.has(into) {
             let row = self.len();
             self.rows.push();
-            Arc::make_mut(&mut self.splits).add(from, into, row);
+            Arc::make_mut(&mut self.splits).add(from, into, spread, row);
         }
     }
 

@@ -16,7 +16,7 @@ fn place(addr: &str) -> MapNode {
     MapNode { addr: addr.to_owned(), zone: None, rack: None, status: NodeStatus::Alive }
 }
 
-fn map(generation: u64, revision: u64) -> ShardMap {
+pub(super) fn map(generation: u64, revision: u64) -> ShardMap {
     let row = MapShard {
         epoch: Epoch(1),
         primary: Some(node("d1")),

@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Migration, Shard};
+use crate::hashing::PartitionHash;
 use crate::ids::{CollectionId, Epoch, NodeId, ShardId};
 
 /// A message that a data node must send before a shard or a migration can make progress.
@@ -101,6 +102,9 @@ pub struct ShardDetails {
     /// The shard that this one was split off from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<ShardId>,
+    /// The hash of the partition that was spread when this shard was split off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<PartitionHash>,
     /// The shards that were split off from this one, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub into: Vec<ShardId>,
@@ -124,6 +128,7 @@ impl ShardDetails {
             partial_copies: Vec::new(),
             unreported: Vec::new(),
             from: None,
+            spread: None,
             into: Vec::new(),
             split: None,
             requested: None,

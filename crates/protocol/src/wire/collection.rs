@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::operator::Finding;
 use super::{HealthStatus, MapShard, Shard, ShardCounts, SplitOffShard, Time};
+use crate::hashing::{PartitionHash, Separator};
 use crate::ids::{CollectionId, NodeId, Revision, ShardId};
 
 pub use backups::*;
@@ -79,6 +80,9 @@ pub struct CollectionRecord {
     pub state: CollectionState,
     /// The number of shards that it was created with. Splits don't change it.
     pub num_shards: u32,
+    /// The character that ends the partition in each key. Absent if the collection has no partitions. It never changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_separator: Option<Separator>,
     /// The wanted number of copies per shard.
     pub replication_factor: u32,
     /// A shard with fewer in-sync copies refuses writes.
@@ -203,6 +207,22 @@ pub enum CollectionChange {
     CollectionRemoved {
         /// The collection's id.
         id: CollectionId,
+    },
+    /// Like `collection`, for a partitioned collection. A client that can't route partitions ignores this type.
+    PartitionedCollection(CollectionRecord),
+    /// Like `collection_shard`, for a shard of a partitioned collection.
+    PartitionedShard {
+        /// The collection's id.
+        collection: CollectionId,
+        /// The shard's new state.
+        #[serde(flatten)]
+        shard: Shard,
+        /// The shard that it was split off from.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        from: Option<ShardId>,
+        /// The hash of the partition that was spread when it was split off.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        spread: Option<PartitionHash>,
     },
     /// Any other type of change.
     #[serde(other)]

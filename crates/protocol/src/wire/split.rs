@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AssignedCollection, AssignmentsResponse, MapCollection, MapShard, RegisterRequest, ShardMap, Time,
+    AssignedCollection, AssignmentsResponse, DominantPartition, MapCollection, MapShard, RegisterRequest,
+    ShardMap, Time,
 };
-use crate::hashing::Cuts;
+use crate::hashing::{Cuts, PartitionHash};
 use crate::ids::{Epoch, NodeId, ShardId};
 
 /// The phase of a split. The split ends with the cut, or when it is cancelled.
@@ -29,6 +30,9 @@ pub struct Split {
     pub phase: SplitPhase,
     /// The id that the split-off shard will have.
     pub into: ShardId,
+    /// The hash of the partition that the cut will spread over both halves. It never changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<PartitionHash>,
     /// Why the shard splits.
     pub reason: String,
     /// When the phase began.
@@ -42,7 +46,7 @@ pub struct Split {
 impl Split {
     /// Creates a split from its replicated fields.
     pub fn new(phase: SplitPhase, into: ShardId, reason: String, since: Time) -> Self {
-        Self { phase, into, reason, since, ready: None, waits_for: None }
+        Self { phase, into, spread: None, reason, since, ready: None, waits_for: None }
     }
 }
 
@@ -68,14 +72,18 @@ pub struct FullShardMap {
     /// The shards that were split off, sorted by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub split_off: Vec<SplitOffShard>,
-    /// The named collections, sorted by id. It also has `default`, once that has had an alias or placement rules.
+    /// The named collections without partitions, sorted by id. It also has `default`, once that has had an alias or placement
+    /// rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub collections: Vec<MapCollection>,
+    /// The partitioned collections, sorted by id. They are listed apart, so that a client that can't route them doesn't find them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partitioned: Vec<MapCollection>,
 }
 
 impl From<ShardMap> for FullShardMap {
     fn from(map: ShardMap) -> Self {
-        Self { map, split_off: Vec::new(), collections: Vec::new() }
+        Self { map, split_off: Vec::new(), collections: Vec::new(), partitioned: Vec::new() }
     }
 }
 
@@ -91,10 +99,17 @@ impl FullShardMap {
             split_off: Vec<SplitOffShard>,
             #[serde(default)]
             collections: Vec<MapCollection>,
+            #[serde(default)]
+            partitioned: Vec<MapCollection>,
         }
         let map = serde_json::from_slice(json)?;
-        let Rest { split_off, collections } = serde_json::from_slice(json)?;
-        Ok(Self { map, split_off, collections })
+        let Rest { split_off, collections, partitioned } = serde_json::from_slice(json)?;
+        Ok(Self { map, split_off, collections, partitioned })
+    }
+
+    /// Iterates over `collections`, and then over `partitioned`.
+    pub fn all_collections(&self) -> impl Iterator<Item = &MapCollection> {
+        self.collections.iter().chain(&self.partitioned)
     }
 }
 
@@ -107,6 +122,9 @@ pub struct SplitOffShard {
     pub id: ShardId,
     /// The shard that it was split off from.
     pub from: ShardId,
+    /// The hash of the partition that was spread when it was split off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<PartitionHash>,
     /// Its epoch and copies.
     #[serde(flatten)]
     pub shard: MapShard,
@@ -126,6 +144,9 @@ pub struct FullRegistration {
     /// Whether the node can hold the copies of named collections, and fences their names. It requires `splits`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub collections: bool,
+    /// Whether the node can hold the copies of partitioned collections. It requires `collections`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partitions: bool,
     /// Whether the node holds no copies of `default`. It requires `collections`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub named_only: bool,
@@ -140,7 +161,15 @@ pub struct FullRegistration {
 
 impl From<RegisterRequest> for FullRegistration {
     fn from(node: RegisterRequest) -> Self {
-        Self { node, splits: false, collections: false, named_only: false, kind: None, seen: None }
+        Self {
+            node,
+            splits: false,
+            collections: false,
+            partitions: false,
+            named_only: false,
+            kind: None,
+            seen: None,
+        }
     }
 }
 
@@ -200,12 +229,15 @@ pub struct AssignedSplits {
     /// If set, the node builds the halves for a cut into the shard with this id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dividing: Option<ShardId>,
+    /// The hash of the partition that the cut into `dividing` spreads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<PartitionHash>,
 }
 
 impl AssignedSplits {
     /// Creates the entry of `shard`.
     pub fn new(shard: ShardId, cuts: Cuts, dividing: Option<ShardId>) -> Self {
-        Self { shard, cuts, dividing }
+        Self { shard, cuts, dividing, spread: None }
     }
 }
 
@@ -220,6 +252,10 @@ pub struct SplitReport {
     /// The halves that the node is building.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halves: Option<HalvesReport>,
+    /// An entry for each shard of a partitioned collection that the node has measured as its primary, sorted by shard id. A
+    /// partial heartbeat has the whole list too. No split of such a shard starts without its entry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "super::lenient::or_default")]
+    pub dominant: Vec<DominantPartition>,
 }
 
 impl SplitReport {

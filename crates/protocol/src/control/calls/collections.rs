@@ -7,7 +7,7 @@ use crate::control::{Call, ControlClient, ControlError};
 use crate::ids::{CollectionId, Revision};
 use crate::wire::{
     AliasChange, AliasesRequest, AliasesResponse, BackupReport, BackupResponse, Collection,
-    CreateCollectionRequest, PatchCollectionRequest, Time, UndropRequest,
+    CreateCollectionRequest, PartitionRoute, PatchCollectionRequest, Time, UndropRequest,
 };
 
 /// Each method that changes a collection returns once the change is committed. [`ControlClient::collection`] then waits until
@@ -108,6 +108,19 @@ impl ControlClient {
             format!("/v1/collections/@{id}/backups"),
             &BackupReport { started_at },
         )?;
+        Ok(self.send(&call).await?.body)
+    }
+
+    /// Sends `GET /v1/route` for a partition. A [`Router`](crate::router::Router) finds the same shards without a request.
+    ///
+    /// # Errors
+    /// [`ControlError`]: 404 if there is no such collection, and 422 if it has no partitions or the name is invalid.
+    pub async fn route_partition(
+        &self,
+        collection: &str,
+        partition: &str,
+    ) -> Result<PartitionRoute, ControlError> {
+        let call = Call::get("/v1/route").query("collection", collection).query("partition", partition);
         Ok(self.send(&call).await?.body)
     }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Collection, CollectionConfig, PlacementRules};
+use crate::hashing::Separator;
 use crate::wire::settings::present;
 
 /// The request body of `POST /v1/collections`. An absent setting is taken from the cluster's settings.
@@ -16,6 +17,10 @@ pub struct CreateCollectionRequest {
     /// From 1 to 1,000. Defaults to the number of data nodes that may hold its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_shards: Option<u32>,
+    /// One printable ASCII character. If set, each key's text before the first such character is its partition, and a
+    /// partition's keys are stored together. It can't be changed later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_separator: Option<Separator>,
     /// The wanted number of copies per shard, from 1 to 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
