@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-# Unless one is named, runs all benchmarks except sidecar, operations and backups, and availability, split and search (about an hour each):
+# Unless one is named, runs all benchmarks except sidecar, tenants, operations, backups, and the hour-long availability, split and search:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh watch        the time until a change reaches 5,000 watchers, compared with etcd's gRPC watch
@@ -13,15 +13,16 @@
 #   scripts/bench.sh split        splits shards and changes the replication factor under load; exits with 1 if a requirement is missed
 #   scripts/bench.sh collections  200 collections: first writes, balance, memory and planning time; exits with 1 on a miss
 #   scripts/bench.sh search       vector-node beside pgvector, Chroma and faiss; its memory and disk; exits with 1 on a miss
+#   scripts/bench.sh tenants      a tenant's search at 4 and 64 shards, beside a filter here and in pgvector; exits with 1 on a miss
 #   scripts/bench.sh operations   the cost of restarts, moves and splits under a searching client, at two sizes; exits with 1 on a miss
 #   scripts/bench.sh backups      the time, CPU time and memory of backups and restores, at 4 and 512 shards; exits with 1 on a miss
 #   scripts/bench.sh sidecar      a query through ruvector-sidecar, beside the same faiss search in-process; exits with 1 on a miss
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
-#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch, search
-#                                 and backups have only rounds); the order of the systems alternates, so an even number of rounds
-#                                 favours neither of two
+#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability; watch, search,
+#                                 tenants and backups have only rounds); the order of the systems alternates, so an even number of
+#                                 rounds favours neither of two
 #   --per-connection N,...        how many clients share a connection, with both systems: by default 1,4,256 (writes, reads) or
 #                                 1,100 (watch); control nodes get HTTP/1.1 for 1, and otherwise HTTP/2
 #   --watchers N, --changes N     the number of watchers, by default 5000, and of changes per round, by default 20 (watch)
@@ -41,18 +42,21 @@
 #                                 or of move, split, restart, restart-small and rolling; data only loads the directories that are
 #                                   kept between runs (operations)
 #   --peers NAME,...|none         the servers of indexing and cpu, by default pgvector,chroma; pgvector needs micromamba (search)
+#                                 or pgvector or none (tenants)
+#   --dimensions N                the dimensions of the vectors, by default 128 (tenants)
 #   --data real|synthetic         embedded WordNet glosses, the default up to 115,000 vectors, or seeded random clusters (search)
 #   --vectors N,...               the numbers of vectors, by default 100000 (search), 200000 (backups) or 10000,100000 (sidecar)
-#                                 or of indexed ones, by default 20000,200000 (operations)
+#                                 or of indexed ones, by default 20000,200000 (operations), or one tenant's, by default 1000 (tenants)
 #   --small-vectors N,...         the numbers of unindexed vectors of restart-small, by default 500000,5000000 (operations)
-#   --cache-dir DIR               where vectors and loaded directories are kept, by default target/bench-search (operations, backups)
+#   --cache-dir DIR               where vectors and loaded directories are kept, by default target/bench-search (operations, backups,
+#                                 tenants)
 #   --memory-vectors N            the number of synthetic vectors of i8-memory and i8-recall, by default 1000000 (search)
 #   --disk-dimensions N,...       the dimensions of i8-disk, by default 384,1024; only 384 can be real (search)
 #   --queries N                   the number of queries of cpu and i8-recall, by default and at most 1000; exact takes up to 100 (search)
 #                                 or of each size, by default 2000 (sidecar)
 #   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
 #   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale; mass-failover omits the last);
-#                                 by default 4,512 (backups); one count, by default 6 (search, three-nodes)
+#                                 by default 4,512 (backups) or 4,64 (tenants); one count, by default 6 (search, three-nodes)
 #   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
 #   --splits N, --vectors N       the number of splits, by default 100, and of vectors per shard, by default 10000 (split)
 #   --growth-vectors N            the number of vectors that the growing cluster loads, by default 1000000 (split)
@@ -68,12 +72,12 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | operations | backups | sidecar | routing | planner) part=$1 && shift ;;
+    writes | reads | watch | failover | tls | steady | scale | migration | availability | split | collections | search | tenants | operations | backups | sidecar | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() search=() operations=() backups=() sidecar=()
+control=() compare=() sharing=() watch=() steady=() scale=() migration=() availability=() split=() python=()
 bin="" other_build="" only="" data="" cache="${CARGO_TARGET_DIR:-target}/bench-search"
 while [ $# -gt 0 ]; do
     if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
@@ -84,16 +88,14 @@ while [ $# -gt 0 ]; do
             bin=$path
             ;;
         "split "*) split+=("$1" "$2") ;;
-        "sidecar "*) sidecar+=("$1" "$2") ;;
         "availability --compare" | "search --compare" | "operations --compare" | "backups --compare")
             for name in ruvector-cluster vector-node; do
                 [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
             done
             other_build=$path
             ;;
-        "operations --cache-dir" | "backups --cache-dir") cache=$path ;;
-        "backups "*) backups+=("$1" "$2") ;;
-        "operations "*) operations+=("$1" "$2") ;;
+        "operations --cache-dir" | "backups --cache-dir" | "tenants --cache-dir") cache=$path ;;
+        "operations "* | "backups "* | "tenants "* | "sidecar "*) python+=("$1" "$2") ;;
         *" --compare")
             if [ ! -f "$path" ] || [ ! -x "$path" ]; then fail "--compare takes a ruvector-cluster binary, and '$2' is not an executable file"; fi
             compare+=(--compare "$path")
@@ -102,7 +104,7 @@ while [ $# -gt 0 ]; do
         "scale --only") scale+=("$1" "$2") ;;
         "availability "*) availability+=("$1" "$2") ;;
         "search "*)
-            search+=("$1" "$2")
+            python+=("$1" "$2")
             case "$1" in --only) only=$2 ;; --data) data=$2 ;; esac
             ;;
         *)
@@ -123,21 +125,23 @@ done
 
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants watch || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-if [ "$part" = search ] || [ "$part" = operations ] || [ "$part" = backups ] || [ "$part" = sidecar ]; then
+# The benchmarks in Python, each with a pattern for the requirements that it needs.
+case "$part" in
+    search) module=search needs=. ;;
+    tenants) module=search.$part needs='numpy|psycopg' ;;
+    operations | backups) module=search.$part needs=numpy ;;
+    sidecar) module=search.$part needs='numpy|faiss-cpu' ;;
+    *) module="" ;;
+esac
+if [ -n "$module" ]; then
     [ "$(uname -s)" = Linux ] || fail "the $part benchmark needs Linux, since it reads the nodes' CPU time and memory from the kernel"
     need_python 11
     [ -x "$cache/venv/bin/python" ] || python3 -m venv "$cache/venv"
     export PYTHONPATH="$PWD/bench:$PWD/clients/python/src:$PWD/examples/sidecar" PYTHONDONTWRITEBYTECODE=1
-fi
-if [ "$part" = operations ] || [ "$part" = backups ]; then
-    grep '^numpy' bench/search/requirements.txt | xargs "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check
-fi
-if [ "$part" = sidecar ]; then
-    grep -E '^(faiss-cpu|numpy)' bench/search/requirements.txt | xargs "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check
+    grep -E "^($needs)" bench/search/requirements.txt | xargs "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check
 fi
 if [ "$part" = search ]; then
     if [ "$data" != synthetic ] && [ ! -f "${WNSEARCHDIR:-/usr/share/wordnet}/data.noun" ]; then apt_install wordnet-base; fi
-    "$cache/venv/bin/python" -m pip install --quiet --disable-pip-version-check --requirement bench/search/requirements.txt
     # Preparing the vectors needs no binaries.
     if [ "$only" = data ]; then bin=${bin:-.}; fi
 fi
@@ -161,9 +165,7 @@ if [ -n "$other_build" ]; then
         fi
     done
     availability+=(--compare "$work")
-    search+=(--compare "$work")
-    operations+=(--compare "$work")
-    backups+=(--compare "$work")
+    python+=(--compare "$work")
 fi
 status=0
 # run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.
@@ -187,20 +189,8 @@ if wants collections; then
 fi
 if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
 if [ "$part" = split ]; then run bench-migration split ${split[@]+"${split[@]}"}; fi
-if [ "$part" = search ]; then
-    run_program "$cache/venv/bin/python" -m search ${search[@]+"${search[@]}"} \
-        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
-fi
-if [ "$part" = operations ]; then
-    run_program "$cache/venv/bin/python" -m search.operations ${operations[@]+"${operations[@]}"} \
-        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
-fi
-if [ "$part" = backups ]; then
-    run_program "$cache/venv/bin/python" -m search.backups ${backups[@]+"${backups[@]}"} \
-        --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
-fi
-if [ "$part" = sidecar ]; then
-    run_program "$cache/venv/bin/python" -m search.sidecar ${sidecar[@]+"${sidecar[@]}"} \
+if [ -n "$module" ]; then
+    run_program "$cache/venv/bin/python" -m "$module" ${python[@]+"${python[@]}"} \
         --bin-dir "$bin" --work-dir "$work" --cache-dir "$cache" || status=$?
 fi
 if wants routing; then "$bin/bench-route" || status=$?; fi

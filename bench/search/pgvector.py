@@ -32,6 +32,8 @@ _PACKAGES = ("postgresql>=16", "pgvector>=0.8")
 _ROLE = "bench"
 _INDEX = "points_hnsw"
 _SEARCH = f"SELECT id, embedding <=> $1::vector AS distance FROM points ORDER BY distance LIMIT {K}"
+_TENANT_INDEX = "points_tenant"
+_TENANT_SEARCH = _SEARCH.replace("ORDER BY", "WHERE tenant = $2::int ORDER BY")
 _COPY_HEADER = b"PGCOPY\n\xff\r\n\0" + bytes(8)
 _COPY_TRAILER = b"\xff\xff"
 _COPY_CHUNK = 1_000
@@ -55,7 +57,7 @@ def install(cache: Path, work_dir: Path) -> Path:
         if shutil.which("micromamba") is None:
             raise Failure(
                 f"pgvector is missing: install micromamba, or create the conda environment {prefix} with postgresql and pgvector "
-                "from conda-forge, or pass --peers chroma"
+                "from conda-forge, or leave it out with --peers"
             )
         progress(f"installing PostgreSQL and pgvector in {prefix}")
         places = ["--root-prefix", str(cache / "mamba"), "--prefix", str(prefix)]
@@ -76,18 +78,13 @@ class Pgvector:
         self._dimensions = dimensions
         self._notices: list[str] = []
         connection.add_notice_handler(lambda notice: self._notices.append(notice.message_primary))
-        connection.execute("CREATE EXTENSION vector")
         # Without `parallel_workers`, PostgreSQL derives the number of workers from the table's size.
         columns = f"id bigint, embedding vector({dimensions}) STORAGE PLAIN"
         connection.execute(f"CREATE TABLE points ({columns}) WITH (parallel_workers = {workers})")
         _checked(connection.pgconn.prepare(b"nearest", _SEARCH.encode()))
 
     def load(self, vectors: Floats) -> None:
-        with self._connection.cursor().copy("COPY points FROM STDIN WITH (FORMAT BINARY)") as copy:
-            copy.write(_COPY_HEADER)
-            for start in range(0, len(vectors), _COPY_CHUNK):
-                copy.write(_copy_rows(start, vectors[start : start + _COPY_CHUNK]))
-            copy.write(_COPY_TRAILER)
+        _copy(self._connection, vectors)
         self._connection.execute("ALTER TABLE points ADD PRIMARY KEY (id)")
         # pgvector reports its parallel workers at this level.
         self._connection.execute("SET client_min_messages = debug1")
@@ -111,9 +108,32 @@ class Pgvector:
             raise Failure(f"pgvector does not use its index at ef {ef}: {' '.join(plan)[:300]}")
 
     def search(self, query: Floats) -> Hits:
-        vector = struct.pack(">hh", len(query), 0) + query.astype(">f4").tobytes()
-        rows = _checked(self._connection.pgconn.exec_prepared(b"nearest", [vector], param_formats=[1], result_format=1))
-        return [struct.unpack(">qd", rows.get_value(row, 0) + rows.get_value(row, 1)) for row in range(rows.ntuples)]
+        return _nearest(self._connection, query)
+
+    def cpu_s(self) -> float:
+        return usage.tree_cpu_s(self._pid)
+
+
+class TenantTable:
+    """A table with a B-tree index on the tenant, as pgvector advises for a filter that matches few rows. Its searches are exact."""
+
+    def __init__(self, pid: int, connection: Any) -> None:
+        self._pid = pid
+        self._connection = connection
+
+    def load_tenants(self, vectors: Floats, tenants: int) -> None:
+        execute, dimensions = self._connection.execute, vectors.shape[1]
+        tenant = f"tenant int GENERATED ALWAYS AS (mod(id, {tenants})) STORED"
+        execute(f"CREATE TABLE points (id bigint, embedding vector({dimensions}) STORAGE PLAIN, {tenant}) WITH (parallel_workers = 0)")
+        _copy(self._connection, vectors)
+        for statement in (f"CREATE INDEX {_TENANT_INDEX} ON points (tenant)", "VACUUM ANALYZE points", "CHECKPOINT"):
+            execute(statement)
+        _checked(self._connection.pgconn.prepare(b"nearest", _TENANT_SEARCH.encode()))
+        if not any(_TENANT_INDEX in line for (line,) in execute(f"EXPLAIN EXECUTE nearest('{[1] * dimensions}', 0)")):
+            raise Failure("pgvector does not use the index on the tenant")
+
+    def search_tenant(self, tenant: int, query: Floats) -> Hits:
+        return _nearest(self._connection, query, struct.pack(">i", tenant))
 
     def cpu_s(self) -> float:
         return usage.tree_cpu_s(self._pid)
@@ -121,11 +141,30 @@ class Pgvector:
 
 @contextmanager
 def running(prefix: Path, directory: Path, data: Dataset, report: Report) -> Iterator[Pgvector]:
-    """Starts a server that is sized for `data`. Afterwards it stops the server and deletes its data, but keeps its log."""
-    progress("starting pgvector")
+    """Starts a server that is sized for `data`."""
     # The process that builds an index takes part in the work.
     workers = max(1, len(os.sched_getaffinity(0)) - 1)
     settings = _settings(data, workers)
+    with _serving(prefix, directory, settings) as (pid, connection):
+        report.note(
+            f"{_versions(connection)}: binary COPY, then a primary key and a parallel build of an HNSW index with default "
+            "parameters; searches are one prepared statement with binary values, and EXPLAIN must show the index at every ef; "
+            + ", ".join(f"{name}={value}" for name, value in settings.items())
+        )
+        yield Pgvector(pid, connection, data.dimensions, workers)
+
+
+@contextmanager
+def running_tenants(prefix: Path, directory: Path, data: Dataset, report: Report) -> Iterator[TenantTable]:
+    with _serving(prefix, directory, _settings(data, 0)) as (pid, connection):
+        report.note(f"{_versions(connection)}: one table in shared buffers, a B-tree index on the tenant, and a prepared statement")
+        yield TenantTable(pid, connection)
+
+
+@contextmanager
+def _serving(prefix: Path, directory: Path, settings: dict[str, str]) -> Iterator[tuple[int, Any]]:
+    """Starts a server, and yields its pid and a connection. Afterwards it stops the server and deletes its data, but keeps its log."""
+    progress("starting pgvector")
     port, password, log = next(processes.free_ports()), secrets.token_hex(16), directory.with_suffix(".log")
     with ExitStack() as stack:
         directory.mkdir(mode=0o700, parents=True)
@@ -147,9 +186,8 @@ def running(prefix: Path, directory: Path, data: Dataset, report: Report) -> Ite
         stack.callback(processes.stop, process, signal.SIGQUIT)
         connection = _connect(process, port, password, log)
         stack.callback(connection.close)
-        server = Pgvector(process.pid, connection, data.dimensions, workers)
-        report.note(_describe(connection, settings))
-        yield server
+        connection.execute("CREATE EXTENSION vector")
+        yield process.pid, connection
 
 
 def _settings(data: Dataset, workers: int) -> dict[str, str]:
@@ -170,14 +208,10 @@ def _settings(data: Dataset, workers: int) -> dict[str, str]:
     }
 
 
-def _describe(connection: Any, settings: dict[str, str]) -> str:
+def _versions(connection: Any) -> str:
     versions = "SELECT extversion, current_setting('server_version') FROM pg_extension WHERE extname = 'vector'"
     extension, server = connection.execute(versions).fetchone()
-    return (
-        f"pgvector {extension} on PostgreSQL {server}: binary COPY, then a primary key and a parallel build of an HNSW index with default "
-        "parameters; searches are one prepared statement with binary values, and EXPLAIN must show the index at every ef; "
-        + ", ".join(f"{name}={value}" for name, value in settings.items())
-    )
+    return f"pgvector {extension} on PostgreSQL {server}"
 
 
 def _is_public(directory: Path) -> bool:
@@ -213,6 +247,20 @@ def _connect(process: subprocess.Popen[bytes], port: int, password: str, log: Pa
 
     processes.wait_until("PostgreSQL accepts connections", connects, 120)
     return connections[0]
+
+
+def _nearest(connection: Any, query: Floats, *parameters: bytes) -> Hits:
+    values = [struct.pack(">hh", len(query), 0) + query.astype(">f4").tobytes(), *parameters]
+    rows = _checked(connection.pgconn.exec_prepared(b"nearest", values, param_formats=[1] * len(values), result_format=1))
+    return [struct.unpack(">qd", rows.get_value(row, 0) + rows.get_value(row, 1)) for row in range(rows.ntuples)]
+
+
+def _copy(connection: Any, vectors: Floats) -> None:
+    with connection.cursor().copy("COPY points (id, embedding) FROM STDIN WITH (FORMAT BINARY)") as copy:
+        copy.write(_COPY_HEADER)
+        for start in range(0, len(vectors), _COPY_CHUNK):
+            copy.write(_copy_rows(start, vectors[start : start + _COPY_CHUNK]))
+        copy.write(_COPY_TRAILER)
 
 
 def _copy_rows(first_id: int, vectors: Floats) -> bytes:
