@@ -14,6 +14,8 @@
 #                                            pauses that program, damages its files, and checks its indexes
 #   scripts/chaos.sh --broken-collection ..  with --vector-nodes or --sidecars: keeps one collection broken, and allows no
 #                                            failed request to another
+#   scripts/chaos.sh --partitions ..         with --vector-nodes or --sidecars: each tenant must see exactly its own points
+#                                            across splits, failovers and restores of the control nodes
 #   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
 #                                            in a directory of that name, plain or as .xz); with --vector-nodes, add
 #                                            --new-control-nodes to mix only the data nodes

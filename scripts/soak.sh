@@ -95,8 +95,8 @@ whole_part() {
 }
 
 begin_work soak
-failed=0 total_s=$((minutes * 60)) kinds=12
-if [ -n "$beside" ]; then kinds=13; fi
+failed=0 total_s=$((minutes * 60)) kinds=14
+if [ -n "$beside" ]; then kinds=15; fi
 chaos_s=$((total_s * 55 / 100 / kinds))
 say "seed $seed"
 part simulation simulation $((total_s * 30 / 100))
@@ -112,6 +112,8 @@ part "chaos, slow starts" chaos $chaos_s --vector-nodes --only slow-start
 part "chaos, index transfers" chaos $chaos_s --vector-nodes --only index-damage
 part "chaos, broken collection" chaos $chaos_s --vector-nodes --broken-collection
 part "chaos, broken index" chaos $chaos_s --sidecars --broken-collection
+part "chaos with tenants" chaos $chaos_s --vector-nodes --partitions
+part "chaos, sidecar tenants" chaos $chaos_s --sidecars --partitions
 part "damaged files" chaos $chaos_s --sweep 324
 if [ -n "$beside" ]; then part "chaos, mixed versions" chaos $chaos_s --vector-nodes --beside "$beside"; fi
 whole_part "system calls" scripts/strace.sh "$built/ruvector-cluster"

@@ -75,15 +75,15 @@ class Index:
             self.change(*change)
             self.log.write(json.dumps(change).encode() + b"\n")
 
-    def query(self, query: dict[str, Any]) -> Any:
+    def query(self, query: dict[str, Any], prefix: str) -> Any:
         if "dump" in query:
             return {"node": NODE, "rows": {key: value for key, (_, value) in self.rows.items()}}
         if "keys" in query:
-            return [{**self.rows[key][1], "key": key, "score": 0} for key in query["keys"] if key in self.rows]
+            return [{**self.rows[key][1], "key": key, "score": 0} for key in query["keys"] if key in self.rows and key.startswith(prefix)]
         hits = [
             {**value, "key": key, "score": math.dist(value["vector"], query["vector"])}
             for key, (_, value) in self.rows.items()
-            if "metadata" in value or not query.get("metadata")
+            if key.startswith(prefix) and ("metadata" in value or not query.get("metadata"))
         ]
         if any(hit.get("fault") == "query" for hit in hits):
             time.sleep(SLOW_QUERY_S)
@@ -112,7 +112,8 @@ class Session:
         if op == "apply":
             self.index.apply(request["put"], request["remove"])
             return {}
-        return {"result": self.index.query(request["query"])}
+        prefix = "" if BUG == "ignores-partition" else request.get("prefix", "")
+        return {"result": self.index.query(request["query"], prefix)}
 
     def serve(self, connection: socket.socket) -> None:
         with connection, connection.makefile("rb") as lines:
@@ -138,7 +139,7 @@ def connect() -> socket.socket:
 def main() -> None:
     try:
         first = connect()
-        first.sendall(b'{"protocol":1}\n')
+        first.sendall(b'{"protocol":1,"partitions":true}\n')
         for _ in first.makefile("rb"):
             threading.Thread(target=Session().serve, args=(connect(),), daemon=True).start()
     except (ConnectionError, FileNotFoundError):

@@ -30,6 +30,23 @@ impl Dialect {
         }
     }
 
+    pub(crate) fn delete(self, id: &str) -> Post {
+        match self {
+            Self::VectorNode => ("delete", json!({ "ids": [id] })),
+            Self::Sidecar => ("delete", json!({ "keys": [id] })),
+        }
+    }
+
+    /// Takes the points out of a page of a scroll.
+    pub(crate) fn take_points(self, page: &mut Value) -> Vec<Value> {
+        match self {
+            Self::VectorNode => page["points"].as_array_mut().map(std::mem::take).unwrap_or_default(),
+            Self::Sidecar => {
+                page["rows"].as_array_mut().into_iter().flatten().map(|row| row["value"].take()).collect()
+            }
+        }
+    }
+
     pub(crate) fn search(self, vector: &[f32], k: usize) -> Post {
         let query = json!({ "vector": vector, "k": k });
         match self {
@@ -93,7 +110,7 @@ impl DataClient {
 
     /// Deletes a row at a sidecar.
     pub(crate) async fn delete(&self, addr: &str, id: &str) -> Result<Option<Epoch>, Failure> {
-        self.change(addr, ("delete", json!({ "keys": [id] })), ("deleted", 1)).await
+        self.change(addr, self.dialect.delete(id), ("deleted", 1)).await
     }
 
     pub(crate) async fn search(&self, addr: &str, vector: &[f32], k: usize) -> Result<Response, Failure> {

@@ -26,6 +26,7 @@ use crate::cluster::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::dialect::{Dialect, Post};
 use crate::faults::{Faults, healthy_map};
 use crate::monitor::MonitorStats;
+use crate::operator::change;
 use crate::points::DIMENSIONS;
 use crate::rounds::DATA_NODES;
 use crate::run::RunConfig;
@@ -206,14 +207,6 @@ async fn recover(cluster: &mut Cluster, clients: &Clients) -> Result<()> {
 fn collection(name: &str) -> Value {
     let (config, placement) = (json!({"dimensions": DIMENSIONS}), json!({"exclude": {"pool": ["spare"]}}));
     json!({"name": name, "num_shards": 3, "replication_factor": 3, "config": config, "placement": placement})
-}
-
-async fn change(cluster: &Cluster, method: Method, path: &str, body: Value) -> Result<Value> {
-    cluster.log(&format!("{method} {path} {body}"));
-    let key = Some(body["name"].as_str().unwrap_or(path).to_owned());
-    let request = ApiRequest { key, ..ApiRequest::write(method, path, Some(body)) };
-    let response = cluster.retry_until(&request, RECOVERY_TIMEOUT, |response| response.status < 300).await;
-    Ok(response.map_err(Error::msg)?.body)
 }
 
 /// The clients of the data nodes.

@@ -18,6 +18,8 @@
 //!
 //! `--broken-collection` keeps one collection broken, and allows no failed request to another (`isolation.rs`).
 //!
+//! `--partitions` checks what each tenant of a partitioned collection sees across splits, failovers and restores (`tenants.rs`).
+//!
 //! On a violation, scripts/chaos.sh exits with 1 and keeps the data, logs and history.
 //!
 //! Without the script's `--release`, a long run may fail because hashing a control node's state exceeds a 3 s timeout.
@@ -37,6 +39,7 @@ mod isolation;
 mod keys;
 mod links;
 mod monitor;
+mod operator;
 mod points;
 mod probes;
 mod process;
@@ -50,6 +53,7 @@ mod settings;
 mod stalls;
 mod summary;
 mod sweep;
+mod tenants;
 /// How this build displays stored texts. It is included by path, because the runner does not link the product.
 #[path = "../../../src/text"]
 mod text {
@@ -124,6 +128,11 @@ struct Options {
     /// Instead of injecting other faults, keep one collection broken, and require every request to another one to succeed.
     #[arg(long, requires = "data_nodes", conflicts_with_all = ["beside", "sweep", "only", "collections", "clients", "without_quorum"])]
     broken_collection: bool,
+    /// Instead of injecting other faults, take partitioned collections through splits, failovers and a restore of the control nodes,
+    /// and require each tenant to see exactly its own points.
+    #[arg(long, requires = "data_nodes")]
+    #[arg(conflicts_with_all = ["beside", "sweep", "only", "collections", "broken_collection", "secure", "without_quorum"])]
+    partitions: bool,
     /// Enable TLS, tokens and roles.
     #[arg(long)]
     secure: bool,
@@ -274,6 +283,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         (Some(cycles), _) => reopen::run(&config, cycles).await?,
         (None, Some(cases)) => sweep::run(&config, first..first + cases as usize, &options.files).await?,
         (None, None) if options.broken_collection => isolation::run(&config).await?,
+        (None, None) if options.partitions => tenants::run(&config).await?,
         (None, None) => run::run(&config).await?,
     };
     println!("{:<36}{}\n{summary}", "seed", config.seed);

@@ -20,6 +20,8 @@ pub(crate) enum IndexBug {
     DropsWrites,
     /// The program ignores one delete in 8.
     DropsDeletes,
+    /// The program searches the rows of all partitions.
+    IgnoresPartition,
 }
 
 /// The programs of all sidecars. Dropping this kills them.

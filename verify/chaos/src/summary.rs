@@ -10,6 +10,7 @@ use crate::faults::{Faults, Harm, Kind, OutageCounts};
 use crate::isolation::Breakage;
 use crate::monitor::MonitorStats;
 use crate::sweep::CaseCounts;
+use crate::tenants::Events;
 use ruvector_cluster_witness::recorder::History;
 
 /// The results of a run.
@@ -23,6 +24,8 @@ pub(crate) struct Summary {
     pub(crate) damaged: BTreeMap<&'static str, CaseCounts>,
     /// The cases of a run with `--broken-collection`.
     pub(crate) broken: BTreeMap<Breakage, u64>,
+    /// The steps of a run with `--partitions`.
+    pub(crate) tenant_events: Option<Events>,
     served_with_broken_links: usize,
     served_with_stalled_disk: usize,
     harmed_transfers: BTreeMap<Harm, u64>,
@@ -51,6 +54,7 @@ impl Summary {
             cycles: None,
             damaged: BTreeMap::new(),
             broken: BTreeMap::new(),
+            tenant_events: None,
             served_with_broken_links: faults.served_with_broken_links,
             served_with_stalled_disk: faults.served_with_stalled_disk,
             harmed_transfers: faults.harmed_transfers.clone(),
@@ -79,7 +83,11 @@ impl fmt::Display for Summary {
             row(&format!("  {kind}, {outcome}"), count.to_string())?;
         }
         let cases = self.damaged.values().map(|counts| &counts.cases).chain(self.broken.values());
-        row("faults", self.faults.values().chain(cases).sum::<u64>().to_string())?;
+        let steps = self.tenant_events.iter().flat_map(Events::values);
+        row("faults", self.faults.values().chain(cases).chain(steps).sum::<u64>().to_string())?;
+        for (step, count) in self.tenant_events.iter().flatten() {
+            row(&format!("  {step}"), count.to_string())?;
+        }
         for (kind, CaseCounts { cases, refused }) in &self.damaged {
             let refusals =
                 if *refused > 0 { format!(", {refused} of them needed the remedy") } else { String::new() };
@@ -97,7 +105,7 @@ impl fmt::Display for Summary {
         if let Some(cycles) = self.cycles {
             row("restarts per second", format!("{:.2}", cycles as f64 / self.took.as_secs_f64()))?;
         }
-        if self.damaged.is_empty() && self.broken.is_empty() {
+        if self.damaged.is_empty() && self.broken.is_empty() && self.tenant_events.is_none() {
             let opening = self.killed_opening;
             row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
             let OutageCounts { total, serving, served } = self.outages;
@@ -119,11 +127,13 @@ impl fmt::Display for Summary {
         if let Some(cuts) = self.cuts {
             row("completed splits", cuts.to_string())?;
         }
-        row("elections", self.elections.to_string())?;
-        row("state hashes compared", self.compared.to_string())?;
-        row("watch events", self.watched.to_string())?;
-        row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.with_faults))?;
-        row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.without_faults))?;
+        if self.tenant_events.is_none() {
+            row("elections", self.elections.to_string())?;
+            row("state hashes compared", self.compared.to_string())?;
+            row("watch events", self.watched.to_string())?;
+            row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.with_faults))?;
+            row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.without_faults))?;
+        }
         row("violations", self.violations.len().to_string())?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION  {violation}")?;

@@ -1,10 +1,8 @@
 //! What an operator does during a sweep: stop and start nodes, read their errors, and follow the remedies.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use reqwest::Method;
 use ruvector_cluster_witness::{ApiRequest, ApiResponse};
 use serde_json::{Value, json};
@@ -13,6 +11,7 @@ use super::case::State;
 use super::files::{Plane, Remedy};
 use super::{Sweep, eventually};
 use crate::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::operator::{back_up, command, restore};
 use crate::process::NodeProcess;
 
 /// The node whose file is damaged.
@@ -132,41 +131,12 @@ impl Sweep {
 /// Replaces a new cluster by the restore of its backup. Every control node then depends on a snapshot, which would otherwise take
 /// 50,000 log entries.
 pub(super) async fn restore_from_backup(cluster: &mut Cluster) -> Result<()> {
-    let backup = cluster.config.work.join("backup");
-    eventually(async || {
-        let response = cluster.api.send(&cluster.addr(0), &ApiRequest::get("/v1/snapshot")).await;
-        let response =
-            response.ok().filter(|response| response.status == 200).context("cannot take a backup")?;
-        Ok(std::fs::write(&backup, response.bytes)?)
-    })
-    .await?;
-    for node in cluster.members() {
-        cluster.kill(node);
-        cluster.wipe(node)?;
-    }
-    let restore = ["snapshot".to_owned(), "restore".to_owned(), backup.display().to_string()];
-    command(cluster, restore.iter().chain(&cluster.args(0)[1..])).await?;
-    cluster.heal()?;
-    ensure!(cluster.wait_until_serving().await, "the restored cluster does not serve");
-    let resume = ApiRequest::write(Method::POST, "/v1/cluster/resume", Some(json!({})));
-    cluster
-        .retry_until(&resume, RECOVERY_TIMEOUT, |response| response.status < 300)
-        .await
-        .map(drop)
-        .map_err(|why| anyhow!(why))
+    let backup = back_up(cluster, "backup").await?;
+    restore(cluster, &backup).await
 }
 
 /// Runs an operator's command against the cluster.
 async fn admin(cluster: &Cluster, args: &[&str]) -> Result<()> {
     let target = [Some(format!("--url={}", cluster.addr(0))), crate::secure::flag("--access", "admin.json")];
     command(cluster, args.iter().copied().chain(target.iter().flatten().map(String::as_str))).await
-}
-
-async fn command(cluster: &Cluster, args: impl Iterator<Item = impl AsRef<OsStr>>) -> Result<()> {
-    let mut command = Command::new(&cluster.config.programs[0]);
-    let line = format!("{:?}", command.args(args));
-    let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    let [out, err] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    ensure!(output.status.success(), "{line}: {}: {out}{err}", output.status);
-    Ok(())
 }
