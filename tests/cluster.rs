@@ -15,6 +15,7 @@ mod members;
 mod names;
 mod no_quorum;
 mod operator;
+mod partitions;
 mod phase_faults;
 mod power_failure;
 mod quantization;

@@ -7,6 +7,7 @@ mod backups;
 mod clients;
 mod collections;
 mod mixed;
+mod partitions;
 mod rolling;
 mod sidecar;
 mod splits;

@@ -76,7 +76,7 @@ async fn move_shard(api: &Api, shard: u32, before: &ShardMap) -> Result<(), Stri
 
 /// All control nodes lose their disks, and the first one's directory is restored from the backup.
 pub(crate) fn lose_and_restore(cluster: &mut ControlCluster, backup: &Path, before: &ClusterView) {
-    for node in 0..3 {
+    for node in cluster.running() {
         cluster.kill(node);
         std::fs::remove_dir_all(cluster.data_dir(node)).unwrap();
     }

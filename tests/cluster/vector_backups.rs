@@ -22,7 +22,7 @@ const SLOWLY: &str = "--max-rate 60kB";
 const SAMPLE: usize = 30;
 
 /// Starts a data node for each of `dimensions`. A `vector-node` with 0 holds only named collections. Only the test moves shards.
-async fn start(kind: Kind, dimensions: &[usize]) -> (ControlCluster, Vec<DataNode>) {
+pub(super) async fn start(kind: Kind, dimensions: &[usize]) -> (ControlCluster, Vec<DataNode>) {
     let factor = dimensions.iter().filter(|count| **count > 0).count().max(1).to_string();
     let options =
         Options { count: 1, ..Options::default() }.shards(2).flags(&["--replication-factor", &factor]);
@@ -43,7 +43,7 @@ async fn start(kind: Kind, dimensions: &[usize]) -> (ControlCluster, Vec<DataNod
     (cluster, nodes)
 }
 
-fn url_of(cluster: &ControlCluster) -> String {
+pub(super) fn url_of(cluster: &ControlCluster) -> String {
     format!("--url {}", cluster.addr(0))
 }
 

@@ -1,4 +1,4 @@
-"""A sidecar's program that accepts any value. A query returns the number of a shard's rows."""
+"""A sidecar's program that accepts any value. A query returns the number of a shard's rows, or the keys of its partition."""
 
 from __future__ import annotations
 
@@ -25,11 +25,12 @@ def serve_index() -> None:
             if request["op"] == "stamps":
                 response["rows"] = list(stamps.items())
             if request["op"] == "query":
-                response["result"] = len(stamps)
+                prefix = request.get("prefix")
+                response["result"] = [{"key": key} for key in stamps if key.startswith(prefix)] if prefix else len(stamps)
             connection.sendall(json.dumps(response).encode() + b"\n")
 
 
 first = connect()
-first.sendall(b'{"protocol": 1}\n')
+first.sendall(b'{"protocol": 1, "partitions": true}\n')
 for _ in first.makefile("rb"):
     threading.Thread(target=serve_index, daemon=True).start()

@@ -107,7 +107,7 @@ pub async fn ends_with(code: i32, mut command: Process) -> String {
 }
 
 /// Repeats a request until it succeeds.
-async fn post(node: &Api, collection: &str, route: &str, body: &Value) -> Value {
+pub async fn post(node: &Api, collection: &str, route: &str, body: &Value) -> Value {
     let path = format!("/v1/collections/{collection}/{route}");
     wait_for(&path, DEADLINE, async || node.post_as(&path, body).await).await
 }
