@@ -68,6 +68,8 @@ settled-before-promises ruvector-cluster --lib change_settles_after_promises_exp
 delete-follows-alias ruvector-cluster --test=integration switch_during_a_delete_by_filter
 purge-unchecked ruvector-cluster --lib purge_is_rejected_before_its_time_and_after_an_undrop
 purge-by-id-only ruvector-cluster --lib purge_spares_the_files_of_another_collection
+route-unchecked ruvector-cluster-data-node --lib copy_checks_the_whole_route_of_each_key
+spread-unchecked ruvector-cluster-data-node --lib halves_refuse_a_cut_that_spreads_another_partition
 absence-deletes ruvector-cluster-data-node --lib only_a_purge_deletes_copies
 purged-copy-recreated ruvector-cluster-data-node --lib only_a_purge_deletes_copies
 bad-config-installed ruvector-cluster-data-node --lib invalid_config_holds_back_only_its_collection

@@ -41,6 +41,7 @@ mod links;
 mod outcome;
 mod outside;
 mod pacing;
+pub(crate) mod partitions;
 mod published;
 mod splits;
 mod store;
@@ -365,7 +366,9 @@ impl<N: NodeStore> Copies<N> {
         let store = self.store.open(shard).await?;
         let found_under = self.store.age().unwrap_or_default().incarnation;
         let (links, idle_permits) = (self.links.clone(), self.idle_permits.clone());
-        let handle = Arc::new(CopyHandle::start(links, idle_permits, shard, store, found_under).await);
+        let partitioning = self.partitioning(shard);
+        let handle =
+            Arc::new(CopyHandle::start(links, idle_permits, shard, store, found_under, partitioning).await);
         unpoison(&self.all).insert(shard, handle.clone());
         Ok(handle)
     }

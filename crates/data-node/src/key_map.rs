@@ -4,12 +4,15 @@
 //! waste would exceed the size of a quantized vector. Here, entries are in sorted *runs* that grow in small steps. Unlike a hash map,
 //! the map never blocks its readers while it copies itself.
 
+mod prefixes;
 mod sorting;
+mod weights;
 
 use std::ops::{Bound, RangeBounds};
 
 use crate::replica::Key;
 pub(crate) use sorting::ascending;
+use weights::Weights;
 
 /// A run is split in two before it exceeds this length.
 const MAX_RUN: usize = 128;
@@ -22,11 +25,12 @@ pub struct KeyMap<V> {
     /// None is empty, and their concatenation is sorted.
     runs: Vec<Vec<(Key, V)>>,
     len: usize,
+    weights: Weights<V>,
 }
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        Self { runs: Vec::new(), len: 0 }
+        Self { runs: Vec::new(), len: 0, weights: Weights::none() }
     }
 }
 
@@ -50,6 +54,7 @@ impl<V> KeyMap<V> {
             map.len += run.len();
             map.runs.push(run);
         }
+        map.weights.recount(&map.runs);
         debug_assert!(map.iter().is_sorted_by(|a, b| a.0 < b.0));
         map
     }
@@ -82,7 +87,7 @@ impl<V> KeyMap<V> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
-    /// Returns the value of `key`, for a change.
+    /// Returns the value of `key`, for a change that keeps its weight.
     pub fn get_mut(&mut self, key: &str) -> Option<&mut V> {
         let (run, at) = self.find(key);
         Some(&mut self.runs.get_mut(run)?[at.ok()?].1)
@@ -91,12 +96,19 @@ impl<V> KeyMap<V> {
     /// Sets the value of `key`, and returns the previous one.
     pub fn insert(&mut self, key: Key, value: V) -> Option<V> {
         let (number, at) = match self.find(&key) {
-            (run, Ok(at)) => return Some(std::mem::replace(&mut self.runs[run][at].1, value)),
+            (run, Ok(at)) => {
+                self.weights.add(run, &value);
+                let old = std::mem::replace(&mut self.runs[run][at].1, value);
+                self.weights.subtract(run, &old);
+                return Some(old);
+            }
             (run, Err(at)) => (run, at),
         };
         if self.runs.is_empty() {
             self.runs.push(Vec::new());
+            self.weights.recount(&self.runs);
         }
+        self.weights.add(number, &value);
         let run = &mut self.runs[number];
         if run.len() == run.capacity() {
             run.reserve_exact(STEP);
@@ -106,6 +118,7 @@ impl<V> KeyMap<V> {
             // Shrinking in place might not free the other half.
             let halves = [run.drain(..MAX_RUN / 2).collect(), run.drain(..MAX_RUN / 2).collect()];
             self.runs.splice(number..=number, halves);
+            self.weights.replace(number, &self.runs[number..number + 2]);
         }
         self.len += 1;
         None
@@ -116,8 +129,10 @@ impl<V> KeyMap<V> {
         let (number, at) = self.find(key);
         let run = self.runs.get_mut(number)?;
         let (_, value) = run.remove(at.ok()?);
+        self.weights.subtract(number, &value);
         if run.is_empty() {
             self.runs.remove(number);
+            self.weights.replace(number, &[]);
         } else if run.capacity() >= run.len() + 2 * STEP {
             run.shrink_to_fit();
         }
@@ -132,6 +147,7 @@ impl<V> KeyMap<V> {
             !run.is_empty()
         });
         self.len = self.runs.iter().map(Vec::len).sum();
+        self.weights.recount(&self.runs);
     }
 
     /// Iterates over all entries.
@@ -139,7 +155,7 @@ impl<V> KeyMap<V> {
         self.runs.iter().flatten().map(|(key, value)| (key, value))
     }
 
-    /// Iterates over all entries, for changes of their values.
+    /// Iterates over all entries, for changes of their values that keep their weights.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Key, &mut V)> {
         self.runs.iter_mut().flatten().map(|(key, value)| (&*key, value))
     }
@@ -175,6 +191,37 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn prefixes_and_weights_match_a_scan(
+            changes in prop::collection::vec((key(), 0..100_u64), 0..800),
+            removed in 0..10_u32,
+            after in prop::option::of(key()),
+        ) {
+            let mut map = KeyMap::<u64>::default().weighted(|value| *value);
+            for (key, value) in &changes {
+                map.insert(key.clone(), *value);
+            }
+            for (key, _) in changes.iter().filter(|(key, _)| **key < *removed.to_string()) {
+                map.remove(key);
+            }
+            if removed == 0 {
+                map.retain(|value| *value > 50);
+            }
+            for prefix in ["", "0", "1", "3", "42", "599", "9", "x"] {
+                let scan = || map.iter().filter(|(key, _)| key.starts_with(prefix));
+                prop_assert_eq!(map.count_prefix(prefix), scan().count());
+                prop_assert_eq!(map.weigh_prefix(prefix), scan().map(|(_, value)| *value).sum::<u64>());
+                let rest = scan().filter(|(key, _)| Some(*key) > after.as_ref());
+                prop_assert!(map.with_prefix(prefix, after.as_deref()).eq(rest));
+            }
+            let mut offset = 0;
+            for (key, value) in map.iter().filter(|(_, value)| **value > 0) {
+                prop_assert_eq!(map.key_at_weight(offset), Some(key));
+                offset += value;
+            }
+            prop_assert_eq!(map.key_at_weight(offset), None);
+        }
+
         #[test]
         fn collects_like_a_btree_map(keys in prop::collection::vec("(|tenant/1|tenant/1/document/)[\\x00aé]{0,4}", 0..400)) {
             let entries = || keys.iter().map(|key| Key::from(key.as_str())).zip(0..);

@@ -65,6 +65,7 @@ mod min_in_sync;
 mod ops;
 pub(crate) mod output;
 pub(crate) mod pace;
+pub(crate) mod partitioning;
 mod payload;
 mod peer;
 mod reporting;

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::wire::CollectionConfig;
 use serde::Serialize;
@@ -45,7 +46,7 @@ pub const NAMED_ONLY_LAYOUT: &str = "named collections only";
 ///
 /// | Purpose | Members |
 /// |---|---|
-/// | named collections | `COLLECTIONS`, `options_for`, `node_kind`, `layout`, `config_notice`, `set_dropped` |
+/// | named collections | `COLLECTIONS`, `PARTITIONS`, `options_for`, `node_kind`, `layout`, `config_notice`, `set_dropped` |
 /// | faster writes and transfers | `ROWS_PER_WRITE`, `REMOVALS_PER_WRITE`, `MIN_DIRECT_BYTES`, `get_adjacent` |
 /// | damage | `VERIFIES_ROWS`, `keys_of`, `damage_at_open`, `scan_damaged`, `verify` |
 /// | disk space and memory | `space`, `reclaim`, `cancel_reclaim`, `memory_bytes` |
@@ -76,6 +77,9 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     const VERIFIES_ROWS: bool = false;
     /// Whether the node holds copies of named collections. If so, implement [`options_for`](ShardStore::options_for).
     const COLLECTIONS: bool = false;
+    /// Whether the node holds and serves partitioned collections. It needs [`COLLECTIONS`](ShardStore::COLLECTIONS). If so,
+    /// [`search`](ShardStore::search) must return only rows of [`View::partition`].
+    const PARTITIONS: bool = false;
 
     /// Returns the options for the databases of a named collection, given the node's `options` and the collection's immutable
     /// `config`. All nodes must interpret a config alike. This is called for each request, so it must be fast.
@@ -320,6 +324,7 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
 pub struct View<'a, S> {
     store: &'a S,
     content: &'a RwLock<Content>,
+    partition: Option<&'a Partition>,
     fresh: Vec<Row>,
     outdated: BTreeSet<Key>,
     /// Ascending. These keys count as outdated.
@@ -329,7 +334,7 @@ pub struct View<'a, S> {
 }
 
 impl<'a, S: ShardStore> View<'a, S> {
-    pub(crate) fn new(store: &'a S, content: &'a RwLock<Content>) -> Self {
+    pub(crate) fn new(store: &'a S, content: &'a RwLock<Content>, partition: Option<&'a Partition>) -> Self {
         let now = read(content);
         let (fresh, pending_deletes) = (now.fresh(usize::MAX), now.pending_deletes(usize::MAX));
         let damaged: Vec<Key> = now.damaged_after(None).map(|(key, _)| key.clone()).collect();
@@ -337,12 +342,18 @@ impl<'a, S: ShardStore> View<'a, S> {
         drop(now);
         let replaced = fresh.iter().map(|row| &row.key).chain(&damaged).cloned();
         let outdated = pending_deletes.into_iter().chain(replaced).collect();
-        Self { store, content, outdated, fresh, damaged, awaits_repair }
+        Self { store, content, partition, outdated, fresh, damaged, awaits_repair }
     }
 
     /// Whether one of `keys` is damaged. Without keys: whether any row waits for its repair.
     pub(crate) fn lacks(&self, keys: Option<&[Key]>) -> bool {
         keys.map_or(self.awaits_repair, |keys| keys.iter().any(|key| self.damaged.binary_search(key).is_ok()))
+    }
+
+    /// Returns the partition that the search is restricted to. [`rows`](View::rows) applies that restriction. The database and
+    /// all other methods cover the whole shard, so the search must filter their keys.
+    pub fn partition(&self) -> Option<&Partition> {
+        self.partition
     }
 
     /// Returns the database. Some of its rows may be outdated ([`is_current`](View::is_current)).
@@ -388,12 +399,13 @@ impl<'a, S: ShardStore> View<'a, S> {
         &self.damaged
     }
 
-    /// Iterates over all current rows in key order, for databases without an index. Rows are read lazily.
+    /// Iterates over all current rows in key order, for databases without an index. Rows are read lazily. A search with a
+    /// [`partition`](View::partition) gets only the rows of that.
     ///
     /// # Errors
     /// If a row can't be read.
     pub fn rows(&self) -> impl Iterator<Item = Result<Row, StoreFault>> {
-        let keys = read(self.content).keys();
+        let keys = read(self.content).keys(self.partition.map_or("", Partition::prefix));
         keys.into_iter().filter_map(move |key| read_row(self.content, self.store, &key)?.1.transpose())
     }
 

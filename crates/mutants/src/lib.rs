@@ -122,6 +122,10 @@ mutants! {
     AdoptBeforeCut = "adopt-before-cut",
     /// A copy serves keys that a cut has given to another shard.
     KeysUnchecked = "keys-unchecked",
+    /// A copy of a partitioned collection serves keys whose partition belongs to another of its first shards.
+    RouteUnchecked = "route-unchecked",
+    /// A copy makes a cut with halves that spread another partition.
+    SpreadUnchecked = "spread-unchecked",
     /// A restored cluster ignores the cuts that its backup lacks.
     RestoreForgetsCuts = "restore-forgets-cuts",
     /// A promise that a copy made before a cut does not bind the split-off half.

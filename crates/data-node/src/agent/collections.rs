@@ -36,6 +36,9 @@ pub trait CollectionHost: Send + Sync + 'static {
         None
     }
 
+    /// Whether the node holds copies of partitioned collections.
+    fn supports_partitions(&self) -> bool;
+
     /// Puts the records of all assigned collections into effect. Returns the collections whose copies can't be opened.
     async fn admit(&self, assigned: Vec<CollectionShards>) -> BTreeSet<CollectionId>;
 

@@ -246,7 +246,11 @@ impl Session<'_> {
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.splits = self.agent.host.split_report();
-        request.collections = self.agent.collections.as_ref().map(|host| host.report());
+        request.collections = self.agent.collections.as_ref().map(|host| {
+            let mut report = host.report();
+            report.partitions = host.supports_partitions();
+            report
+        });
         request.integrity = self.agent.host.integrity_report();
         request.index_backlogs = self.agent.host.index_backlogs();
         request.index_sizes = self.agent.host.index_sizes();

@@ -20,6 +20,7 @@ use crate::replica::event::{Refusal, ReportOutcome};
 use crate::replica::fencing::Confirmation;
 use crate::replica::input::{Input, Operation};
 use crate::replica::output::Reply;
+use crate::replica::partitioning::Partitioning;
 use crate::replica::{Limits, Replica, ReportId};
 
 /// The capacity of a task's request queue. The replica has its own bounded queue in addition.
@@ -48,6 +49,7 @@ impl<S: CopyStore> CopyHandle<S> {
         shard: ShardId,
         store: S,
         found_under: Incarnation,
+        partitioning: Option<Partitioning>,
     ) -> Self {
         let parts = links.parts.clone();
         // The assignments of other shards wait for this call. On a stalled disk, the store's task completes it.
@@ -64,7 +66,7 @@ impl<S: CopyStore> CopyHandle<S> {
             None
         });
         let limits = Limits { hold_ms: HOLD_MS, ..Limits::default() };
-        let replica = Replica::new(parts.node.clone(), shard, limits, found);
+        let replica = Replica::new(parts.node.clone(), shard, limits, found).partitioned(partitioning);
         let replica = if is_unread { replica.unread() } else { replica };
         let mut replica = replica.fenced_by_copies(parts.clock.boot_ms(), found_under);
         replica.handle(parts.clock.boot_ms(), Input::CutsFound(store.cuts()));

@@ -22,6 +22,7 @@ use super::task::{CutStep, TaskInput};
 use super::{Copies, CopyStore, Halves, Idle, NodeStore, unpoison};
 use crate::agent::{AssignmentUpdate, HostError, SplitsByShard};
 use crate::replica::cutting::{Local, Obstacle, obstacle};
+use crate::replica::partitioning::CutRule;
 
 /// The pause between two steps while the halves make no progress, or are ready.
 const POLL: Duration = Duration::from_millis(25);
@@ -73,6 +74,7 @@ impl Assignments {
 struct Job {
     from: ShardId,
     into: ShardId,
+    rule: CutRule,
     /// The cut, once it is committed, and the epoch of an assignment that waits for it.
     cut: Option<(Cut, Epoch)>,
 }
@@ -80,6 +82,7 @@ struct Job {
 /// The halves that the splitter is building.
 struct Division {
     into: ShardId,
+    rule: CutRule,
     halves: Box<dyn Halves>,
     rows_left: u64,
 }
@@ -97,6 +100,7 @@ impl<N: NodeStore> Copies<N> {
         let all = self.all().into_iter().map(|(shard, handle)| (shard, handle.store.cuts()));
         let mut report = SplitReport::default();
         report.cuts = all.filter(|(_, cuts)| !cuts.is_empty()).collect();
+        report.dominant = self.report_partitions();
         report.halves.clone_from(&unpoison(&self.splits.progress));
         report
     }
@@ -171,10 +175,17 @@ impl<N: NodeStore> Copies<N> {
                 assignment.role != Role::Primary,
             )
         }) {
-            return Some(Job { from: cut.from, into: cut.into, cut: Some((cut, assignment.epoch)) });
+            return Some(Job {
+                from: cut.from,
+                into: cut.into,
+                rule: CutRule::of(cut),
+                cut: Some((cut, assignment.epoch)),
+            });
         }
         assignments.splits.values().find_map(|splits| {
-            let job = Job { from: splits.shard, into: splits.dividing?, cut: None };
+            let (from, into) = (splits.shard, splits.dividing?);
+            let separator = self.partitioning(from).map(|partitioning| partitioning.separator);
+            let job = Job { from, into, rule: CutRule { separator, spread: splits.spread }, cut: None };
             (self.local(job.from) == Local::Copy(splits.cuts.clone())).then_some(job)
         })
     }
@@ -206,7 +217,8 @@ impl<N: NodeStore> Copies<N> {
             unpoison(&self.splits.in_use).extend(job.iter().flat_map(|job| [job.from, job.into]));
             job
         };
-        if let Some(ended) = division.take_if(|division| job.is_none_or(|job| job.into != division.into)) {
+        let wanted = job.map(|job| (job.into, job.rule));
+        if let Some(ended) = division.take_if(|division| wanted != Some((division.into, division.rule))) {
             self.set_progress(None);
             ended.halves.release().await;
             self.stop_if_unused(ended.into).await;
@@ -300,15 +312,21 @@ impl<N: NodeStore> Copies<N> {
         })
     }
 
-    async fn divide(&self, Job { from, into, .. }: Job) -> Result<Division, Error> {
+    async fn divide(&self, Job { from, into, rule, .. }: Job) -> Result<Division, Error> {
         let (whole, split_off) = {
             let _assignments = self.splits.assignments.lock().await;
             (self.start(from).await?, self.start(into).await?)
         };
         self.store.allow_cuts().await?;
-        let halves = self.store.divide(whole.store.clone(), split_off.store.clone()).await?;
+        let (whole, split_off) = (whole.store.clone(), split_off.store.clone());
+        let halves = if rule == CutRule::default() {
+            self.store.divide(whole, split_off).await?
+        } else {
+            let store = self.store.partition_store().ok_or("this node does not support partitions")?;
+            store.divide_by(whole, split_off, rule).await?
+        };
         fail_point::pass("split", "dividing");
-        Ok(Division { into, halves, rows_left: u64::MAX })
+        Ok(Division { into, rule, halves, rows_left: u64::MAX })
     }
 
     /// Closes the copy and makes the cut. Does nothing more if the copy is not closed in time, or the cut is no longer assigned.

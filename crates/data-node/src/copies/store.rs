@@ -11,6 +11,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::failing::Failing;
+use super::partitions::PartitionStore;
 use crate::agent::HostError;
 use crate::replica::Key;
 use crate::replica::store::{StoreAction, StoreError, StoreResult, StoreState};
@@ -279,6 +280,12 @@ pub trait NodeStore: Send + Sync + 'static {
     /// search against [`CopyStore::cuts`] ([`has_key`](crate::replica::cutting::has_key)).
     fn can_split(&self) -> bool {
         false
+    }
+
+    /// Returns the support for partitioned collections. Only this project's stores have it.
+    #[doc(hidden)]
+    fn partition_store(&self) -> Option<&dyn PartitionStore<Self::Copy>> {
+        None
     }
 
     /// Durably locks out builds that don't know cuts. Called before any copy gets a cut, and often afterwards.

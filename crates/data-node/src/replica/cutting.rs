@@ -25,6 +25,7 @@ use super::copy::CopyState;
 use super::fencing::Fencing;
 use super::input::Operation;
 use super::output::Output;
+use super::partitioning::{Partitioning, is_routed_to};
 use super::rollback::Age;
 use super::store::{StoreAction, StoreState};
 use super::wire::Request;
@@ -82,6 +83,7 @@ pub struct Inheritance {
 pub(super) struct Cutting {
     /// The cuts of the copy, or of the assignment if there is no copy.
     cuts: Cuts,
+    partitioning: Option<Partitioning>,
     stage: Stage,
     /// The epoch of the latest cut that another copy has closed for.
     seen: Epoch,
@@ -103,6 +105,12 @@ enum Stage {
 }
 
 impl Replica {
+    /// Sets how the shard's collection is partitioned.
+    pub(crate) fn partitioned(mut self, partitioning: Option<Partitioning>) -> Self {
+        self.cutting.partitioning = partitioning;
+        self
+    }
+
     pub(super) fn on_cuts_found(&mut self, cuts: Cuts) {
         self.cutting.cuts = cuts;
     }
@@ -231,9 +239,10 @@ impl Replica {
         matches!(self.cutting.stage, Stage::Closed(_))
     }
 
-    /// Whether the operation writes a key that a cut has given to another shard. The shell checks reads.
+    /// Whether the operation writes a key that belongs to another shard. The shell checks reads.
     pub(super) fn has_moved(&self, operation: &Operation) -> bool {
-        matches!(operation, Operation::Write(write) if !has_key(self.shard, &self.cutting.cuts, &write.key))
+        let Cutting { cuts, partitioning, .. } = &self.cutting;
+        matches!(operation, Operation::Write(write) if !is_routed_to(self.shard, cuts, *partitioning, &write.key))
     }
 
     /// Closes the copy once no write of the undivided shard is in flight, or the wait is over.

@@ -4,6 +4,7 @@
 //!
 //! Invariants:
 //! - A collection's record is durable before its first copy is created, since a copy can't be opened without the config.
+//! - Builds that don't know partitions are locked out of the directory while it has a partitioned collection.
 //! - A record fences names as soon as it arrives, even if it can't be persisted.
 //! - Copies are deleted with their collection only if a control node has said that it was purged. Absence deletes no copy.
 
@@ -15,18 +16,21 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::wire::{CollectionRecord, CollectionState, StoredCollection};
 
+use crate::replica::partitioning::Partitioning;
+use crate::storage::dir::DataDir;
 use crate::store::{NAMED_ONLY_LAYOUT, ShardStore};
 use files::{CollectionFiles, Found};
 
 /// The collections of a node. It has `default` only if that has a record.
 pub(crate) struct Collections<S: ShardStore> {
+    dir: Arc<DataDir>,
     files: CollectionFiles,
     /// The options of `default`.
     options: S::Options,
@@ -35,7 +39,7 @@ pub(crate) struct Collections<S: ShardStore> {
     pub(crate) kind: Option<String>,
     /// Never locked during I/O.
     state: RwLock<State<S>>,
-    /// Locked to write a record. The write of a session that has ended may still be in flight.
+    /// Locked to write a record or the format version. The write of a session that has ended may still be in flight.
     writing: Mutex<()>,
 }
 
@@ -69,9 +73,9 @@ impl<S: ShardStore> Entry<S> {
 }
 
 impl<S: ShardStore> Collections<S> {
-    /// Reads the collections in `data_dir`. Blocks.
-    pub(crate) fn open(data_dir: &Path, options: S::Options) -> io::Result<Self> {
-        let files = CollectionFiles::new(data_dir);
+    /// Reads the collections in `dir`. Blocks.
+    pub(crate) fn open(dir: Arc<DataDir>, options: S::Options) -> io::Result<Self> {
+        let files = CollectionFiles::new(dir.path());
         let mut state = State { by_id: BTreeMap::new(), by_shard: BTreeMap::new(), errors: BTreeMap::new() };
         for Found { id, record, shards } in files.load()? {
             let record = record.map(Arc::new);
@@ -86,7 +90,23 @@ impl<S: ShardStore> Collections<S> {
         }
         let is_named_only = S::layout(&options) == NAMED_ONLY_LAYOUT;
         let kind = S::node_kind(&options);
-        Ok(Self { files, options, is_named_only, kind, state: RwLock::new(state), writing: Mutex::default() })
+        let (state, writing) = (RwLock::new(state), Mutex::default());
+        let collections = Self { dir, files, options, is_named_only, kind, state, writing };
+        collections.lower_format();
+        Ok(collections)
+    }
+
+    /// Lowers the directory's format version if no partitioned collection is left. After a failure, the next start does. Blocks.
+    fn lower_format(&self) {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        // A damaged record may be that of a partitioned collection.
+        let is_plain = |entry: &Entry<S>| {
+            entry.record.as_ref().is_some_and(|record| record.partition_separator.is_none())
+        };
+        let are_all_plain = self.read().by_id.values().all(is_plain);
+        if are_all_plain && let Err(error) = self.dir.release_partitions() {
+            tracing::warn!(%error, "cannot lower the data directory's format version, so older builds still refuse it");
+        }
     }
 
     /// Returns the known shards of the named collections that can be opened.
@@ -148,6 +168,17 @@ impl<S: ShardStore> Collections<S> {
         self.read().by_shard.contains_key(&shard)
     }
 
+    /// Returns how the collection of a shard is partitioned.
+    pub(crate) fn partitioning(&self, shard: ShardId) -> Option<Partitioning> {
+        let state = self.read();
+        Partitioning::of(state.by_id.get(state.by_shard.get(&shard)?)?.record.as_ref()?)
+    }
+
+    /// Whether a shard is known to belong to a partitioned collection.
+    pub(crate) fn is_partitioned(&self, shard: ShardId) -> bool {
+        self.partitioning(shard).is_some()
+    }
+
     /// Returns the record that fences the names of a collection.
     pub(crate) fn record(&self, id: CollectionId) -> Option<Arc<CollectionRecord>> {
         self.read().by_id.get(&id)?.record.clone()
@@ -158,7 +189,9 @@ impl<S: ShardStore> Collections<S> {
         let (mut state, id) = (self.write(), record.id);
         let State { by_id, by_shard, .. } = &mut *state;
         let owner = shards.iter().filter_map(|shard| by_shard.get(shard)).find(|owner| **owner != id);
-        let is_other = |known: &Arc<CollectionRecord>| known.created != record.created;
+        let is_other = |known: &Arc<CollectionRecord>| {
+            known.created != record.created || known.partition_separator != record.partition_separator
+        };
         let namesake = by_id.get(&id).and_then(|entry| entry.record.as_ref()).is_some_and(is_other);
         if let Some(other) = owner.copied().or(namesake.then_some(id)) {
             return Err(format!(
@@ -196,6 +229,10 @@ impl<S: ShardStore> Collections<S> {
     fn save(&self, id: CollectionId) -> io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(record) = self.unsaved(id) else { return Ok(()) };
+        let has_dir = self.read().by_id.get(&id).is_some_and(|entry| entry.has_dir);
+        if record.partition_separator.is_some() && !has_dir {
+            self.dir.require_partitions()?;
+        }
         self.files.write(&record)?;
         if let Some(entry) = self.write().by_id.get_mut(&id) {
             (entry.saved, entry.has_dir) = (Some(record), true);
@@ -220,7 +257,8 @@ impl<S: ShardStore> Collections<S> {
             // The directory may be renamed already, so a new assignment must create it again.
             (entry.saved, entry.has_dir, entry.is_leaving) = (None, false, false);
         }
-        deleted
+        drop(state);
+        deleted.map(|()| self.lower_format())
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State<S>> {
@@ -240,6 +278,9 @@ pub(crate) fn options_of<S: ShardStore>(
 ) -> Result<S::Options, String> {
     if record.id.is_default() {
         return Ok(options.clone());
+    }
+    if record.partition_separator.is_some() && !S::PARTITIONS {
+        return Err("this data node does not support partitioned collections".to_owned());
     }
     S::options_for(options, &record.config).map_err(|error| with_causes(&*error))
 }

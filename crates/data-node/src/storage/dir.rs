@@ -24,6 +24,8 @@ use serde::{Deserialize, Serialize};
 /// The format version of the directory. Version 2 added cuts, and version 3 checksums and collections. Opening a
 /// directory raises its version before any copy is touched, since an older build would take the new files for damaged ones.
 const FORMAT: u32 = 3;
+/// The version while the directory has a partitioned collection. An older build would ignore its separator, and misplace its keys.
+const PARTITIONED_FORMAT: u32 = 4;
 
 const IDENTITY_FILE: &str = "identity.json";
 /// The file that stores the [`DiskAge`]. It is separate from the identity file, because older builds drop unknown fields when
@@ -230,6 +232,20 @@ impl DataDir {
         self.update(|stored| stored.identity.generation = generation)
     }
 
+    /// Durably locks out the builds that don't know partitions. Blocks.
+    pub(super) fn require_partitions(&self) -> io::Result<()> {
+        // This always writes, since a failed `release_partitions` may have changed the file.
+        self.update(|stored| stored.identity.format = PARTITIONED_FORMAT)
+    }
+
+    /// Lets those builds open the directory again. Blocks.
+    pub(super) fn release_partitions(&self) -> io::Result<()> {
+        if self.identity().format == FORMAT {
+            return Ok(());
+        }
+        self.update(|stored| stored.identity.format = FORMAT)
+    }
+
     pub(crate) fn age(&self) -> DiskAge {
         self.age.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -345,7 +361,7 @@ fn open_age(file: &Path) -> Result<DiskAge, DataDirError> {
 
 fn check(path: &Path, held: &Identity, node: &NodeId, layout: &str) -> Result<(), DataDirError> {
     let path = path.to_owned();
-    if held.format > FORMAT {
+    if held.format > PARTITIONED_FORMAT {
         return Err(DataDirError::Newer(path, held.format));
     }
     if held.node_id != *node {

@@ -44,7 +44,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-use ruvector_cluster_protocol::hashing::Cuts;
+use ruvector_cluster_protocol::hashing::{Cuts, Partition};
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::recurring::Recurring;
@@ -52,7 +52,7 @@ use ruvector_cluster_protocol::wire::CopyFault;
 
 use crate::copies::{BlockingStore, CopySize, Failing, Idle, group_of};
 use crate::disk;
-use crate::replica::cutting::has_key;
+use crate::replica::partitioning::{Partitioning, is_routed_to};
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
@@ -69,6 +69,7 @@ use recovery::Faults;
 pub struct Kept<S: ShardStore> {
     dir: PathBuf,
     options: S::Options,
+    partitioning: Option<Partitioning>,
     slot: RwLock<Slot<S>>,
     /// Locked to change the copy.
     actions: Mutex<()>,
@@ -137,6 +138,7 @@ impl<S: ShardStore> Kept<S> {
         Self {
             dir,
             options,
+            partitioning: None,
             slot: RwLock::new(slot),
             actions: Mutex::default(),
             maintenance: Mutex::default(),
@@ -152,6 +154,12 @@ impl<S: ShardStore> Kept<S> {
         }
     }
 
+    /// Sets how the shard's collection is partitioned.
+    pub(crate) fn partitioned(mut self, partitioning: Option<Partitioning>) -> Self {
+        self.partitioning = partitioning;
+        self
+    }
+
     /// Returns the last position, or `None` if there is no copy.
     pub fn last(&self) -> Option<Position> {
         Some(self.copy().ok()?.state().tail.last())
@@ -162,20 +170,34 @@ impl<S: ShardStore> Kept<S> {
     /// # Errors
     /// [`StoreError`] if there is no readable copy, or it can't be searched.
     pub fn try_search(&self, query: &S::Query) -> Result<S::Found, StoreError> {
-        self.search_in(&*self.copy()?, query)
+        self.search_in(&*self.copy()?, None, query)
     }
 
     /// Like [`Kept::try_search`], if the copy has made `cut_count` cuts. Otherwise the search would miss keys, or find them twice.
-    pub(crate) fn search_part(&self, cut_count: usize, query: &S::Query) -> Result<S::Found, StoreError> {
+    pub(crate) fn search_part(
+        &self,
+        cut_count: usize,
+        partition: Option<&Partition>,
+        query: &S::Query,
+    ) -> Result<S::Found, StoreError> {
         let copy = self.copy()?;
-        if copy.cuts().len() == cut_count { self.search_in(&copy, query) } else { Err(StoreError::Missing) }
+        if copy.cuts().len() == cut_count {
+            self.search_in(&copy, partition, query)
+        } else {
+            Err(StoreError::Missing)
+        }
     }
 
-    /// Returns the copy of `shard`, unless a cut has given one of the keys to another shard.
-    fn copy_with(&self, shard: ShardId, keys: &[Key]) -> Result<Arc<Copy<S>>, StoreError> {
+    /// Returns the copy of `shard`, unless `key` belongs to another shard.
+    fn copy_with(&self, shard: ShardId, key: &str) -> Result<Arc<Copy<S>>, StoreError> {
         let copy = self.copy()?;
-        let cuts = copy.cuts();
-        if keys.iter().all(|key| has_key(shard, &cuts, key)) { Ok(copy) } else { Err(StoreError::Missing) }
+        // Gateways read the empty key to confirm a collection's name. It has no partition, so it is absent from all such shards.
+        let is_probe = key.is_empty() && self.partitioning.is_some();
+        if is_probe || is_routed_to(shard, &copy.cuts(), self.partitioning, key) {
+            Ok(copy)
+        } else {
+            Err(StoreError::Missing)
+        }
     }
 
     /// Returns the last write of `key`.
@@ -184,7 +206,7 @@ impl<S: ShardStore> Kept<S> {
     /// As [`Kept::try_search`].
     pub(crate) fn read(&self, shard: ShardId, key: &Key) -> Result<Option<Write>, StoreError> {
         let keys = std::slice::from_ref(key);
-        let copy = self.copy_with(shard, keys)?;
+        let copy = self.copy_with(shard, key)?;
         self.note_read(copy.read(key).inspect_err(|_| self.prioritize(&copy, keys))).map(Some)
     }
 

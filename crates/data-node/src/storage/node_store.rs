@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::control::Backoff;
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::DominantPartition;
 use tokio::task::spawn_blocking;
 
 use crate::agent::HostError;
 use crate::copies::Halves;
+use crate::copies::partitions::PartitionStore;
 use crate::copies::{Blocking, Copies, DiskAge, NodeStore};
+use crate::replica::partitioning::{CutRule, Partitioning};
 use crate::replica::store::StoreError;
 use crate::storage::collections::Collections;
 use crate::storage::dir::DataDir;
@@ -38,8 +42,8 @@ pub(crate) struct Directory<S: ShardStore> {
 impl<S: ShardStore> Directory<S> {
     /// Reads the collections in `dir`. `options` are those of `default`.
     pub(crate) async fn load(dir: Arc<DataDir>, options: S::Options) -> Result<Self, HostError> {
-        let path = dir.path().to_owned();
-        let opened = spawn_blocking(move || Collections::open(&path, options)).await.map_err(failed)?;
+        let shared = dir.clone();
+        let opened = spawn_blocking(move || Collections::open(shared, options)).await.map_err(failed)?;
         let unread = |error| HostError(format!("cannot read the collections in the data directory: {error}"));
         Ok(Self { dir, collections: Arc::new(opened.map_err(unread)?), repairs: Arc::default() })
     }
@@ -64,7 +68,8 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         let (path, options) =
             located.map_err(|why| HostError(format!("cannot open shard {shard}: {why}")))?;
         // `CopyStore::found` opens it. The caller does not wait for that if the disk has stalled.
-        Ok(Blocking::new(Kept::unopened(path, options).sharing(self.repairs.clone())))
+        let kept = Kept::unopened(path, options).partitioned(self.collections.partitioning(shard));
+        Ok(Blocking::new(kept.sharing(self.repairs.clone())))
     }
 
     fn generation(&self) -> u64 {
@@ -108,11 +113,42 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         copy: Arc<Self::Copy>,
         into: Arc<Self::Copy>,
     ) -> Result<Box<dyn Halves>, StoreError> {
-        copy.inner().divide(into.inner()).await
+        self.divide_by(copy, into, CutRule::default()).await
+    }
+
+    fn partition_store(&self) -> Option<&dyn PartitionStore<Self::Copy>> {
+        Some(self)
     }
 
     fn free_bytes(&self) -> Option<u64> {
         Some(self.dir.known_space()?.free_bytes)
+    }
+}
+
+#[async_trait]
+impl<S: ShardStore> PartitionStore<Blocking<Kept<S>>> for Directory<S> {
+    fn partitioning(&self, shard: ShardId) -> Option<Partitioning> {
+        self.collections.partitioning(shard)
+    }
+
+    fn measure(
+        &self,
+        shard: ShardId,
+        copy: &Blocking<Kept<S>>,
+        separator: Separator,
+    ) -> Option<DominantPartition> {
+        copy.inner().inspect(|content| {
+            DominantPartition::new(shard, content.cuts.len() as u32, content.dominant_partition(separator))
+        })
+    }
+
+    async fn divide_by(
+        &self,
+        copy: Arc<Blocking<Kept<S>>>,
+        into: Arc<Blocking<Kept<S>>>,
+        rule: CutRule,
+    ) -> Result<Box<dyn Halves>, StoreError> {
+        copy.inner().divide(into.inner(), rule).await
     }
 }
 

@@ -13,6 +13,7 @@
 //! record, which the replay also applies.
 
 mod damaged;
+mod dominant;
 mod entry;
 mod expected;
 mod listing;
@@ -41,7 +42,7 @@ use untouched::Untouched;
 /// The size limit for keys and values in one frame of a new journal, in bytes. Exceeded by at most one value.
 const FRAME_BYTES: usize = 8 << 20;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Content {
     pub(crate) state: StoreState,
     pub(crate) cuts: Cuts,
@@ -49,6 +50,7 @@ pub(crate) struct Content {
     pub(crate) changed: Option<BTreeSet<Key>>,
     /// The most rows that the copy has had with its current database, which may still have their space.
     pub(crate) peak_rows: u64,
+    /// Weighted by their bytes.
     entries: KeyMap<Entry>,
     /// The values that are not yet flushed to the database.
     fresh: BTreeMap<Key, Value>,
@@ -69,6 +71,30 @@ pub(crate) struct Content {
     is_unchecked: bool,
     bytes: u64,
     vectors: u64,
+}
+
+impl Default for Content {
+    fn default() -> Self {
+        Self {
+            state: StoreState::default(),
+            cuts: Cuts::default(),
+            changed: None,
+            peak_rows: 0,
+            entries: KeyMap::default().weighted(Entry::bytes),
+            fresh: BTreeMap::new(),
+            refused: BTreeSet::new(),
+            pending_deletes: BTreeSet::new(),
+            untouched: Untouched::default(),
+            damaged: BTreeMap::new(),
+            stage_counts: [0; 3],
+            listing: Listing::default(),
+            sum: 0,
+            superseded: Position::default(),
+            is_unchecked: false,
+            bytes: 0,
+            vectors: 0,
+        }
+    }
 }
 
 impl Content {
@@ -285,10 +311,10 @@ impl Content {
         self.entries.get_key_value(key)
     }
 
-    /// Returns all keys but the lost ones, in ascending order.
-    pub(crate) fn keys(&self) -> Vec<Key> {
+    /// Returns the keys that start with `prefix` and are not lost, in ascending order.
+    pub(crate) fn keys(&self, prefix: &str) -> Vec<Key> {
         self.entries
-            .iter()
+            .with_prefix(prefix, None)
             .map(|(key, _)| key)
             .filter(|key| self.stage(key) != Some(Stage::Lost))
             .cloned()

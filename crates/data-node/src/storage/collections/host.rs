@@ -138,6 +138,10 @@ impl<S: ShardStore> CollectionHost for Host<S> {
         self.collections.kind.clone()
     }
 
+    fn supports_partitions(&self) -> bool {
+        S::PARTITIONS
+    }
+
     async fn admit(&self, assigned: Vec<CollectionShards>) -> BTreeSet<CollectionId> {
         let (mut refused, mut errors) = (BTreeSet::new(), BTreeMap::new());
         for CollectionShards { record, shards } in assigned {

@@ -1,8 +1,10 @@
 //! Tests of a whole data node. Its mock control plane has two shards, and a wrapper presents the second one as a collection.
 
+mod partitions;
 mod starts;
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -39,6 +41,7 @@ impl ShardStore for Rows {
     type Found = usize;
 
     const COLLECTIONS: bool = true;
+    const PARTITIONS: bool = true;
 
     fn options_for(_: &String, config: &CollectionConfig) -> Result<String, StoreFault> {
         Ok(config.get("kind").ok_or("field `kind` is missing")?.to_string())
@@ -210,6 +213,10 @@ impl Running {
     }
 }
 
+fn open_dir(path: &Path) -> Arc<DataDir> {
+    Arc::new(DataDir::open(path, &NodeId::new("d1").unwrap(), "plain").unwrap())
+}
+
 async fn write(node: &DataNode<Rows>) -> Result<(), RequestError> {
     node.try_write(vec![("a".into(), Some("x".into()))], None).await.map(drop)
 }
@@ -217,7 +224,8 @@ async fn write(node: &DataNode<Rows>) -> Result<(), RequestError> {
 #[tokio::test]
 async fn record_file_survives_damage_and_leaves_without_copies() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || Collections::<Rows>::open(dir.path(), String::new()).unwrap();
+    let data = open_dir(dir.path());
+    let open = || Collections::<Rows>::open(data.clone(), String::new()).unwrap();
     let (collections, stored, shards) = (open(), Arc::new(record(5, &["live"])), [SHARD].into());
     collections.accept(&stored, &shards).unwrap();
     assert!(collections.locate(SHARD).is_err(), "no copy is created before the record is durable");
@@ -256,7 +264,9 @@ async fn invalid_config_holds_back_only_its_collection() {
     assert!(!running.path("collections").exists() && !running.path("shards/000001").exists());
 
     running.script.lock().unwrap().record = None;
-    running.until(|it| it.report() == CollectionsReport::default()).await;
+    let mut empty = CollectionsReport::default();
+    empty.partitions = true;
+    running.until(|it| it.report() == empty).await;
 }
 
 #[tokio::test]
@@ -370,7 +380,7 @@ async fn write_from_a_node_of_another_kind_is_refused() {
 #[tokio::test]
 async fn name_is_checked_again_after_the_call() {
     let dir = tempfile::tempdir().unwrap();
-    let collections = Collections::<Rows>::open(dir.path(), String::new()).unwrap();
+    let collections = Collections::<Rows>::open(open_dir(dir.path()), String::new()).unwrap();
     let fence = NameFence { collection: ID, name: "live".to_owned(), revision: Revision(5) };
     let accept = |record| collections.accept(&Arc::new(record), &BTreeSet::new()).unwrap();
     assert!(collections.fenced(Some(&fence), async || accept(record(5, &["live"]))).await.is_ok());

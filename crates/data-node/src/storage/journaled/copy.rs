@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
-use ruvector_cluster_protocol::hashing::Cuts;
+use ruvector_cluster_protocol::hashing::{Cuts, Partition};
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 
@@ -349,10 +349,14 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Runs `look` on a view for a search that starts now.
-    pub(super) fn view<T>(&self, look: impl FnOnce(&View<'_, S>) -> T) -> Result<T, StoreError> {
+    pub(super) fn view<T>(
+        &self,
+        partition: Option<&Partition>,
+        look: impl FnOnce(&View<'_, S>) -> T,
+    ) -> Result<T, StoreError> {
         let open = unpoison(self.database.read());
         let store = open.store()?;
-        let view = View::new(&*store, &self.content);
+        let view = View::new(&*store, &self.content, partition);
         drop(open);
         Ok(look(&view))
     }

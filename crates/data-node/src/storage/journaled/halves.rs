@@ -11,6 +11,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_protocol::hashing::Cut;
@@ -23,6 +24,7 @@ use super::{Kept, Slot};
 use crate::copies::{Halves, Idle};
 use crate::disk;
 use crate::replica::Key;
+use crate::replica::partitioning::CutRule;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 use crate::store::ShardStore;
@@ -53,6 +55,7 @@ pub(super) struct Division<S: ShardStore> {
     lower: Arc<Copy<S>>,
     /// `None` once the split-off shard has a copy.
     upper: Option<Arc<Copy<S>>>,
+    rule: CutRule,
     walk: Walk,
     rows_walked: u64,
     /// The copy's size at the last step.
@@ -65,8 +68,13 @@ pub(super) struct Division<S: ShardStore> {
 
 impl<S: ShardStore> Kept<S> {
     /// See [`NodeStore::divide`](crate::copies::NodeStore::divide).
-    pub(crate) async fn divide(self: Arc<Self>, into: Arc<Self>) -> Result<Box<dyn Halves>, StoreError> {
-        let division = spawn_blocking(|| Division::start(self, into)).await.map_err(io::Error::other)??;
+    pub(crate) async fn divide(
+        self: Arc<Self>,
+        into: Arc<Self>,
+        rule: CutRule,
+    ) -> Result<Box<dyn Halves>, StoreError> {
+        let division =
+            spawn_blocking(move || Division::start(self, into, rule)).await.map_err(io::Error::other)??;
         Ok(Box::new(OnThread(Arc::new(Mutex::new(division)))))
     }
 
@@ -93,7 +101,7 @@ impl<S: ShardStore> Kept<S> {
 }
 
 impl<S: ShardStore> Division<S> {
-    pub(super) fn start(from: Arc<Kept<S>>, into: Arc<Kept<S>>) -> Result<Self, StoreError> {
+    pub(super) fn start(from: Arc<Kept<S>>, into: Arc<Kept<S>>, rule: CutRule) -> Result<Self, StoreError> {
         let whole = from.copy()?;
         let last_bytes = whole.size().bytes;
         let (needed, free) = (split_space_bytes(last_bytes), from.available_bytes()?);
@@ -115,6 +123,7 @@ impl<S: ShardStore> Division<S> {
             whole,
             lower,
             upper: None,
+            rule,
             walk: Walk::After(None),
             rows_walked: 0,
             announcements: 0,
@@ -139,7 +148,7 @@ impl<S: ShardStore> Division<S> {
         let cuts = self.whole.cuts();
         for write in writes {
             if let Some(half) =
-                if cuts.next_moves(&write.key) { self.upper.as_ref() } else { Some(&self.lower) }
+                if self.rule.moves(&cuts, &write.key) { self.upper.as_ref() } else { Some(&self.lower) }
             {
                 half.put_in_half(write);
             }
@@ -240,6 +249,9 @@ impl<S: ShardStore> Division<S> {
 
     /// The first step of the cut.
     pub(super) fn complete_upper(&mut self, cut: Cut) -> Result<(), StoreError> {
+        if CutRule::of(cut) != self.rule && !is_on(Mutant::SpreadUnchecked) {
+            return Err(io::Error::other("the halves divide the partitions differently than the cut").into());
+        }
         let _changing = unpoison(self.into.actions.lock());
         if !matches!(self.walk, Walk::Done) || self.into.is_absent() != self.upper.is_some() {
             return Err(io::Error::other(

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::hashing::Partition;
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::wire::CopyIntegrity;
 use serde::{Deserialize, Serialize};
@@ -89,14 +90,19 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Searches the copy, unless the result could lack a damaged row.
-    pub(super) fn search_in(&self, copy: &Copy<S>, query: &S::Query) -> Result<S::Found, StoreError> {
+    pub(super) fn search_in(
+        &self,
+        copy: &Copy<S>,
+        partition: Option<&Partition>,
+        query: &S::Query,
+    ) -> Result<S::Found, StoreError> {
         let keys = S::keys_of(query);
         let keys = keys.as_deref();
         let refused = || Err(StoreFault::from("the search needs a row that is not repaired"));
         // The view decides. The first check only saves building one for each retry.
         let lacks = unpoison(copy.content.read()).lacks(keys);
         let search = |view: &View<'_, S>| if view.lacks(keys) { refused() } else { S::search(view, query) };
-        let found = if lacks { Ok(refused()) } else { copy.view(search) };
+        let found = if lacks { Ok(refused()) } else { copy.view(partition, search) };
         let failed = |error: StoreFault| {
             if error.is::<SearchFault>() {
                 return StoreError::Missing;

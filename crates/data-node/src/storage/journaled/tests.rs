@@ -7,6 +7,7 @@ mod hangs;
 mod log;
 mod lost_rows;
 mod node_files;
+mod partitions;
 mod plain;
 mod power;
 mod read_errors;
@@ -19,6 +20,7 @@ use plain::{Gate, Plain, REFUSED};
 
 use super::*;
 use crate::replica::memory::MemoryStore;
+use crate::replica::partitioning::CutRule;
 use crate::store::content::Content;
 
 fn at(epoch: u64, n: u64) -> Position {
@@ -195,7 +197,7 @@ fn key_deleted_during_flush_is_not_found() {
     store.append(&[write(1, 1, "a", Some(1))]).unwrap();
     during_flush(&store, &gate, || {
         store.append(&[write(1, 2, "a", None)]).unwrap();
-        let is_current = store.copy().unwrap().view(|view| view.is_current("a")).unwrap();
+        let is_current = store.copy().unwrap().view(None, |view| view.is_current("a")).unwrap();
         assert!(!is_current, "the database may have it by now");
     });
     assert!(store.try_search(&()).unwrap().current.is_empty());
@@ -424,7 +426,7 @@ fn random_actions_match_the_model() {
             assert_eq!(store.carry_out_all(std::slice::from_ref(&action)), [StoreResult::Done], "{action:?}")
         };
         let moves = random(6) == 0
-            && store.copy().unwrap().view(|view| view.rows().count() > view.fresh().len()).unwrap();
+            && store.copy().unwrap().view(None, |view| view.rows().count() > view.fresh().len()).unwrap();
         if moves {
             compaction::during_renewal(&store, &gate, carry_out);
         } else if random(3) == 0 && store.copy().unwrap().is_behind() {

@@ -126,7 +126,7 @@ impl Content {
             stage.into_iter().for_each(|stage| content.add_stage(&key, stage));
             Some((key, entry))
         });
-        content.entries = KeyMap::from_ascending(entries);
+        content.entries = KeyMap::from_ascending(entries).weighted(Entry::bytes);
         content.peak_rows = content.vectors;
         content.listing =
             Listing { file: manifest.file.clone(), latest: latest.to_vec(), changes: changes.len() as u64 };

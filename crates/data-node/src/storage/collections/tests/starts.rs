@@ -1,7 +1,6 @@
 //! Tests of a node's start, with one copy of `default` and one of a named collection.
 
 use super::*;
-use crate::node::DataDir;
 
 /// A control node that knows only start reports. Without a response, it is of an older version.
 struct Control {

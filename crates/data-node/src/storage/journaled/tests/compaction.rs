@@ -103,7 +103,7 @@ fn search_is_unaffected_by_compaction() {
     store.tend(Idle::Yes).unwrap();
     store.append(&[write(1, 4, "a", None)]).unwrap();
     let copy = store.copy().unwrap();
-    copy.view(|view| {
+    copy.view(None, |view| {
         compact(&store);
         store.append(&[write(1, 5, "b", Some(9)), write(1, 6, "d", Some(4))]).unwrap();
         store.tend(Idle::Yes).unwrap();

@@ -152,7 +152,7 @@ fn split_carries_a_damaged_row_into_its_half() {
     let open_upper = || Kept::<Plain>::open(dir.path().join("9"), Gate::default());
     let whole = Arc::new(flushed(dir.path()));
     corrupt(&whole, "b");
-    let mut division = Division::start(whole, Arc::new(open_upper())).unwrap();
+    let mut division = Division::start(whole, Arc::new(open_upper()), CutRule::default()).unwrap();
     while division.advance(Idle::Yes).unwrap() > 0 {}
     division.cut(Cut::new(ShardId(7), ShardId(9), Epoch(2))).unwrap();
     division.release();

@@ -32,7 +32,7 @@ fn filled(dir: &Path) -> (Store, Store) {
 }
 
 fn ready((whole, upper): &(Store, Store)) -> Division<Plain> {
-    let mut division = Division::start(whole.clone(), upper.clone()).unwrap();
+    let mut division = Division::start(whole.clone(), upper.clone(), CutRule::default()).unwrap();
     while division.advance(Idle::Yes).unwrap() > 0 {}
     division
 }
@@ -57,7 +57,7 @@ proptest! {
     fn halves_follow_writes_deletes_and_flushes(steps in prop::collection::vec((0..6, 0..50_u8), 30)) {
         let dir = tempfile::tempdir().unwrap();
         let stores = filled(dir.path());
-        let mut division = Division::start(stores.0.clone(), stores.1.clone()).unwrap();
+        let mut division = Division::start(stores.0.clone(), stores.1.clone(), CutRule::default()).unwrap();
         for (kind, key) in steps {
             match kind {
                 0 => drop(division.advance(Idle::Yes).unwrap()),
@@ -132,7 +132,7 @@ fn the_walk_overtakes_a_load_of_ascending_keys() {
     let stores = open_both(dir.path());
     stores.0.create().unwrap();
     (100..140).for_each(|key| change(&stores.0, key, true));
-    let mut division = Division::start(stores.0.clone(), stores.1.clone()).unwrap();
+    let mut division = Division::start(stores.0.clone(), stores.1.clone(), CutRule::default()).unwrap();
     assert!((140..240).step_by(25).any(|first| {
         (first..first + 25).for_each(|key| change(&stores.0, key, true));
         division.advance(Idle::Yes).unwrap() == 0

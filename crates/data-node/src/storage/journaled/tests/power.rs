@@ -49,7 +49,8 @@ impl Machine {
     }
 
     pub(super) fn split(&self) {
-        let mut division = Division::start(self.lower.clone(), self.upper.clone()).unwrap();
+        let mut division =
+            Division::start(self.lower.clone(), self.upper.clone(), CutRule::default()).unwrap();
         while division.advance(Idle::No).unwrap() > 0 {}
         division.cut(Cut::new(ShardId(7), ShardId(9), Epoch(2))).unwrap();
         division.release();
