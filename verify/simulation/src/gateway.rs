@@ -5,6 +5,9 @@
 //!
 //! 1. A request that starts after a switch has settled is not served by the old target.
 //! 2. An acknowledged write stays in its collection until that is purged.
+//!
+//! In a partitioned collection, some writes go to the shard that a client without partitions would choose. If a wrong shard
+//! acknowledged such a write, that would break rule 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +15,7 @@ use std::time::Duration;
 
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
+use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{CollectionId, ShardId};
 use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::FullShardMap;
@@ -52,6 +56,7 @@ pub(crate) struct AliasHistory(Arc<Mutex<History>>);
 struct History {
     /// The old targets of the switches that have settled.
     replaced: BTreeSet<CollectionId>,
+    /// The keys, each with its shard before any cut.
     acknowledged: BTreeMap<CollectionId, Vec<(ShardId, String)>>,
     counts: CollectionCounts,
     violations: Vec<Violation>,
@@ -120,7 +125,7 @@ impl Gateway {
     pub(crate) async fn write(&mut self) {
         loop {
             self.refresh().await;
-            let key = format!("{:x}", self.rng.bits());
+            let key = self.new_key();
             if let Some(name) = self.targets.last().cloned()
                 && self.request(&name, &key, Act::Put(key.clone())).await.is_some()
             {
@@ -150,23 +155,37 @@ impl Gateway {
         }
     }
 
+    /// Returns a key that suits any collection. With partitions, more than half of the keys are in the same one.
+    fn new_key(&self) -> String {
+        let bits = self.rng.bits();
+        format!("t{}/{bits:x}", (bits % 16).saturating_sub(8))
+    }
+
     /// Reads or writes a new key. Returns whether the request was served.
     async fn operate(&self, name: Name) -> bool {
-        let key = format!("{:x}", self.rng.bits());
+        let key = self.new_key();
         let act = if self.rng.per_mille(500) { Act::Put(key.clone()) } else { Act::Get };
         self.request(&name, &key, act).await.is_some()
     }
 
     /// Sends a request to one of the shard's copies, mostly the primary. Returns the reply if the request was served.
     async fn request(&self, name: &Name, key: &str, act: Act) -> Option<Reply> {
-        let (shard, to, addr) = {
+        let (origin, shard, to, addr) = {
             let map = self.map.get()?;
             let collection = map.collection_by_id(name.collection)?;
-            let shard = collection.shard_of_key(key);
+            let num_shards = collection.record?.num_shards;
+            let first_shard = |hashed: &str| ShardId(name.collection.0 + shard_of_key(hashed, num_shards).0);
+            let partition = collection.separator().and_then(|separator| separator.partition_of(key).ok());
+            let ignores_partitions = partition.is_some() && self.rng.per_mille(150);
+            let shard = if ignores_partitions && act != Act::Get {
+                first_shard(key)
+            } else {
+                collection.shard_of_key(key)
+            };
             let row = collection.shards().find(|row| row.id == shard)?;
             let replicas: Vec<_> = row.replicas().filter(|_| self.rng.per_mille(150)).collect();
             let node = replicas.into_iter().next().or(row.primary())?;
-            (shard, node.id.clone(), node.addr()?.to_owned())
+            (first_shard(partition.unwrap_or(key)), shard, node.id.clone(), node.addr()?.to_owned())
         };
         let is_replaced = self.history.lock().replaced.contains(&name.collection);
         self.history.lock().counts.outdated += u64::from(is_replaced);
@@ -177,7 +196,7 @@ impl Gateway {
         let mut history = self.history.lock();
         match reply {
             Reply::Written(_) => {
-                history.acknowledged.entry(name.collection).or_default().push((shard, key.to_owned()))
+                history.acknowledged.entry(name.collection).or_default().push((origin, key.to_owned()))
             }
             Reply::Read { .. } => {}
             _ => return None,

@@ -191,6 +191,12 @@ impl Plan {
         self.breaks_links() && comes(self.seed, "collections", 500)
     }
 
+    /// Whether those collections are partitioned. If the run [splits](Plan::splits), so do their shards.
+    #[must_use]
+    pub fn has_partitions(&self) -> bool {
+        self.has_collections() && comes(self.seed, "partitions", 500)
+    }
+
     /// Whether the cluster enforces security.
     #[must_use]
     pub fn is_secure(&self) -> bool {

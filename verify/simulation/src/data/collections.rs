@@ -42,6 +42,10 @@ impl CollectionHost for Collections {
         false
     }
 
+    fn supports_partitions(&self) -> bool {
+        true
+    }
+
     async fn admit(&self, assigned: Vec<CollectionShards>) -> BTreeSet<CollectionId> {
         for CollectionShards { record, mut shards } in assigned {
             let id = record.id;

@@ -18,6 +18,8 @@ use crate::cluster::Cluster;
 use crate::gateway::{ALIAS, AliasHistory, Gateway};
 
 const POLL: Duration = Duration::from_millis(100);
+/// Enough for a spread partition to have keys in both halves.
+const WRITES_BEFORE_SPLIT: usize = 8;
 
 impl Run {
     /// Starts the operator and two gateways.
@@ -43,6 +45,12 @@ impl Run {
             // Only the nodes can tell a restored cluster about the alias.
             settle(&cluster, new).await;
             gateway.write().await;
+            if cluster.world.plan.has_partitions() {
+                for _ in 0..WRITES_BEFORE_SPLIT {
+                    gateway.write().await;
+                }
+                split_partitioned(&cluster, new).await;
+            }
         });
         self.watching(timeout(bound, filling))
             .await
@@ -59,7 +67,8 @@ impl Run {
         let lost = self.monitor.lost.clone();
         let reading = seeded(self.world().rng.bits(), async move {
             let target = target_of_alias(&cluster).await?;
-            gateway.read_back(target, |shard| lost.contains(&KeySet::of_shard(shard, &[]))).await;
+            let is_lost = |origin| lost.iter().any(|keys| keys.overlaps(KeySet::of_shard(origin, &[])));
+            gateway.read_back(target, is_lost).await;
             Some(())
         });
         let read =
@@ -96,6 +105,18 @@ async fn rebuild_repeatedly(cluster: Arc<Cluster>, history: AliasHistory) {
             drop_collection(&cluster, old, if rng.per_mille(500) { 0 } else { rng.between(1, 3_000) }).await;
         }
         rng.wait_ms(0, 1_500).await;
+        split_partitioned(&cluster, new).await;
+    }
+}
+
+/// Requests two splits of a partitioned collection's first shard, and gives each some time. Either may be refused.
+async fn split_partitioned(cluster: &Cluster, id: CollectionId) {
+    if !cluster.world.plan.has_partitions() || !cluster.world.plan.splits() {
+        return;
+    }
+    for _ in 0..2 {
+        drop(cluster.operate(&post(format!("/v1/shards/{id}/split"), json!({}))).await);
+        cluster.world.rng.wait_ms(1_500, 3_000).await;
     }
 }
 
@@ -118,8 +139,11 @@ async fn insist(
 /// Creates a collection, and waits until it is active.
 async fn create(cluster: &Cluster, name: &str) -> CollectionId {
     let rng = &cluster.world.rng;
-    let body =
+    let mut body =
         json!({"name": name, "num_shards": rng.between(1, 2), "replication_factor": rng.between(2, 3)});
+    if cluster.world.plan.has_partitions() {
+        body["partition_separator"] = json!("/");
+    }
     // 409: an attempt without a response has created it.
     insist(cluster, &post("/v1/collections", body), |reply| matches!(reply.status, 202 | 409)).await;
     let request = ApiRequest::get(format!("/v1/collections/{name}?wait_ms=500"));

@@ -1,5 +1,6 @@
 //! Implements the client library's storage traits on the simulated disk, for one process.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
@@ -9,10 +10,13 @@ use ruvector_cluster_data_node::copies::{
 };
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::cutting::has_key;
+use ruvector_cluster_data_node::replica::memory::MemoryStore;
 use ruvector_cluster_data_node::replica::store::{StoreAction, StoreError, StoreState};
 use ruvector_cluster_data_node::replica::wire::Write;
-use ruvector_cluster_protocol::hashing::Cuts;
+use ruvector_cluster_data_node::unstable::{CutRule, PartitionStore, Partitioning};
+use ruvector_cluster_protocol::hashing::{Cuts, PartitionHash, Separator};
 use ruvector_cluster_protocol::ids::{Position, ShardId};
+use ruvector_cluster_protocol::wire::DominantPartition;
 
 use super::halves::Division;
 use super::{DataDisk, Life};
@@ -89,8 +93,40 @@ impl NodeStore for OpenDisk {
         true
     }
 
-    async fn divide(&self, copy: Arc<DiskCopy>, _into: Arc<DiskCopy>) -> Result<Box<dyn Halves>, StoreError> {
-        Ok(Box::new(Division::start(&self.disk, self.life, copy.shard)?))
+    async fn divide(&self, copy: Arc<DiskCopy>, into: Arc<DiskCopy>) -> Result<Box<dyn Halves>, StoreError> {
+        self.divide_by(copy, into, CutRule::default()).await
+    }
+
+    fn partition_store(&self) -> Option<&dyn PartitionStore<DiskCopy>> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl PartitionStore<DiskCopy> for OpenDisk {
+    fn partitioning(&self, shard: ShardId) -> Option<Partitioning> {
+        let state = self.disk.state();
+        Partitioning::of(&state.collections.values().find(|stored| stored.shards.contains(&shard))?.record)
+    }
+
+    /// Simulated shards are tiny, so any majority of the keys dominates.
+    fn measure(&self, shard: ShardId, copy: &DiskCopy, separator: Separator) -> Option<DominantPartition> {
+        let content = self.disk.readable(shard, MemoryStore::copy).filter(|content| content.state.full)?;
+        let mut counts = BTreeMap::<PartitionHash, usize>::new();
+        for name in content.writes.keys().filter_map(|key| separator.partition_of(key).ok()) {
+            *counts.entry(PartitionHash::of(name)).or_default() += 1;
+        }
+        let majority = counts.into_iter().find(|(_, count)| *count > content.writes.len() / 2);
+        Some(DominantPartition::new(shard, copy.cuts().len() as u32, majority.map(|(hash, _)| hash)))
+    }
+
+    async fn divide_by(
+        &self,
+        copy: Arc<DiskCopy>,
+        _into: Arc<DiskCopy>,
+        rule: CutRule,
+    ) -> Result<Box<dyn Halves>, StoreError> {
+        Ok(Box::new(Division::start(&self.disk, self.life, copy.shard, rule)?))
     }
 }
 

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use ruvector_cluster_data_node::copies::{Halves, Idle};
 use ruvector_cluster_data_node::replica::memory::MemoryStore;
 use ruvector_cluster_data_node::replica::store::StoreError;
+use ruvector_cluster_data_node::unstable::CutRule;
 use ruvector_cluster_protocol::hashing::{Cut, Cuts};
 use ruvector_cluster_protocol::ids::ShardId;
 use tokio::time::sleep;
@@ -39,6 +40,7 @@ pub(super) struct Division {
     disk: DataDisk,
     life: Life,
     from: ShardId,
+    rule: CutRule,
     /// The identity of the undivided copy.
     identity: Arc<()>,
     steps_left: u64,
@@ -57,9 +59,21 @@ impl DataDisk {
 }
 
 impl Division {
-    pub(super) fn start(disk: &DataDisk, life: Life, from: ShardId) -> Result<Self, StoreError> {
+    pub(super) fn start(
+        disk: &DataDisk,
+        life: Life,
+        from: ShardId,
+        rule: CutRule,
+    ) -> Result<Self, StoreError> {
         let identity = disk.state().copies.get(&from).ok_or(StoreError::Missing)?.identity.clone();
-        Ok(Self { disk: disk.clone(), life, from, identity, steps_left: disk.rng.between(1, MAX_STEPS) })
+        Ok(Self {
+            disk: disk.clone(),
+            life,
+            from,
+            rule,
+            identity,
+            steps_left: disk.rng.between(1, MAX_STEPS),
+        })
     }
 
     /// Returns the undivided copy, if it is still there and the halves can be written.
@@ -95,12 +109,13 @@ impl Division {
         let (mut copy, cuts) = (whole.content.copy().ok_or(StoreError::Missing)?, whole.cuts.clone());
         assert!(whole.in_flight.is_empty(), "{cut:?} is made during {:?}", whole.in_flight);
         assert!(copy.state.adopted >= cut.epoch, "{cut:?} is made before its epoch is adopted");
+        assert_eq!(CutRule::of(cut), self.rule, "the halves were built for another cut");
         if state.fail_next > 0 {
             state.fail_next -= 1;
             state.counts.failed += 1;
             return Err(StoreError::Unreachable("a sync failed".into()));
         }
-        copy.writes.retain(|key, _| cuts.next_moves(key) == (half == cut.into));
+        copy.writes.retain(|key, _| self.rule.moves(&cuts, key) == (half == cut.into));
         let slot = state.copies.entry(half).or_default();
         if half == cut.from || !slot.is_held() {
             (slot.content, slot.cuts, slot.identity) =
@@ -165,7 +180,7 @@ mod tests {
                 &[StoreAction::Create, StoreAction::Append(writes), StoreAction::Adopt(cut.epoch)],
             );
             disk.finish(life, cut.from);
-            let mut halves = Division::start(&disk, life, cut.from).unwrap();
+            let mut halves = Division::start(&disk, life, cut.from, CutRule::of(cut)).unwrap();
             tokio::time::timeout(Duration::from_millis(crash_ms), halves.cut(cut)).await.ok();
             disk.crash();
             assert!(halves.cut(cut).await.is_err(), "the process has ended");
