@@ -28,6 +28,11 @@ pub trait Query {
     fn allows(&self, _label: Label) -> bool {
         true
     }
+
+    /// Whether the search should end now, with what it has found so far.
+    fn gives_up(&self) -> bool {
+        false
+    }
 }
 
 impl<F: Fn(Label) -> f32> Query for F {
@@ -101,7 +106,7 @@ impl Links {
             };
             let is_within = |distance: f32, radius: f32| distance <= radius + TIE * radius.abs();
             ties += usize::from(next.0 >= radius(&found));
-            if !is_within(next.0, radius(&found)) || ties > MAX_TIES {
+            if !is_within(next.0, radius(&found)) || ties > MAX_TIES || query.gives_up() {
                 break;
             }
             self.neighbours(next.1, 0, &mut neighbours, |label| visited.insert(label));

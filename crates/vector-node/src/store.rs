@@ -19,6 +19,7 @@ mod graph;
 mod indexer;
 mod loading;
 mod memory;
+mod partition_slots;
 mod postings;
 mod precision_check;
 mod quantization;
@@ -237,6 +238,7 @@ impl ShardStore for Points {
     const MIN_DIRECT_BYTES: u64 = 256 << 10;
     const VERIFIES_ROWS: bool = true;
     const COLLECTIONS: bool = true;
+    const PARTITIONS: bool = true;
 
     fn options_for(node: &StoreOptions, config: &CollectionConfig) -> Result<StoreOptions, StoreFault> {
         let Config { dimensions, metric, quantization, index, index_threshold } = Config::parse(config)?;

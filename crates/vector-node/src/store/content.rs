@@ -5,6 +5,8 @@
 //! Searches and counts skip a row that is lost or can't be decoded. A scroll (a paged listing) lists it without a value.
 //! With a filter, it lists only lost rows that way, and only if their ids don't rule out a match.
 //!
+//! If the view has a partition, every query sees only that partition's points.
+//!
 //! A query calls [`View::keep_searching`] before each search and each point that it reads, never while it
 //! holds the table's lock. Once the request has ended, the query returns early, and its reply is discarded.
 
@@ -58,7 +60,8 @@ impl<S: ShardStore> Content<'_, S> {
             Request::Get { ids, payload } => {
                 let table = self.points.memory.query();
                 let may_have = |id: &&Key| !self.view.is_current(id) || table.shared_id(id).is_some();
-                let ids: Vec<Key> = ids.iter().filter(may_have).cloned().collect();
+                let ids: Vec<Key> =
+                    ids.iter().filter(|id| self.covers(id)).filter(may_have).cloned().collect();
                 drop(table);
                 self.page(ids, usize::MAX, None, *payload).map(Reply::Page)
             }
@@ -94,7 +97,8 @@ impl<S: ShardStore> Content<'_, S> {
         let (metric, filter, mut top) = (self.points.metric, search.filter.as_ref(), Top::new(search.k));
         let table = self.points.memory.query();
         let (slots, unchecked) = self.select(&table, filter);
-        let Candidates { points, are_exact, cutoff } = table.nearest(search, wanted, query, &slots);
+        let Candidates { points, are_exact, cutoff } =
+            table.nearest(search, wanted, query, &slots, self.view.partition());
         drop(table);
         let score = |components: &[u8]| metric.score(query, &metric.prepare(value::floats(components)));
         self.check(&unchecked, filter, |id, components| top.offer(score(components), id))?;
@@ -113,9 +117,26 @@ impl<S: ShardStore> Content<'_, S> {
 
     /// Returns the slots of the matching points, as far as the table can tell, and the ids of the points that it can't judge.
     fn select<'t>(&self, table: &'t Table, filter: Option<&Filter>) -> (Cow<'t, RoaringBitmap>, Vec<Key>) {
-        let (slots, undecided) = table.select(filter, self.view.outdated_keys());
-        let fresh = self.view.fresh().iter().map(|row| &row.key);
-        (slots, fresh.chain(undecided.iter().map(|slot| table.id(slot))).cloned().collect())
+        let (slots, undecided) = self.select_flushed(table, filter);
+        (slots, self.fresh_ids().chain(undecided.iter().map(|slot| table.id(slot))).cloned().collect())
+    }
+
+    /// Like [`Table::select`], for the rows of the table that are current.
+    fn select_flushed<'t>(
+        &self,
+        table: &'t Table,
+        filter: Option<&Filter>,
+    ) -> (Cow<'t, RoaringBitmap>, RoaringBitmap) {
+        table.select(self.view.partition(), filter, self.view.outdated_keys().filter(|id| self.covers(id)))
+    }
+
+    fn fresh_ids(&self) -> impl Iterator<Item = &Key> {
+        self.view.fresh().iter().map(|row| &row.key).filter(|id| self.covers(id))
+    }
+
+    /// Whether the query may see this point.
+    fn covers(&self, id: &str) -> bool {
+        self.view.partition().is_none_or(|partition| partition.contains(id))
     }
 
     /// Reads points, and calls `visit` with the id and the components of each one that matches.
@@ -157,11 +178,15 @@ impl<S: ShardStore> Content<'_, S> {
     /// Returns the first `limit` ids after `after` whose points may match, in ascending order.
     fn candidates(&self, after: Option<&Key>, limit: usize, filter: Option<&Filter>) -> Vec<Key> {
         let table = self.points.memory.query();
-        let (slots, undecided) = table.select(filter, self.view.outdated_keys());
+        let (slots, undecided) = self.select_flushed(&table, filter);
         let slots = slots.into_owned() | undecided;
-        let flushed = table.first_ids(&slots, after, limit).into_iter();
-        let fresh = self.view.fresh().iter().map(|row| &row.key).filter(|id| Some(*id) > after);
-        let lost = self.view.lost_keys().iter().filter(|id| Some(*id) > after && may_match(filter, id));
+        let flushed = table.first_ids(self.view.partition(), &slots, after, limit).into_iter();
+        let fresh = self.fresh_ids().filter(|id| Some(*id) > after);
+        let lost = self
+            .view
+            .lost_keys()
+            .iter()
+            .filter(|id| Some(*id) > after && self.covers(id) && may_match(filter, id));
         let ids: BTreeSet<&Key> = flushed.chain(fresh.take(limit)).chain(lost.take(limit)).collect();
         ids.into_iter().take(limit).cloned().collect()
     }

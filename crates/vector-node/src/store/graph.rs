@@ -17,6 +17,7 @@
 mod file;
 mod lengths;
 
+use std::cell::Cell;
 use std::collections::HashMap;
 
 use roaring::RoaringBitmap;
@@ -240,15 +241,25 @@ impl Graph {
 
     /// Returns candidates for the `k` nearest vectors whose owners are in `allowed`, if that is given: approximately the `count`
     /// nearest, and any long ones that may be nearer. Returns fewer than `k` only if it can't reach more.
+    /// Returns none if that takes `max_comparisons` or more.
     pub(super) fn search(
         &self,
         query: &[f32],
         (k, count): (usize, usize),
         allowed: Option<&RoaringBitmap>,
+        max_comparisons: u64,
     ) -> Vec<Label> {
-        let walk =
-            Walk { graph: self, query, allowed, allows_all: allowed.is_none() && self.len() == self.nodes() };
+        let walk = Walk {
+            graph: self,
+            query,
+            allowed,
+            allows_all: allowed.is_none() && self.len() == self.nodes(),
+            comparisons_left: Cell::new(max_comparisons),
+        };
         let nearest = self.links.search(count, &walk);
+        if walk.gives_up() {
+            return Vec::new();
+        }
         let mut labels: Vec<Label> = nearest.iter().map(|(label, _)| *label).collect();
         if let Some((lengths, (_, kth))) = self.lengths.as_ref().zip(nearest.get(k.saturating_sub(1))) {
             labels.extend(lengths.longest(query, -kth).filter(|label| walk.allows(*label)));
@@ -283,6 +294,7 @@ struct Walk<'a> {
     allowed: Option<&'a RoaringBitmap>,
     /// Saves looking up the owners, which is one more wait for memory.
     allows_all: bool,
+    comparisons_left: Cell<u64>,
 }
 
 impl Query for Walk<'_> {
@@ -291,11 +303,16 @@ impl Query for Walk<'_> {
     }
 
     fn distance(&self, label: Label) -> f32 {
+        self.comparisons_left.set(self.comparisons_left.get().saturating_sub(1));
         let row = self.graph.vectors.row(label as usize);
         match self.graph.lengths {
             Some(_) => -Measure::Dot.of_row(self.query, row),
             None => row.squared_distance_to(self.query),
         }
+    }
+
+    fn gives_up(&self) -> bool {
+        self.comparisons_left.get() == 0
     }
 
     fn allows(&self, label: Label) -> bool {
@@ -336,8 +353,12 @@ mod tests {
                 labels[n] = add(&mut graph, n as Slot, &vectors[n]);
             }
         }
-        let nearest = |vector: &[f32]| graph.owner(graph.search(vector, (1, 64), None)[0]);
+        let nearest = |vector: &[f32]| graph.owner(graph.search(vector, (1, 64), None, u64::MAX)[0]);
         let missed = (0..).zip(&vectors).filter(|(slot, vector)| nearest(*vector) != Some(*slot));
         assert_eq!((missed.count(), graph.len()), (0, 3_000));
+        assert!(
+            graph.search(&vectors[0], (1, 64), None, 100).is_empty(),
+            "an unfinished search has no result"
+        );
     }
 }

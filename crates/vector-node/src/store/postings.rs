@@ -5,14 +5,17 @@
 //! Every field is indexed, and users declare nothing. To bound the memory per point, the index leaves out long strings, long
 //! arrays, and points with very many fields. If a filter depends on data that was left out, the index reports the affected
 //! points as *undecided*. The caller has to read their metadata.
+//!
+//! The points of a small partition are also undecided if a condition covers far more of the shard's values than they number.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound::Unbounded;
-use std::ops::ControlFlow;
+use std::ops::Bound::{self, Unbounded};
+use std::ops::{ControlFlow, RangeBounds as _};
 
 use roaring::{MultiOps, RoaringBitmap};
 use ruvector_cluster_data_node::unstable::KeyMap;
+use ruvector_cluster_protocol::hashing::Partition;
 
 use super::Slot;
 use crate::filter::terms::{self, Term};
@@ -27,6 +30,8 @@ const MAX_PATHS: usize = 256;
 /// The approximate memory of a term's entry in a field's tree, and of a slot in a bitmap.
 const TERM_BYTES: u64 = 72;
 const SLOT_BYTES: u64 = 2;
+/// A rough estimate of how many values of the index can be visited in the time that it takes to read and check one point.
+const VALUES_PER_READ: usize = 128;
 
 /// The terms of one point, by path. A path that is left out of the index has `None`, and so has a point with too many paths.
 pub(super) struct PointTerms(Option<BTreeMap<String, Option<Vec<Term>>>>);
@@ -73,6 +78,14 @@ enum Slots {
 
 /// The slot of each id.
 type Ids = KeyMap<Slot>;
+
+/// What a filter is evaluated in.
+struct Scope<'a> {
+    ids: &'a Ids,
+    partition: Option<&'a Partition>,
+    /// The most values of a path that a condition visits.
+    max_values: usize,
+}
 
 /// The result of a condition.
 #[derive(Default)]
@@ -141,33 +154,37 @@ impl Postings {
         }
     }
 
-    /// Evaluates `filter` for the points in `slots`. Returns those that match, and those that are undecided.
+    /// Evaluates `filter` for the points in `slots`, which are in `partition`. Returns those that match, and the undecided ones.
     pub(super) fn select(
         &self,
         filter: &Filter,
         slots: RoaringBitmap,
         ids: &Ids,
+        partition: Option<&Partition>,
     ) -> (RoaringBitmap, RoaringBitmap) {
-        let Selection { certain, possible } = self.evaluate(filter.root(), slots, ids);
+        let max_values = partition.map_or(usize::MAX, |_| slots.len() as usize * VALUES_PER_READ);
+        let scope = Scope { ids, partition, max_values };
+        let Selection { certain, possible } = self.evaluate(filter.root(), slots, &scope);
         let undecided = possible - &certain;
         (certain, undecided)
     }
 
-    fn evaluate(&self, condition: &Condition, slots: RoaringBitmap, ids: &Ids) -> Selection {
+    fn evaluate(&self, condition: &Condition, slots: RoaringBitmap, scope: &Scope<'_>) -> Selection {
+        let Scope { ids, partition, max_values } = *scope;
         match condition {
             _ if slots.is_empty() => Selection::default(),
             Condition::All(parts) => {
                 parts.iter().fold(Selection { certain: slots.clone(), possible: slots }, |all, part| {
-                    let Selection { certain, possible } = self.evaluate(part, all.possible, ids);
+                    let Selection { certain, possible } = self.evaluate(part, all.possible, scope);
                     Selection { certain: certain & all.certain, possible }
                 })
             }
             Condition::Any(parts) => parts.iter().fold(Selection::default(), |any, part| {
-                let Selection { certain, possible } = self.evaluate(part, slots.clone(), ids);
+                let Selection { certain, possible } = self.evaluate(part, slots.clone(), scope);
                 Selection { certain: certain | any.certain, possible: possible | any.possible }
             }),
             Condition::Not(part) => {
-                let Selection { certain, possible } = self.evaluate(part, slots.clone(), ids);
+                let Selection { certain, possible } = self.evaluate(part, slots.clone(), scope);
                 Selection { certain: &slots - possible, possible: slots - certain }
             }
             Condition::In(path, set) => self.lookup(path, &slots, |Field { values, .. }| {
@@ -177,6 +194,11 @@ impl Postings {
                     false => union(set.iter().filter_map(|value| values.get(value))),
                 }
             }),
+            Condition::Within(path, (first, last))
+                if self.exceeds(path, (first.as_ref(), last.as_ref()), max_values) =>
+            {
+                Selection::undecided(slots)
+            }
             Condition::Within(path, (first, last)) => self.lookup(path, &slots, |field| {
                 let listed = union(
                     field.values.range::<Term, _>((first.as_ref(), last.as_ref())).map(|(_, slots)| slots),
@@ -184,12 +206,26 @@ impl Postings {
                 // Whatever the omitted values are, they exist.
                 if matches!((first, last), (Unbounded, Unbounded)) { listed | &field.omitted } else { listed }
             }),
+            Condition::Lacks(path) if self.exceeds(path, (Unbounded, Unbounded), max_values) => {
+                Selection::undecided(slots)
+            }
             Condition::Lacks(path) => self.lacking(path, &slots),
             Condition::IdIn(set) => Selection::exactly(set.iter().filter_map(|id| ids.get(id)), &slots),
-            Condition::IdWithin(range) => {
-                Selection::exactly(ids.range(range.clone()).map(|(_, slot)| slot), &slots)
-            }
+            Condition::IdWithin(range) => match partition {
+                Some(partition) => {
+                    let matching =
+                        ids.with_prefix(partition.prefix(), None).filter(|(id, _)| range.contains(*id));
+                    Selection::exactly(matching.map(|(_, slot)| slot), &slots)
+                }
+                None => Selection::exactly(ids.range(range.clone()).map(|(_, slot)| slot), &slots),
+            },
         }
+    }
+
+    /// Whether a path has more than `max_values` values in `range`.
+    fn exceeds(&self, path: &str, range: (Bound<&Term>, Bound<&Term>), max_values: usize) -> bool {
+        let large = self.fields.get(path).filter(|field| field.values.len() > max_values);
+        large.is_some_and(|field| field.values.range::<Term, _>(range).nth(max_values).is_some())
     }
 
     /// Evaluates [`Condition::Lacks`]. The index doesn't record which element of an array has a field, so a
@@ -218,6 +254,10 @@ impl Postings {
 }
 
 impl Selection {
+    fn undecided(possible: RoaringBitmap) -> Self {
+        Self { certain: RoaringBitmap::new(), possible }
+    }
+
     fn exactly<'a>(matching: impl Iterator<Item = &'a Slot>, slots: &RoaringBitmap) -> Self {
         let certain = matching.collect::<RoaringBitmap>() & slots;
         Self { possible: certain.clone(), certain }

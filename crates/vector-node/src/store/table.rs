@@ -1,5 +1,5 @@
 //! Holds the searchable form of a shard's rows in memory: their ids, their vectors, and the index of their metadata. This module
-//! does no I/O, and takes no locks.
+//! does no I/O, and its caller locks the table.
 //!
 //! Each point has a *slot*, a small number that bitmaps can hold. Its vector is in exactly one place. A new vector enters the
 //! *slab*, a contiguous array, which searches scan. With `--index hnsw`, a background thread (the *indexer*) later moves the
@@ -13,15 +13,16 @@ mod sample;
 mod shortlist;
 
 use std::borrow::Cow;
-use std::ops::Bound;
 
 use roaring::RoaringBitmap;
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::unstable::KeyMap;
 use ruvector_cluster_matrix::{Precision, Row};
+use ruvector_cluster_protocol::hashing::Partition;
 
 use super::Slot;
 use super::graph::{Graph, Label, Saved};
+use super::partition_slots::PartitionSlots;
 use super::postings::{PointTerms, Postings};
 use super::slab::Slab;
 use super::vector::Encoded;
@@ -59,6 +60,7 @@ pub(super) struct Table {
     /// During a rebuild, the previous graph. See [`indexing`].
     retired: Option<Graph>,
     postings: Postings,
+    partitions: PartitionSlots,
     /// The total length of the ids.
     id_bytes: u64,
     /// The number of vectors that were added to the graph or removed from it, counted from the state of the loaded file.
@@ -80,6 +82,7 @@ impl Table {
             graph: None,
             retired: None,
             postings: Postings::default(),
+            partitions: PartitionSlots::default(),
             id_bytes: 0,
             graph_changes: 0,
         }
@@ -110,6 +113,7 @@ impl Table {
             None => Place::Outlier(self.outliers.push(slot, vector.row())),
         };
         self.id_bytes += id.len() as u64;
+        self.partitions.insert(&id, slot);
         self.points[slot as usize] = Some((id, place));
         self.used.insert(slot);
         self.postings.insert(slot, terms);
@@ -155,6 +159,7 @@ impl Table {
         self.id_bytes -= id.len() as u64;
         self.free.push(slot);
         self.used.remove(slot);
+        self.partitions.remove(id, slot);
         self.postings.remove(slot, terms);
         self.vacate(slot, place);
     }
@@ -209,24 +214,34 @@ impl Table {
         Some(vectors.row(index as usize))
     }
 
-    /// Evaluates `filter` for all points but those in `except`. Returns the slots that match, and the undecided ones (see
-    /// [`Postings`]).
+    /// Evaluates `filter` for the points of `partition` or of the whole table, apart from those in `except`. Returns the slots
+    /// that match, and the undecided ones (see [`Postings`]).
     pub(super) fn select<'a>(
         &self,
+        partition: Option<&Partition>,
         filter: Option<&Filter>,
         except: impl Iterator<Item = &'a Key>,
     ) -> (Cow<'_, RoaringBitmap>, RoaringBitmap) {
-        let mut slots = Cow::Borrowed(&self.used);
+        let mut slots = match partition {
+            Some(partition) => Cow::Owned(self.partitions.of(partition, &self.slots)),
+            None => Cow::Borrowed(&self.used),
+        };
         for slot in except.filter_map(|id| self.slots.get(id)) {
             slots.to_mut().remove(*slot);
         }
         let Some(filter) = filter else { return (slots, RoaringBitmap::new()) };
-        let (matching, undecided) = self.postings.select(filter, slots.into_owned(), &self.slots);
+        let (matching, undecided) = self.postings.select(filter, slots.into_owned(), &self.slots, partition);
         (Cow::Owned(matching), undecided)
     }
 
-    /// Returns the first `limit` ids in `slots` that are greater than `after`, in ascending order.
-    pub(super) fn first_ids(&self, slots: &RoaringBitmap, after: Option<&Key>, limit: usize) -> Vec<&Key> {
+    /// Returns the first `limit` ids in `slots` that are greater than `after`, in ascending order. All are in `partition`.
+    pub(super) fn first_ids(
+        &self,
+        partition: Option<&Partition>,
+        slots: &RoaringBitmap,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Vec<&Key> {
         // A walk in the order of the ids would visit the whole table to find a few.
         if slots.len() <= limit.max(MAX_SORTED) as u64 {
             let mut ids: Vec<&Key> =
@@ -235,8 +250,8 @@ impl Table {
             ids.truncate(limit);
             return ids;
         }
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let following = self.slots.range((start, Bound::Unbounded));
+        let following =
+            self.slots.with_prefix(partition.map_or("", Partition::prefix), after.map(|id| &**id));
         following.filter(|(_, slot)| slots.contains(**slot)).map(|(id, _)| id).take(limit).collect()
     }
 }

@@ -1,6 +1,7 @@
 //! Tests the recall of a shard's index with difficult vectors and histories. No database is involved.
 
 mod adoption;
+mod partitions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +116,8 @@ impl Shard {
     fn search(&self, query: &[f32], k: usize) -> Vec<usize> {
         let search = Search { vector: query.to_vec(), k, filter: None, exact: false, ef: Some(32) };
         let table = self.memory.read();
-        let candidates = table.nearest(&search, k, query, &table.select(None, std::iter::empty()).0);
+        let candidates =
+            table.nearest(&search, k, query, &table.select(None, None, std::iter::empty()).0, None);
         let mut hits: Vec<usize> = candidates.points.iter().map(|(_, id)| id.parse().unwrap()).collect();
         let score = |n: &usize| self.metric.score(query, &self.points[n]);
         hits.sort_by(|a, b| score(a).total_cmp(&score(b)));
