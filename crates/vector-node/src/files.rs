@@ -23,6 +23,7 @@ mod kind;
 mod npy;
 mod npz;
 mod output;
+mod partitions;
 mod point;
 mod record;
 mod repeats;

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use anyhow::{Context, anyhow, bail};
 use clap::ValueEnum;
+use clap::builder::NonEmptyStringValueParser;
 
 use super::UsageError;
 use super::csv::CsvOptions;
@@ -59,6 +60,12 @@ pub(super) struct Columns {
     /// For a file without ids: the number in the id of the first row [default: 0]
     #[arg(long, value_name = "NUMBER")]
     pub(super) first_id: Option<u64>,
+    /// Puts all points into this partition. Each id gets the name and the collection's separator in front, unless it starts so.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) partition: Option<String>,
+    /// Like --partition, but this column, field, array or key of `metadata` has each point's partition.
+    #[arg(long, value_name = "NAME", conflicts_with = "partition")]
+    pub(super) partition_column: Option<String>,
     /// The type of a metadata column, such as zip=text. A cell that doesn't fit is an error. The name * stands for all other
     /// columns. May be repeated.
     ///
@@ -185,6 +192,15 @@ impl Columns {
         }
     }
 
+    /// Returns the position of the partitions among `names`. Returns `None` if there are none, or if `metadata` may have them.
+    pub(super) fn find_partition(&self, names: &[&str]) -> anyhow::Result<Option<usize>> {
+        let Some(name) = &self.partition_column else { return Ok(None) };
+        match find(names, &[name]) {
+            None if !names.contains(&METADATA) => Err(absent("--partition-column", name, names)),
+            found => Ok(found),
+        }
+    }
+
     /// Returns the position of the vectors among `names`.
     pub(super) fn find_vector(&self, names: &[&str]) -> anyhow::Result<usize> {
         match &self.vector_column {
@@ -197,7 +213,7 @@ impl Columns {
 }
 
 /// Returns the position of the first of `wanted` that `names` has. An exact match comes first.
-fn find(names: &[&str], wanted: &[&str]) -> Option<usize> {
+pub(super) fn find(names: &[&str], wanted: &[&str]) -> Option<usize> {
     let by = |is_same: fn(&str, &str) -> bool| {
         wanted.iter().find_map(|wanted| names.iter().position(|name| is_same(name, wanted)))
     };

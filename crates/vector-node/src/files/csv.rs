@@ -136,7 +136,12 @@ impl<R: BufRead> Csv<R> {
             .header
             .id
             .map_or_else(|| self.columns.id_of(self.row), |at| cells[at].text.trim_ascii().to_owned());
-        Ok(Point::new(location, id, vector, record::metadata_of(fields, &self.columns)?))
+        // The cell's text counts, whatever type its column has, so that 007 and 7 stay two partitions.
+        let partition = self.header.partition.map(|at| cells[at].text.trim_ascii().to_owned());
+        Ok(Point {
+            partition,
+            ..Point::new(location, id, vector, record::metadata_of(fields, &self.columns)?)
+        })
     }
 
     /// Whether a record spans lines of which the first and the last would each be a point, if quotes were ordinary text.

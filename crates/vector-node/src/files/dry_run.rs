@@ -37,8 +37,10 @@ pub(super) fn run(points: Points, offset: &Offset, bad_rows: Option<&BadRows>) -
 fn describe(point: &Point) -> String {
     let metadata =
         point.metadata.as_deref().map_or("no metadata", RawValue::get).replace(['\r', '\n', '\t'], "");
+    let partition =
+        point.partition.as_ref().map(|name| format!("partition {:?}, ", excerpt(name))).unwrap_or_default();
     format!(
-        "{}: id {:?}, {}, {}",
+        "{}: {partition}id {:?}, {}, {}",
         point.location,
         excerpt(&point.id),
         counted(point.vector.len() as u64, "dimension"),

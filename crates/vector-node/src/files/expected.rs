@@ -3,6 +3,7 @@
 //! A node names only the first bad point of a batch. So with `--bad-rows`, each point that it refuses costs another request.
 
 use anyhow::ensure;
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_server::http::MAX_KEY_BYTES;
 
 use super::point::{BadRow, Point, Points};
@@ -13,6 +14,7 @@ use super::progress::counted;
 pub(super) struct Expected {
     dimensions: Option<usize>,
     metric: Option<String>,
+    pub(super) partition_separator: Option<Separator>,
 }
 
 impl Expected {

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::client::{Client, Connection, RequestError};
+use super::expected::Expected;
 use super::output::Output;
 use super::progress::{Progress, describe_lost, print_line};
-use super::{UsageError, until_signal};
+use super::{UsageError, partitions, until_signal};
 
 /// With 384 dimensions, a page of this many points is about half of the node's limit of 16 MiB.
 const PAGE_POINTS: usize = 2_000;
@@ -31,6 +32,9 @@ pub(crate) struct Options {
     /// Export only the points whose metadata match this filter, such as '{"tenant": "a"}'.
     #[arg(long, value_name = "JSON", value_parser = parse_filter)]
     filter: Option<Box<RawValue>>,
+    /// Export only this partition's points. Their ids stay whole.
+    #[arg(long, value_name = "NAME")]
+    partition: Option<String>,
     /// Export the intact points even if some are lost. By default, that fails, and leaves an existing file as it is.
     #[arg(long)]
     skip_lost: bool,
@@ -48,6 +52,8 @@ fn parse_filter(text: &str) -> Result<Box<RawValue>, String> {
 #[derive(Serialize)]
 struct ScrollRequest<'a> {
     limit: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     filter: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,8 +104,8 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let failed = || format!("cannot export to {name}");
     let mut output = Output::create(&options.file).with_context(failed)?;
     let mut progress = Progress::start("exported");
-    let copied =
-        until_signal(copy_points(&client, options.filter.as_deref(), &mut output, &mut progress)).await;
+    let (partition, filter) = (options.partition.as_deref(), options.filter.as_deref());
+    let copied = until_signal(copy_points(&client, partition, filter, &mut output, &mut progress)).await;
     let lost = copied.with_context(failed)?;
     if let Some(lost) = describe_lost(&lost, "point") {
         // An earlier export may be the last copy of these points.
@@ -109,13 +115,25 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         print_line(&format!("warning: {lost}"));
     }
     output.commit().with_context(failed)?;
+    if let Some(name) = partition.filter(|_| filter.is_none() && progress.points() == 0) {
+        print_line(&format!("warning: the partition {name:?} has no points"));
+    }
     progress.finish("");
+    Ok(())
+}
+
+/// Fails unless the collection can have this partition. An older node, which might ignore it, reports no separator.
+async fn check_partition(client: &Client, name: &str) -> anyhow::Result<()> {
+    let info = client.get(&client.path("info")).await?;
+    let separator = serde_json::from_slice::<Expected>(&info).ok().and_then(|info| info.partition_separator);
+    partitions::named(name, separator.ok_or_else(|| partitions::unpartitioned("--partition"))?)?;
     Ok(())
 }
 
 /// Returns the ids of the lost points.
 async fn copy_points(
     client: &Client,
+    partition: Option<&str>,
     filter: Option<&RawValue>,
     output: &mut Output,
     progress: &mut Progress,
@@ -124,7 +142,11 @@ async fn copy_points(
     client.find_data_node().await?;
     // A switch of an alias would otherwise end the scroll.
     client.pin_collection().await?;
-    let (mut request, mut lost) = (ScrollRequest { limit: PAGE_POINTS, filter, cursor: None }, Vec::new());
+    if let Some(name) = partition {
+        check_partition(&client, name).await?;
+    }
+    let (mut request, mut lost) =
+        (ScrollRequest { limit: PAGE_POINTS, partition, filter, cursor: None }, Vec::new());
     loop {
         let body = match client.post(&client.path("scroll"), serde_json::to_vec(&request)?).await {
             Err(RequestError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, detail })
@@ -180,7 +202,7 @@ mod tests {
         let path = dir.path().join("points.jsonl");
         let (mut output, mut progress) = (Output::create(&path).unwrap(), Progress::start("exported"));
         let filter = parse_filter(r#" {"a": 1}"#).unwrap();
-        copy_points(&client, Some(&filter), &mut output, &mut progress).await.unwrap();
+        copy_points(&client, None, Some(&filter), &mut output, &mut progress).await.unwrap();
         output.commit().unwrap();
         let lines = [
             r#"{"id":"a","vector":[7.038531e-26]}"#,

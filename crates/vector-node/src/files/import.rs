@@ -21,6 +21,7 @@ use super::client::{Client, Connection, RequestError};
 use super::columns::Columns;
 use super::expected::Expected;
 use super::input::{self, Format, Offset};
+use super::partitions::Source;
 use super::point::{BadRow, Location, Point, Points};
 use super::progress::{Progress, print_line};
 use super::repeats::Repeats;
@@ -55,6 +56,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     let client = Client::new(&options.connection)?;
     let name = if options.file.as_os_str() == "-" { "stdin".into() } else { options.file.to_string_lossy() };
     let failed = format!("cannot import {name}");
+    let partitions = Source::of(&options.columns);
     let (points, offset) = input::open(&options.file, options.format, options.encoding, options.columns)
         .context(failed.clone())?;
     let bad_rows = options.bad_rows.map(|path| BadRows::create(&path, &offset.0)).transpose()?;
@@ -67,10 +69,11 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         }
     };
     if options.dry_run {
-        let result = dry_run::run(points, &offset, bad_rows.as_ref());
+        let result = dry_run::run(partitions.label(points), &offset, bad_rows.as_ref());
         return result.map_err(|error| explain(error, "dry run: nothing was written"));
     }
-    let mut import = Import { bad_rows, ..Import::new(client, Some(offset), Progress::start("imported")) };
+    let mut import =
+        Import { bad_rows, partitions, ..Import::new(client, Some(offset), Progress::start("imported")) };
     let result = until_signal(import.write_all(points)).await;
     let repeats = result.map_err(|error| explain(error, &import.partial_outcome()))?;
     if let Some(bad_rows) = &import.bad_rows {
@@ -100,11 +103,20 @@ struct Import {
     written_through: Option<Location>,
     /// Without it, a bad row stops the import.
     bad_rows: Option<BadRows>,
+    partitions: Source,
 }
 
 impl Import {
     fn new(client: Client, offset: Option<Offset>, progress: Progress) -> Self {
-        Self { client, offset, in_flight: VecDeque::new(), progress, written_through: None, bad_rows: None }
+        Self {
+            client,
+            offset,
+            in_flight: VecDeque::new(),
+            progress,
+            written_through: None,
+            bad_rows: None,
+            partitions: Source::Ids,
+        }
     }
 
     async fn write_all(&mut self, points: Points) -> anyhow::Result<Repeats> {
@@ -117,6 +129,8 @@ impl Import {
             Err(RequestError::Rejected { .. }) => (Encoding::Array, None),
             Err(error) => return Err(error.into()),
         };
+        let separator = expected.as_ref().and_then(|expected| expected.partition_separator);
+        let points = self.partitions.clone().complete_ids(points, separator)?;
         let points: Points = match (&self.bad_rows, expected) {
             (Some(bad_rows), Some(expected)) => bad_rows.divert(expected.enforce(points)),
             (Some(bad_rows), None) => bad_rows.divert(points),

@@ -189,6 +189,8 @@ fn check_options(format: Format, columns: &Columns) -> anyhow::Result<()> {
         format == Format::Csv || (format == Format::Jsonl && columns.csv.apply_to_json_lines());
     let why = if matches!(format, Format::Npy | Format::Fvecs) && names_columns {
         "--id-column, --vector-column, --column-type and --skip-column don't apply to .npy and .fvecs, which have only vectors"
+    } else if matches!(format, Format::Npy | Format::Fvecs) && columns.partition_column.is_some() {
+        "--partition-column doesn't apply to .npy and .fvecs, which have only vectors: pass --partition NAME"
     } else if !takes_csv_options && columns.csv != CsvOptions::default() {
         "--column-names, --delimiter, --quoting, --skip-rows, --skip-footer and --date-format apply only to CSV: \
          if the file is CSV, pass `--format csv`"

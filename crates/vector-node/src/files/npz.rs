@@ -16,9 +16,9 @@ use super::fields::{Fields, SAMPLE_RECORDS};
 use super::npy::{self, Array};
 use super::point::{BadRow, Point, Points, excerpt};
 use super::progress::print_line;
-use super::record;
 use super::transposed::spool;
 use super::types::NULL;
+use super::{partitions, record};
 use column::Column;
 
 pub(super) const SIGNATURE: &[u8] = b"PK\x03\x04";
@@ -36,7 +36,8 @@ pub(super) fn read(archive: impl Read + Seek, columns: Columns) -> anyhow::Resul
     let mut members = unpack(archive)?;
     columns.check_names(&names_of(&members))?;
     let mut choices = columns.choices(&names_of(&members)).into_iter();
-    members.retain(|_| choices.next() != Some(Choice::Skip));
+    let partition = columns.find_partition(&names_of(&members))?.map(|at| members[at].name.clone());
+    members.retain(|member| choices.next() != Some(Choice::Skip) || partition.as_ref() == Some(&member.name));
     let matrix = members.remove(find_matrix(&members, &columns)?);
     let id_at = columns.find_id(&names_of(&members))?;
     if id_at.is_none() {
@@ -70,7 +71,8 @@ pub(super) fn read(archive: impl Read + Seek, columns: Columns) -> anyhow::Resul
     }
     let points = matrix.array.into_points(matrix.data, columns.clone())?;
     fields.print(id_name.as_deref(), &matrix.name);
-    let mut arrays = Arrays { ids, others, fields, columns };
+    let partition = others.iter().position(|(name, ..)| partition.as_ref() == Some(name));
+    let mut arrays = Arrays { ids, others, partition, fields, columns };
     Ok(Box::new(points.map(move |point| arrays.complete(point))))
 }
 
@@ -78,6 +80,8 @@ pub(super) fn read(archive: impl Read + Seek, columns: Columns) -> anyhow::Resul
 struct Arrays {
     ids: Option<Column>,
     others: Vec<(String, Choice, Column)>,
+    /// The one of `others` that has the partitions. Only that one may be skipped.
+    partition: Option<usize>,
     fields: Fields,
     columns: Columns,
 }
@@ -95,12 +99,14 @@ impl Arrays {
             point.id = id.and_then(|json| record::parse_id(&json)).with_context(bad_row)?;
         }
         let values = values.into_iter().collect::<anyhow::Result<Vec<_>>>().with_context(bad_row)?;
+        point.partition =
+            self.partition.map(|at| partitions::of_json(&values[at])).transpose().with_context(bad_row)?;
         let named = self
             .others
             .iter()
             .zip(&values)
             .map(|((name, choice, _), json)| (name.as_str(), *choice, json.as_str()));
-        let present = named.filter(|(.., json)| *json != NULL);
+        let present = named.filter(|(_, choice, json)| *choice != Choice::Skip && *json != NULL);
         point.metadata = record::typed_metadata(present, &self.columns, &mut self.fields, location)
             .with_context(bad_row)?;
         Ok(point)
@@ -205,6 +211,15 @@ mod tests {
         assert!(points.next().unwrap().unwrap_err().is::<BadRow>());
         let point = points.next().unwrap().unwrap();
         assert_eq!((point.id.as_str(), point.metadata.unwrap().get()), ("b", r#"{"n":2}"#));
+    }
+
+    #[test]
+    fn skipped_array_still_gives_the_partitions() {
+        let (file, org) = (archive(&[MATRIX, ("org.npy", "|u1", "(2,)", &[7, 8])]), "org".to_owned());
+        let columns =
+            Columns { skip_column: vec![org.clone()], partition_column: Some(org), ..Columns::default() };
+        let point = read(Cursor::new(file), columns).unwrap().nth(1).unwrap().unwrap();
+        assert_eq!((point.partition.as_deref(), point.metadata.is_none()), (Some("8"), true));
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub(super) type Points = Box<dyn Iterator<Item = anyhow::Result<Point>> + Send>;
 pub(super) struct Point {
     pub(super) location: Location,
     pub(super) id: String,
+    /// Its partition, until that becomes part of the id.
+    pub(super) partition: Option<String>,
     /// All components are finite.
     pub(super) vector: Vec<f32>,
     /// JSON values are as they are in the file.
@@ -33,7 +35,7 @@ impl Point {
         vector: Vec<f32>,
         metadata: Option<Box<RawValue>>,
     ) -> Self {
-        Self { location, id, vector, metadata, text: Vec::new() }
+        Self { location, id, partition: None, vector, metadata, text: Vec::new() }
     }
 }
 

@@ -9,7 +9,7 @@ use super::columns::{Choice, Columns};
 use super::fields::Fields;
 use super::point::{Location, Point, excerpt};
 use super::types::{NULL, Type, is_nan};
-use super::vector_text;
+use super::{partitions, vector_text};
 use crate::json;
 
 /// The field or column that is not nested in the metadata, but holds them.
@@ -53,7 +53,12 @@ pub(super) fn to_point(
     let values =
         roles.metadata.iter().map(|&(at, choice)| (entries[at].0.as_str(), choice, entries[at].1.get()));
     let metadata = typed_metadata(values, columns, fields, location)?;
-    Ok(Point::new(location, id, parse_vector(entries[roles.vector].1.get())?, metadata))
+    let partition =
+        columns.partition_column.as_deref().map_or(Ok(None), |name| partitions::of_fields(entries, name))?;
+    Ok(Point {
+        partition,
+        ..Point::new(location, id, parse_vector(entries[roles.vector].1.get())?, metadata)
+    })
 }
 
 /// Like [`metadata_of`], but first converts each value to the type of its field.

@@ -19,7 +19,9 @@ pub(super) struct Repeats {
 
 impl Repeats {
     pub(super) fn observe(&mut self, point: &Point) {
-        let hash = XxHash64::oneshot(0, point.id.as_bytes());
+        // In a dry run, the ids lack their partitions.
+        let seed = point.partition.as_ref().map_or(0, |name| XxHash64::oneshot(0, name.as_bytes()));
+        let hash = XxHash64::oneshot(seed, point.id.as_bytes());
         let is_repeated = if self.is_full() { self.seen.contains(&hash) } else { !self.seen.insert(hash) };
         if is_repeated {
             self.count += 1;

@@ -17,6 +17,7 @@ pub(super) struct Header {
     pub(super) names: Vec<String>,
     /// `None` if the rows are numbered.
     pub(super) id: Option<usize>,
+    pub(super) partition: Option<usize>,
     vector: Vector,
     pub(super) metadata: Vec<(usize, Choice)>,
     /// The first row is a point: it has only numbers, or an option names the columns.
@@ -81,6 +82,7 @@ impl Header {
 
     fn parse(cells: &[&str], columns: &Columns) -> anyhow::Result<Self> {
         let choices = columns.choices(cells);
+        let partition = columns.find_partition(cells)?;
         let names = Choice::hide_skipped(&choices, cells);
         let owned = || names.iter().map(|name| (*name).to_owned()).collect();
         let numbered = numbered(&names);
@@ -99,7 +101,14 @@ impl Header {
                  or else write its first number as 1.0"
             );
             let vector = Vector::Components((0..names.len()).collect());
-            return Ok(Self { names: owned(), id: None, vector, metadata: Vec::new(), is_absent: true });
+            return Ok(Self {
+                names: owned(),
+                id: None,
+                partition,
+                vector,
+                metadata: Vec::new(),
+                is_absent: true,
+            });
         }
         if let Some(name) = first_repeated(names.iter().copied().filter(|name| !name.is_empty())) {
             bail!(
@@ -128,7 +137,7 @@ impl Header {
             let others: Vec<&str> = metadata.iter().map(|(at, _)| names[*at]).collect();
             columns.note_substitute_ids("the first column's values", &others);
         }
-        Ok(Self { names: owned(), id, vector, metadata, is_absent: false })
+        Ok(Self { names: owned(), id, partition, vector, metadata, is_absent: false })
     }
 }
 
