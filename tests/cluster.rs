@@ -29,6 +29,7 @@ mod set_back;
 mod splits;
 mod state_hash;
 mod stored_state;
+mod tenants;
 mod unfit;
 mod vector_backups;
 mod wiped_node;

@@ -33,6 +33,8 @@ INVALID: list[tuple[str, Any, int]] = [
     ("/v1/delete", {"filter": {}}, 422),
     ("/v1/delete", {"ids": ["a"], "all": True}, 422),
     ("/v1/delete", {"all": True, "dry_run": "yes"}, 400),
+    ("/v1/delete", {"all": True, "partition": None}, 400),
+    ("/v1/search", {**SEARCH, "partition": ""}, 422),
     ("/v1/count", {"filter": {"$id": {"$nin": [1]}}}, 422),
     ("/v1/update", {"all": True, "set": [1]}, 422),
     ("/v1/update", {"all": True, "metadata": {}}, 422),

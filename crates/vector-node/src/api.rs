@@ -8,6 +8,7 @@ mod delete;
 mod narrowing;
 mod points;
 mod raw;
+mod scopes;
 mod search;
 mod selection;
 mod service;
@@ -25,6 +26,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_data_node::node::DataNode;
+use ruvector_cluster_protocol::hashing::Separator;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_protocol::wire::Role;
 use ruvector_cluster_server::http::{self, Operation, ResponseBudget};
@@ -135,6 +137,8 @@ struct Info {
     index_backlog: u64,
     quantization: Quantization,
     instructions: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partition_separator: Option<Separator>,
 }
 
 /// Builds the router with all routes. `options` must be those that `node` was opened with.
@@ -188,7 +192,17 @@ async fn info<S: Store>(service: Service<S>) -> Json<Info> {
     let (indexed, index_backlog) =
         service.options.indexer().map_or((0, 0), |_| service.options.index_counts());
     let (version, instructions) = (env!("CARGO_PKG_VERSION"), ruvector_cluster_matrix::instructions());
-    Json(Info { version, dimensions, metric, index, indexed, index_backlog, quantization, instructions })
+    Json(Info {
+        version,
+        dimensions,
+        metric,
+        index,
+        indexed,
+        index_backlog,
+        quantization,
+        instructions,
+        partition_separator: service.node.partition_separator(),
+    })
 }
 
 async fn ready<S: Store>(State(service): State<Service<S>>) -> Response {

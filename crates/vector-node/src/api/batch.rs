@@ -4,7 +4,7 @@
 use ruvector_cluster_data_node::node::{DataNode, MAX_VALUE_BYTES};
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::Epoch;
-use ruvector_cluster_server::http::{ApiError, Batch, KeyName, List};
+use ruvector_cluster_server::http::{ApiError, Batch, KeyName, List, partition_field};
 use ruvector_cluster_server::json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -22,6 +22,8 @@ pub(super) const ID: KeyName = KeyName("id");
 #[serde(expecting = "an object with `points`")]
 pub(super) struct RawWriteRequest {
     points: List<RawPoint>,
+    #[serde(default, deserialize_with = "partition_field")]
+    pub(super) partition: Option<String>,
     #[serde(default)]
     pub(super) dry_run: Option<bool>,
 }
@@ -46,9 +48,9 @@ pub(super) fn of_points(request: RawWriteRequest, options: &StoreOptions) -> Res
     Ok(batch)
 }
 
-/// Validates the ids of a read or an update. `verb` is "read" or "updated".
-pub(super) fn checked_ids(ids: List<String>, verb: &'static str) -> Result<Vec<Key>, ApiError> {
-    Ok(Batch::of_keys("ids", ID, verb, ids)?.keys().to_vec())
+/// Returns the ids of a read or an update, if each is in a partition that `node` covers.
+pub(super) fn checked_ids<S: Store>(ids: &Batch, node: &DataNode<S>) -> Result<Vec<Key>, ApiError> {
+    ids.check_partitions(node).map(|()| ids.keys().to_vec())
 }
 
 /// Like [`Batch::write`], unless this is a dry run.
@@ -60,7 +62,7 @@ pub(super) async fn write<S: Store>(
 ) -> Result<(usize, Option<Epoch>), ApiError> {
     match effect {
         Effect::Real => batch.write(node, epoch).await,
-        Effect::DryRun => Ok((batch.keys().len(), None)),
+        Effect::DryRun => batch.check_partitions(node).map(|()| (batch.keys().len(), None)),
     }
 }
 

@@ -3,7 +3,7 @@
 //! An unknown field is usually not an error, because newer clients may send more fields. The response lists the unknown fields,
 //! so that the client can notice typos. There are two exceptions, where ignoring a field could return or
 //! change the wrong points: a field that narrows the request in other databases ([`narrowing`]), and any
-//! unknown field of a count, a scroll or a delete by filter.
+//! unknown field of a count, a scroll, a delete by filter, or a read across all partitions of a collection.
 
 use axum::body::Bytes;
 use axum::http::HeaderMap;

@@ -1,4 +1,4 @@
-//! Serves deletes: of one point, by ids, by a filter, and of all points.
+//! Serves deletes: of one point, by ids, by a filter, of a partition, and of all points.
 //!
 //! A dry run is decided on the node that receives the request. Other nodes get only reads for it, so an
 //! older node can't mistake it for a delete.
@@ -15,7 +15,7 @@ use ruvector_cluster_data_node::node::{GatewayError, RequestError};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_server::http::{
-    ApiError, Batch, List, delete_keys, parse_with, reject_unknown, requested_epoch, with_epoch,
+    ApiError, List, delete_keys, parse_with, partition_field, reject_unknown, requested_epoch, with_epoch,
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -23,7 +23,7 @@ use serde_json::value::RawValue;
 use super::batch::{self, ID};
 use super::body::{Changed, parse_change};
 use super::narrowing::{self, Effect, Narrowing};
-use super::selection::{Selection, next_page, reject_mistaken_paths};
+use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_paths};
 use super::shards::{Shards, Store};
 use super::vectors::PointPath;
 use super::{DeleteResponse, Service};
@@ -47,9 +47,14 @@ struct DeleteOptions {
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`, `filter` or `all`")]
 struct DeleteBody {
-    ids: Option<List<String>>,
-    filter: Option<Box<RawValue>>,
-    all: Option<bool>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
+    #[serde(default, deserialize_with = "even_null")]
+    ids: Nullable<List<String>>,
+    #[serde(default, deserialize_with = "even_null")]
+    filter: Nullable<Box<RawValue>>,
+    #[serde(default, deserialize_with = "even_null")]
+    all: Nullable<bool>,
     #[serde(default)]
     dry_run: Option<bool>,
 }
@@ -63,6 +68,7 @@ pub(super) async fn one<S: Store>(
 ) -> Result<Response, ApiError> {
     let Path(PointPath { id }) = path?;
     ID.check(&id)?;
+    service.node.check_key(&id)?;
     // The route needs no body, but a client may put its options there.
     if body.trim_ascii_start().starts_with(b"{") {
         let take = move |DeleteOptions { dry_run }| Ok(effect.and(dry_run));
@@ -84,17 +90,16 @@ pub(super) async fn many<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let take = move |DeleteBody { ids, filter, all, dry_run }| {
-        Ok((
-            effect.and(dry_run),
-            Selection::parse(ids, filter, all, "delete", |ids| Batch::of_keys("ids", ID, "deleted", ids))?,
-        ))
+    let take = move |DeleteBody { partition, ids, filter, all, dry_run }| {
+        let selection = Selection::parse(partition.as_deref(), ids, filter, all, "deleted")?;
+        Ok((effect.and(dry_run), partition, selection))
     };
-    let ((effect, selection), ignored) = parse_change(&headers, body, take).await?;
+    let ((effect, partition, selection), ignored) = parse_change(&headers, body, take).await?;
+    let service = service.in_partition(partition.as_deref())?;
     let (deleted, epoch) = match selection {
         Selection::Ids(ids) => batch::write(ids, &service.node, requested_epoch(&headers)?, effect).await?,
         Selection::Matching(filter) => {
-            reject_unknown(&ignored, "`filter` or `all`, and `dry_run`")?;
+            reject_unknown(&ignored, "`filter` or `all`, `partition`, and `dry_run`")?;
             let mut deleted = 0;
             let done = by_filter(service.primaries(), filter.as_ref(), effect, &mut deleted).await;
             done.map_err(|error| error.without_repeat().after_changing(deleted, "deleted"))?;

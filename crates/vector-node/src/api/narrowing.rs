@@ -22,6 +22,7 @@ enum Kind {
     DryRun,
     Collection,
     Namespace,
+    Partition,
     Scope,
     Container,
     Condition,
@@ -35,9 +36,11 @@ impl Kind {
             "dryrun" | "dry" | "validateonly" | "simulate" | "noop" | "whatif" => Self::DryRun,
             "collection" | "collectionname" => Self::Collection,
             "namespace" => Self::Namespace,
-            "namespaces" | "tenant" | "tenantid" | "partition" | "partitions" | "partitionname"
-            | "partitionnames" | "partitionkey" | "partitiontag" | "shardkey" | "shardkeys"
-            | "shardkeyselector" | "routing" => Self::Scope,
+            "partition" => Self::Partition,
+            "namespaces" | "tenant" | "tenantid" | "partitions" | "partitionname" | "partitionnames"
+            | "partitionkey" | "partitiontag" | "shardkey" | "shardkeys" | "shardkeyselector" | "routing" => {
+                Self::Scope
+            }
             "ns" | "db" | "dbname" | "database" | "index" | "indexname" | "class" | "classname" | "table"
             | "tablename" => Self::Container,
             "q" | "query" | "match" | "selector" | "selection" | "predicate" | "condition" | "prefix"
@@ -58,9 +61,10 @@ impl Kind {
             }
             Self::DryRun => "for a dry run of the whole request, send `dry_run`",
             Self::Collection => "the name of a collection belongs in the path, after /v1/collections/",
+            Self::Partition => "send `partition` at the top of the body of a POST request",
             Self::Namespace | Self::Scope | Self::Container => {
-                "all points share one set of ids, so store the name in `metadata`, and use a `filter` on it, or use a \
-                 collection in the path"
+                "send `partition` at the top of the body if the collection has partitions, or store the name in `metadata` \
+                 and use a `filter` on it, or use a collection in the path"
             }
             Self::Condition => "writes are unconditional, and a delete takes only `ids`, `filter` or `all`",
             Self::Selector => "points are selected in the body or the path",
@@ -121,14 +125,21 @@ impl<S: Sync> FromRequestParts<S> for Effect {
 
 /// Rejects a query that names a collection. The request would otherwise be served by another one.
 pub(super) fn reject_collection_parameter(uri: &Uri) -> Result<(), ApiError> {
+    reject_parameters(uri, &[Kind::Collection])
+}
+
+/// Rejects a query that names a tenant as other databases do. The request would otherwise cover all partitions.
+pub(super) fn reject_scope_parameter(uri: &Uri) -> Result<(), ApiError> {
+    reject_parameters(uri, &[Kind::Namespace, Kind::Scope])
+}
+
+fn reject_parameters(uri: &Uri, kinds: &[Kind]) -> Result<(), ApiError> {
     let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(uri)
         .map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
-    match parameters.iter().find(|(name, _)| Kind::of(name) == Some(Kind::Collection)) {
-        Some((name, _)) => {
-            Err(unsupported(&format!("query parameter `{name:.64}`"), Kind::Collection.hint()))
-        }
+    parameters.iter().try_for_each(|(name, _)| match Kind::of(name).filter(|kind| kinds.contains(kind)) {
+        Some(kind) => Err(unsupported(&format!("query parameter `{name:.64}`"), kind.hint())),
         None => Ok(()),
-    }
+    })
 }
 
 /// Returns what to send instead of an unknown field, if the field must not be ignored.
@@ -169,7 +180,7 @@ impl Checks for Narrowing {
 pub(super) fn of_read(field: &Path<'_>) -> Option<&'static str> {
     let Path::Map { key, .. } = field else { return None };
     Kind::of(key)
-        .filter(|kind| matches!(kind, Kind::Filter | Kind::Collection | Kind::Namespace))
+        .filter(|kind| matches!(kind, Kind::Filter | Kind::Collection | Kind::Namespace | Kind::Partition))
         .map(Kind::hint)
 }
 
@@ -177,7 +188,7 @@ pub(super) fn of_read(field: &Path<'_>) -> Option<&'static str> {
 pub(super) fn of_change(field: &Path<'_>) -> Option<&'static str> {
     let Path::Map { parent, key } = field else { return None };
     let narrows = |kind: &Kind| match kind {
-        Kind::DryRun | Kind::Collection | Kind::Namespace | Kind::Scope => true,
+        Kind::DryRun | Kind::Collection | Kind::Namespace | Kind::Partition | Kind::Scope => true,
         // Within a point, these are more likely columns of the client's table than options.
         Kind::Filter | Kind::Container | Kind::Condition => matches!(parent, Path::Root),
         // The body has selected its points already, and `id` may name the request.
@@ -218,7 +229,7 @@ fn of_wrapped(rule: Rule, body: &[u8]) -> Option<ApiError> {
 }
 
 #[derive(Deserialize)]
-struct NoFields {}
+pub(super) struct NoFields {}
 
 fn unsupported(what: &str, hint: &str) -> ApiError {
     ApiError::invalid(format!("{what} is not supported here: {hint}; nothing was done"))

@@ -9,12 +9,14 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_server::http::{ApiError, List, Scroll, cursor_of, reject_unknown};
+use ruvector_cluster_server::http::{
+    ApiError, Batch, List, Scroll, cursor_of, partition_field, reject_unknown,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Service;
-use super::batch::checked_ids;
+use super::batch::{ID, checked_ids};
 use super::body::{Answer, parse_request};
 use super::shards::Store;
 use crate::filter::{Condition, Filter};
@@ -108,6 +110,8 @@ pub(super) fn parse_filter(json: Option<Box<RawValue>>) -> Result<Option<Filter>
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`")]
 struct GetBody {
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
     ids: List<String>,
     with: Option<Vec<Part>>,
 }
@@ -124,9 +128,13 @@ pub(super) async fn get<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let take =
-        |GetBody { ids, with }| Ok((checked_ids(ids, "read")?, with.as_deref().map_or(WHOLE, with_of)));
-    let ((mut ids, with), ignored) = parse_request(&headers, body, take).await?;
+    let take = |GetBody { partition, ids, with }| {
+        Ok((partition, Batch::of_keys("ids", ID, "read", ids)?, with.as_deref().map_or(WHOLE, with_of)))
+    };
+    let ((partition, ids, with), ignored) = parse_request(&headers, body, take).await?;
+    let service = service.in_partition(partition.as_deref())?;
+    service.reject_unknown_across_partitions(&ignored)?;
+    let mut ids = checked_ids(&ids, &service.node)?;
     let mut distinct = BTreeSet::new();
     ids.retain(|id| distinct.insert(id.clone()));
     let mut shards = service.shards(&uri)?;
@@ -145,6 +153,8 @@ pub(super) async fn get<S: Store>(
 #[derive(Deserialize)]
 #[serde(expecting = "an object, such as {}")]
 struct CountBody {
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
     filter: Option<Box<RawValue>>,
 }
 
@@ -159,9 +169,10 @@ pub(super) async fn count<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let (filter, ignored) =
-        parse_request(&headers, body, |CountBody { filter }| parse_filter(filter)).await?;
-    reject_unknown(&ignored, "`filter`")?;
+    let take = |CountBody { partition, filter }| Ok((partition, parse_filter(filter)?));
+    let ((partition, filter), ignored) = parse_request(&headers, body, take).await?;
+    reject_unknown(&ignored, "`filter` and `partition`")?;
+    let service = service.in_partition(partition.as_deref())?;
     let count = service.shards(&uri)?.count(filter).await?;
     Ok(Json(CountResponse { count }).into_response())
 }
@@ -169,6 +180,8 @@ pub(super) async fn count<S: Store>(
 #[derive(Deserialize)]
 #[serde(expecting = "an object, such as {}")]
 struct ScrollBody {
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
     cursor: Option<String>,
     limit: Option<usize>,
     filter: Option<Box<RawValue>>,
@@ -192,16 +205,19 @@ pub(super) async fn scroll<S: Store>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let collection = service.node.collection_id();
-    let take = move |ScrollBody { cursor, limit, filter, with, encoding }| {
+    let take = move |ScrollBody { partition, cursor, limit, filter, with, encoding }| {
         Ok((
+            partition,
             Scroll::requested(cursor.as_deref(), limit, collection)?,
             parse_filter(filter)?,
             with.as_deref().map_or(WHOLE, with_of),
             encoding.unwrap_or_default(),
         ))
     };
-    let ((scroll, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
-    reject_unknown(&ignored, "`cursor`, `limit`, `filter`, `with` and `encoding`")?;
+    let ((partition, scroll, filter, with, encoding), ignored) = parse_request(&headers, body, take).await?;
+    reject_unknown(&ignored, "`cursor`, `limit`, `filter`, `with`, `encoding` and `partition`")?;
+    let service = service.in_partition(partition.as_deref())?;
+    let scroll = scroll.within(&service.node)?;
     let mut shards = service.shards(&uri)?;
     let (values, last) = shards.scroll(scroll, filter.as_ref(), with).await?;
     shards

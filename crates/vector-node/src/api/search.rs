@@ -12,13 +12,14 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use ruvector_cluster_data_node::replica::{Key, Value};
 use ruvector_cluster_protocol::ids::ShardId;
-use ruvector_cluster_server::http::{ApiError, List, Values, off_runtime};
+use ruvector_cluster_server::http::{ApiError, List, Values, off_runtime, partition_field};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Service;
 use super::body::{Answer, parse_request};
 use super::points::{Part, PointJson, parse_filter, with_of};
+use super::scopes::Scopes;
 use super::shards::{Hits, Shards, Store};
 use super::vector::Components;
 use crate::query::{Search, With};
@@ -42,6 +43,8 @@ struct SearchBody {
     exact: Option<bool>,
     ef: Option<usize>,
     max_score: Option<f32>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
     partial: Option<bool>,
 }
 
@@ -49,6 +52,8 @@ struct SearchBody {
 #[serde(expecting = "an object with `searches`")]
 struct BatchBody {
     searches: List<SearchBody>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
     partial: Option<bool>,
 }
 
@@ -59,6 +64,7 @@ struct Searches {
     with: Vec<With>,
     partial: Vec<bool>,
     max_scores: Vec<Option<f32>>,
+    partitions: Vec<Option<String>>,
 }
 
 #[derive(Serialize)]
@@ -83,8 +89,12 @@ pub(super) async fn search<S: Store>(
     let (shards, options) = (service.shards(&uri)?, service.options.clone());
     let take = move |body| Searches::default().and(body, &options);
     let (searches, ignored) = parse_request(&headers, body, take).await?;
-    run(shards, searches, service.options.metric, |mut results| Answer { answer: results.pop(), ignored })
-        .await
+    let scopes = searches.scopes(&service, &ignored)?;
+    run(shards, &scopes, searches, service.options.metric, |mut results| Answer {
+        answer: results.pop(),
+        ignored,
+    })
+    .await
 }
 
 pub(super) async fn search_batch<S: Store>(
@@ -94,9 +104,10 @@ pub(super) async fn search_batch<S: Store>(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let (shards, options) = (service.shards(&uri)?, service.options.clone());
-    let (searches, ignored) =
-        parse_request(&headers, body, move |body| Searches::of_batch(body, &options)).await?;
-    run(shards, searches, service.options.metric, |searches| Answer {
+    let take = move |body: BatchBody| Ok((body.partition.clone(), Searches::of_batch(body, &options)?));
+    let ((partition, searches), ignored) = parse_request(&headers, body, take).await?;
+    let scopes = searches.scopes(&service.in_partition(partition.as_deref())?, &ignored)?;
+    run(shards, &scopes, searches, service.options.metric, |searches| Answer {
         answer: BatchResults { searches },
         ignored,
     })
@@ -105,7 +116,7 @@ pub(super) async fn search_batch<S: Store>(
 
 impl Searches {
     fn and(mut self, body: SearchBody, options: &StoreOptions) -> Result<Self, ApiError> {
-        let SearchBody { vector, k, filter, with, exact, ef, max_score, partial } = body;
+        let SearchBody { vector, k, filter, with, exact, ef, max_score, partition, partial } = body;
         let vector = vector.validate(options)?;
         if let Some((name, _)) =
             [("k", Some(k)), ("ef", ef)].iter().find(|(_, value)| *value > Some(MAX_RESULTS))
@@ -121,12 +132,13 @@ impl Searches {
         });
         self.with.push(with_of(&with.unwrap_or_default()));
         self.max_scores.push(max_score);
+        self.partitions.push(partition);
         self.partial.push(partial == Some(true));
         Ok(self)
     }
 
     fn of_batch(
-        BatchBody { searches, partial }: BatchBody,
+        BatchBody { searches, partition, partial }: BatchBody,
         options: &StoreOptions,
     ) -> Result<Self, ApiError> {
         if searches.count > MAX_SEARCHES {
@@ -138,7 +150,14 @@ impl Searches {
         }
         let batch =
             searches.items.into_iter().enumerate().try_fold(Self::default(), |batch, (at, search)| {
-                let search = SearchBody { partial: search.partial.or(partial), ..search };
+                if partition.is_some() && search.partition.is_some() && search.partition != partition {
+                    return Err(ApiError::invalid(format!(
+                        "searches[{at}]: `partition` differs from that of the batch"
+                    )));
+                }
+                // The partition of a whole batch narrows its service instead.
+                let own = search.partition.filter(|_| partition.is_none());
+                let search = SearchBody { partition: own, partial: search.partial.or(partial), ..search };
                 batch
                     .and(search, options)
                     .map_err(|error| error.reworded(|why| format!("searches[{at}]: {why}")))
@@ -151,19 +170,26 @@ impl Searches {
         }
     }
 
+    fn scopes<S: Store>(&self, service: &Service<S>, ignored: &[String]) -> Result<Scopes<S>, ApiError> {
+        if self.partitions.contains(&None) {
+            service.reject_unknown_across_partitions(ignored)?;
+        }
+        Scopes::new(service, &self.partitions)
+    }
+
     /// Removes the hits that are farther away than their search allows.
-    fn apply_max_scores(&self, hits: &mut Hits) {
-        for (max_score, hits) in self.max_scores.iter().zip(&mut hits.by_search) {
-            hits.retain(|hit| max_score.is_none_or(|max_score| hit.score <= max_score));
+    fn apply_max_scores(&self, hits: &mut [Hits]) {
+        for (max_score, hits) in self.max_scores.iter().zip(hits) {
+            hits.found.retain(|hit| max_score.is_none_or(|max_score| hit.score <= max_score));
         }
     }
 
     /// Returns the ids of the hits whose points must be read, and the parts to read.
-    fn to_read(&self, hits: &Hits) -> (BTreeSet<Key>, With) {
+    fn to_read(&self, hits: &[Hits]) -> (BTreeSet<Key>, With) {
         let (mut ids, mut parts) = (BTreeSet::new(), With { vector: true, metadata: false });
-        for ((search, with), hits) in self.queries.iter().zip(&self.with).zip(&hits.by_search) {
+        for ((search, with), hits) in self.queries.iter().zip(&self.with).zip(hits) {
             if *with != With::default() {
-                ids.extend(hits.iter().map(|hit| Key::from(hit.id.as_str())));
+                ids.extend(hits.found.iter().map(|hit| Key::from(hit.id.as_str())));
                 parts.metadata |= with.metadata || search.filter.is_some();
             }
         }
@@ -171,14 +197,14 @@ impl Searches {
     }
 
     /// Checks the hits against the points that were read, and corrects them. Returns whether all were unchanged.
-    fn confirm(&self, hits: &mut Hits, values: &Values, metric: Metric) -> bool {
+    fn confirm(&self, hits: &mut [Hits], values: &Values, metric: Metric) -> bool {
         let mut is_unchanged = true;
-        for ((search, with), hits) in self.queries.iter().zip(&self.with).zip(&mut hits.by_search) {
+        for ((search, with), hits) in self.queries.iter().zip(&self.with).zip(hits.iter_mut()) {
             if *with == With::default() {
                 continue;
             }
             let query = metric.prepare(search.vector.clone());
-            hits.retain_mut(|hit| {
+            hits.found.retain_mut(|hit| {
                 let value = values.get(hit.id.as_str()).and_then(|point| point.value.as_ref());
                 let score = value.and_then(|value| score_of(&hit.id, value, search, &query, metric));
                 // Another kind of processor may round differently.
@@ -188,7 +214,7 @@ impl Searches {
                 hit.score = score.filter(|_| !is_same).unwrap_or(hit.score);
                 score.is_some()
             });
-            *hits = crate::store::nearest_of(std::mem::take(hits), search.k);
+            hits.found = crate::store::nearest_of(std::mem::take(&mut hits.found), search.k);
         }
         self.apply_max_scores(hits);
         is_unchanged
@@ -203,17 +229,19 @@ fn score_of(id: &str, value: &Value, search: &Search, query: &[f32], metric: Met
 }
 
 /// Runs the searches, and responds with the body that `body_of` builds from their results.
-async fn run<S: Store, T: Serialize>(
-    mut shards: Shards<'_, S>,
+async fn run<'a, S: Store, T: Serialize>(
+    mut shards: Shards<'a, S>,
+    scopes: &'a Scopes<S>,
     searches: Searches,
     metric: Metric,
     body_of: impl FnOnce(Vec<Results>) -> T + Send + 'static,
 ) -> Result<Response, ApiError> {
+    shards.node = scopes.common_node().unwrap_or(shards.node);
     shards.options.partial = !searches.partial.is_empty() && searches.partial.iter().all(|partial| *partial);
     let (searches, mut attempts) = (Arc::new(searches), 1..=ATTEMPTS);
     let (hits, values) = loop {
-        let mut hits = shards.search(&searches.queries).await?;
-        if hits.shards_searched == 0 {
+        let mut hits = scopes.search(&searches.queries, &shards.options).await?;
+        if hits.iter().map(|hits| hits.shards_searched).max() == Some(0) {
             return Err(ApiError::unavailable("no shard can be searched".to_owned()));
         }
         searches.apply_max_scores(&mut hits);
@@ -224,7 +252,7 @@ async fn run<S: Store, T: Serialize>(
             hit.id.len()
                 + values.get(hit.id.as_str()).and_then(|point| point.value.as_ref()).map_or(0, Value::len)
         };
-        let (bytes, searches) = (hits.by_search.iter().flatten().map(size).sum(), searches.clone());
+        let (bytes, searches) = (hits.iter().flat_map(|hits| &hits.found).map(size).sum(), searches.clone());
         shards.reservation.grow_to(bytes)?;
         let confirm = move || Ok((searches.confirm(&mut hits, &values, metric), hits, values));
         let (is_unchanged, hits, values) = off_runtime(bytes, confirm).await?;
@@ -232,15 +260,14 @@ async fn run<S: Store, T: Serialize>(
             break (hits, values);
         }
     };
-    let Hits { by_search, shards_searched, shards_missing } = hits;
     shards
         .reservation
         .respond(move || {
-            let results = by_search.into_iter().zip(&searches.with).zip(&searches.partial).map(
-                |((hits, &with), partial)| Results {
-                    results: hits.into_iter().filter_map(|hit| hit_json(hit, with, &values)).collect(),
+            let results = hits.into_iter().zip(&searches.with).zip(&searches.partial).map(
+                |((Hits { found, shards_searched, shards_missing }, &with), partial)| Results {
+                    results: found.into_iter().filter_map(|hit| hit_json(hit, with, &values)).collect(),
                     shards_searched,
-                    shards_missing: partial.then(|| shards_missing.clone()),
+                    shards_missing: partial.then_some(shards_missing),
                 },
             );
             Ok(body_of(results.collect()))

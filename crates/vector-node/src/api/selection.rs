@@ -1,10 +1,12 @@
-//! Selects the points of a delete or an update: by their ids, by a filter, or all.
+//! Selects the points of a delete or an update: by their ids, by a filter, or all. A partition narrows each of these.
 
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_data_node::replica::wire::Write;
-use ruvector_cluster_server::http::{ApiError, List, Scroll};
+use ruvector_cluster_server::http::{ApiError, Batch, List, Scroll};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::batch::ID;
 use super::points::parse_filter;
 use super::shards::{Shards, Store};
 use crate::filter::Filter;
@@ -13,24 +15,39 @@ use crate::query::With;
 /// The number of matching points that are found at a time.
 const PAGE_POINTS: usize = 2_048;
 
-pub(super) enum Selection<Ids> {
-    Ids(Ids),
+pub(super) enum Selection {
+    Ids(Batch),
     /// Without a filter, all points.
     Matching(Option<Filter>),
 }
 
-impl<Ids> Selection<Ids> {
-    /// Validates the three fields of a body. `verb` is "delete" or "update".
+/// A field that may be absent, or null. It needs [`even_null`].
+pub(super) type Nullable<T> = Option<Option<T>>;
+
+/// Deserializes a field so that only its absence gives `None`.
+pub(super) fn even_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    json: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(json).map(Some)
+}
+
+impl Selection {
+    /// Validates the selecting fields of a body. `participle` is "deleted" or "updated".
     pub(super) fn parse(
-        ids: Option<List<String>>,
-        filter: Option<Box<RawValue>>,
-        all: Option<bool>,
-        verb: &str,
-        parse_ids: fn(List<String>) -> Result<Ids, ApiError>,
+        partition: Option<&str>,
+        ids: Nullable<List<String>>,
+        filter: Nullable<Box<RawValue>>,
+        all: Nullable<bool>,
+        participle: &'static str,
     ) -> Result<Self, ApiError> {
-        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was {verb}d")));
-        match (ids, filter, all == Some(true)) {
-            (Some(ids), None, false) => parse_ids(ids).map(Self::Ids),
+        // A null is more likely an unset variable than a request for the whole partition.
+        if partition.is_some() && ids.is_none() && filter.is_none() && all.is_none() {
+            return Ok(Self::Matching(None));
+        }
+        let verb = participle.trim_end_matches('d');
+        let refuse = |why: &str| Err(ApiError::invalid(format!("{why}; nothing was {participle}")));
+        match (ids.flatten(), filter.flatten(), all.flatten() == Some(true)) {
+            (Some(ids), None, false) => Batch::of_keys("ids", ID, participle, ids).map(Self::Ids),
             (None, json @ Some(_), false) => match parse_filter(json)? {
                 None => refuse(&format!(
                     r#"an empty filter would {verb} every point: if you mean that, send {{"all": true}}"#

@@ -5,7 +5,7 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use ruvector_cluster_data_node::node::{DataNode, RequestError, SearchOptions};
 use ruvector_cluster_server::http::{
-    ApiError, ResponseBudget, named_collection, operation_of, requested_options,
+    ApiError, ResponseBudget, in_partition, named_collection, operation_of, requested_options,
 };
 
 use super::narrowing;
@@ -26,6 +26,21 @@ impl<S: Store> Clone for Service<S> {
 }
 
 impl<S: Store> Service<S> {
+    /// Narrows the service to the partition that a request names, if any.
+    pub(super) fn in_partition(&self, name: Option<&str>) -> Result<Self, ApiError> {
+        let node = in_partition(&self.node, name)?;
+        Ok(Self { node, options: self.options.clone(), responses: self.responses.clone() })
+    }
+
+    /// Rejects the unknown fields of a read that covers all partitions, since one may be a misspelled `partition`.
+    pub(super) fn reject_unknown_across_partitions(&self, ignored: &[String]) -> Result<(), ApiError> {
+        let covers_all = self.node.partition_separator().is_some() && self.node.partition().is_none();
+        let Some(name) = ignored.first().filter(|_| covers_all) else { return Ok(()) };
+        Err(ApiError::invalid(format!(
+            "unknown field `{name}`: send `partition` to read one partition, or remove the field to read all"
+        )))
+    }
+
     /// Returns the shards, to be queried with the consistency that the request asks for.
     pub(super) fn shards(&self, uri: &Uri) -> Result<Shards<'_, S>, ApiError> {
         Ok(Shards { options: requested_options(uri)?, ..self.primaries() })
@@ -52,6 +67,9 @@ impl<S: Store> FromRequestParts<Self> for Service<S> {
             }
             None => default.clone(),
         };
+        if service.node.partition_separator().is_some() {
+            narrowing::reject_scope_parameter(&head.uri)?;
+        }
         if service.options.is_named_only() {
             let operation = operation_of(head.uri.path()).unwrap_or_default();
             return Err(RequestError::NoCollection(format!(

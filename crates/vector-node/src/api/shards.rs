@@ -45,9 +45,9 @@ pub(super) struct Shards<'a, S: Store> {
     pub(super) reservation: Reservation,
 }
 
-/// The merged result of some searches.
+/// The merged result of one search.
 pub(super) struct Hits {
-    pub(super) by_search: Vec<Vec<Found>>,
+    pub(super) found: Vec<Found>,
     pub(super) shards_searched: usize,
     pub(super) shards_missing: Vec<ShardId>,
 }
@@ -67,16 +67,20 @@ impl<S: Store> Shards<'_, S> {
         count_shards(self.node)
     }
 
-    pub(super) async fn search(&self, searches: &[Search]) -> Result<Hits, ApiError> {
-        let (replies, shards_missing) = self.ask(Request::Search(searches.to_vec()), &self.options).await?;
-        let (mut merged, shards_searched) = (vec![Vec::new(); searches.len()], replies.len());
+    pub(super) async fn search(&self, searches: Vec<Search>) -> Result<Vec<Hits>, ApiError> {
+        let limits: Vec<usize> = searches.iter().map(|search| search.k).collect();
+        let (replies, shards_missing) = self.ask(Request::Search(searches), &self.options).await?;
+        let (mut merged, shards_searched) = (vec![Vec::new(); limits.len()], replies.len());
         for reply in replies {
             let Reply::Hits(by_search) = reply else { return Err(mismatch()) };
             merged.iter_mut().zip(by_search).for_each(|(all, hits)| all.extend(hits));
         }
-        let by_search =
-            merged.into_iter().zip(searches).map(|(hits, search)| nearest_of(hits, search.k)).collect();
-        Ok(Hits { by_search, shards_searched, shards_missing })
+        let hits = |(found, k)| Hits {
+            found: nearest_of(found, k),
+            shards_searched,
+            shards_missing: shards_missing.clone(),
+        };
+        Ok(merged.into_iter().zip(limits).map(hits).collect())
     }
 
     pub(super) async fn count(&self, filter: Option<Filter>) -> Result<u64, ApiError> {

@@ -15,8 +15,10 @@ use axum::http::HeaderMap;
 use ruvector_cluster_data_node::node::{GatewayError, MAX_VALUE_BYTES, RequestError};
 use ruvector_cluster_data_node::replica::wire::Write;
 use ruvector_cluster_data_node::replica::{Key, Value};
-use ruvector_cluster_server::http::{ApiError, List, Scroll, Values, off_runtime, reject_unknown};
-use serde::{Deserialize, Deserializer, Serialize};
+use ruvector_cluster_server::http::{
+    ApiError, List, Scroll, Values, off_runtime, partition_field, reject_unknown,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
@@ -26,7 +28,7 @@ use super::batch::{ID, checked_ids};
 use super::body::{Changed, parse_change};
 use super::narrowing::Effect;
 use super::points::{WHOLE, parse_filter};
-use super::selection::{Selection, next_page, reject_mistaken_paths};
+use super::selection::{Nullable, Selection, even_null, next_page, reject_mistaken_paths};
 use super::shards::Store;
 use crate::filter::Filter;
 use crate::value;
@@ -40,18 +42,19 @@ const RETRY_FOR: Duration = Duration::from_secs(10);
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `ids`, `filter` or `all`, and with `set`, `unset` or `replace`")]
 struct UpdateBody {
-    ids: Option<List<String>>,
-    filter: Option<Box<RawValue>>,
-    all: Option<bool>,
+    #[serde(default, deserialize_with = "partition_field")]
+    partition: Option<String>,
+    #[serde(default, deserialize_with = "even_null")]
+    ids: Nullable<List<String>>,
+    #[serde(default, deserialize_with = "even_null")]
+    filter: Nullable<Box<RawValue>>,
+    #[serde(default, deserialize_with = "even_null")]
+    all: Nullable<bool>,
     set: Option<Box<RawValue>>,
     unset: Option<List<String>>,
     #[serde(default, deserialize_with = "even_null")]
     replace: Option<Box<RawValue>>,
     dry_run: Option<bool>,
-}
-
-fn even_null<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Deserialize::deserialize(json).map(Some)
 }
 
 #[derive(Serialize)]
@@ -71,13 +74,22 @@ pub(super) async fn update<S: Store>(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Changed<UpdateResponse>>, ApiError> {
-    let take = move |UpdateBody { ids, filter, all, set, unset, replace, dry_run }| {
-        let selection = Selection::parse(ids, filter, all, "update", |ids| checked_ids(ids, "updated"))?;
+    let take = move |UpdateBody { partition, ids, filter, all, set, unset, replace, dry_run }| {
+        let selection = Selection::parse(partition.as_deref(), ids, filter, all, "updated")?;
         // An unknown field such as `metadata` explains a missing change better, so it is reported first.
-        Ok((effect.and(dry_run), selection, Change::parse(set.as_deref(), unset, replace.as_deref())))
+        Ok((
+            effect.and(dry_run),
+            partition,
+            selection,
+            Change::parse(set.as_deref(), unset, replace.as_deref()),
+        ))
     };
-    let ((effect, selection, change), ignored) = parse_change(&headers, body, take).await?;
-    reject_unknown(&ignored, "`ids`, `filter` or `all`, `set` and `unset` or `replace`, and `dry_run`")?;
+    let ((effect, partition, selection, change), ignored) = parse_change(&headers, body, take).await?;
+    reject_unknown(
+        &ignored,
+        "`ids`, `filter` or `all`, `set` and `unset` or `replace`, `partition`, and `dry_run`",
+    )?;
+    let service = service.in_partition(partition.as_deref())?;
     let mut update = Update {
         service: &service,
         change: change?,
@@ -87,7 +99,7 @@ pub(super) async fn update<S: Store>(
         lost: BTreeSet::new(),
     };
     let missing = match selection {
-        Selection::Ids(ids) => update.by_ids(ids).await.map(Some),
+        Selection::Ids(ids) => update.by_ids(checked_ids(&ids, &service.node)?).await.map(Some),
         Selection::Matching(filter) => {
             update.by_filter(filter).await.map(|()| None).map_err(ApiError::without_repeat)
         }
